@@ -43,7 +43,7 @@ class DaemonForkServer:
         with far:
             self._popen = subprocess.Popen(
                 [sys.executable, daemon_forkserver.__file__, "." * _COMMAND_LINE_BYTES],
-                stdin=far,
+                stdin=far.fileno(),
                 cwd="/",
                 env=dict(environ),
                 start_new_session=True,
@@ -67,7 +67,7 @@ class DaemonForkServer:
             return -1
         return code
 
-    def _ask(self, *question: object) -> int | None:
+    def _ask(self, *question: str | int | list[str] | dict[str, str]) -> int | None:
         with self._lock, contextlib.suppress(OSError):
             self._near.send(marshal.dumps(question))
             if answer := self._near.recv(_ANSWER_BYTES):
