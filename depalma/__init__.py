@@ -1,6 +1,21 @@
 """Depalma distributes jobs over a cluster of workstations, with a master that cannot be lost.
 
-Public names are imported on first use, so that `import depalma` costs next to nothing.
+    from depalma import Client
+
+    with Client() as client:                          # the cluster of `depalmactl context`
+        client.submit(pow, 2, 10).result()            # one call: a Future
+        list(client.map(abs, [-1, -2]).results())     # many calls: a JobHandle
+        client.command(["make", "test"]).wait()       # a program
+        with client.executor(cpus=2) as executor:     # in place of a ProcessPoolExecutor
+            list(executor.map(abs, [-1, -2]))
+
+No cluster yet? `with LocalCluster() as cluster, cluster.client() as client:` starts one on this machine.
+
+    Client, AsyncClient     submit, watch and steer work; the second for asyncio
+    Executor, TaskFuture    `concurrent.futures` on the cluster
+    JobHandle, TaskHandle   results, state and output
+    JobOptions              what a job may ask for: cpus, memory, gpus, retries, timeout_s and more
+    DepalmaError            the base of all errors; JobFailed has the remote exception as its cause
 """
 
 from __future__ import annotations
@@ -9,10 +24,23 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from depalma.archive import ArchiveError
     from depalma.client.aio import AsyncClient
+    from depalma.client.aio import AsyncJobHandle as AsyncJobHandle
+    from depalma.client.aio import AsyncTaskHandle as AsyncTaskHandle
     from depalma.client.client import Client
+    from depalma.client.cluster_methods import CodeVersion as CodeVersion
+    from depalma.client.exec import ExecResult as ExecResult
     from depalma.client.executor import Executor
+    from depalma.client.futures import TaskFuture
+    from depalma.client.graphs import AsyncGraph as AsyncGraph
+    from depalma.client.graphs import Graph as Graph
+    from depalma.client.graphs import GraphError
+    from depalma.client.job import JobHandle as JobHandle
+    from depalma.client.job import TaskHandle as TaskHandle
+    from depalma.client.specs import JobOptions
     from depalma.errors import (
+        ConfigError,
         DepalmaError,
         HostMismatch,
         JobCancelled,
@@ -23,33 +51,61 @@ if TYPE_CHECKING:
         Rejected,
     )
     from depalma.local import LocalCluster
+    from depalma.model.requirements import BadRequirements
 
 __version__ = "0.1.0"
 
+#: Names are imported on first use, so that `import depalma` costs next to nothing.
 _HOME = {
-    "AsyncClient": "depalma.client.aio",
     "Client": "depalma.client.client",
+    "AsyncClient": "depalma.client.aio",
+    "AsyncJobHandle": "depalma.client.aio",
+    "AsyncTaskHandle": "depalma.client.aio",
     "Executor": "depalma.client.executor",
     "LocalCluster": "depalma.local",
-    **dict.fromkeys(
-        (
-            "DepalmaError",
-            "HostMismatch",
-            "JobCancelled",
-            "JobFailed",
-            "JobLost",
-            "JobTimeout",
-            "NoLeader",
-            "Rejected",
-        ),
-        "depalma.errors",
-    ),
+    "TaskFuture": "depalma.client.futures",
+    "JobHandle": "depalma.client.job",
+    "TaskHandle": "depalma.client.job",
+    "JobOptions": "depalma.client.specs",
+    "Graph": "depalma.client.graphs",
+    "AsyncGraph": "depalma.client.graphs",
+    "GraphError": "depalma.client.graphs",
+    "CodeVersion": "depalma.client.cluster_methods",
+    "ExecResult": "depalma.client.exec",
+    "DepalmaError": "depalma.errors",
+    "NoLeader": "depalma.errors",
+    "Rejected": "depalma.errors",
+    "ConfigError": "depalma.errors",
+    "JobFailed": "depalma.errors",
+    "JobLost": "depalma.errors",
+    "JobCancelled": "depalma.errors",
+    "JobTimeout": "depalma.errors",
+    "HostMismatch": "depalma.errors",
+    "ArchiveError": "depalma.archive",
+    "BadRequirements": "depalma.model.requirements",
 }
 
-__all__ = [  # noqa: RUF022 - the order users meet them in
-    "Client", "AsyncClient", "Executor", "LocalCluster",
-    "DepalmaError", "NoLeader", "Rejected", "JobFailed", "JobLost", "JobCancelled", "JobTimeout", "HostMismatch",
-]  # fmt: skip
+#: Without the classes that only a client makes, such as JobHandle; these can be imported by name.
+__all__ = [
+    "ArchiveError",
+    "AsyncClient",
+    "BadRequirements",
+    "Client",
+    "ConfigError",
+    "DepalmaError",
+    "Executor",
+    "GraphError",
+    "HostMismatch",
+    "JobCancelled",
+    "JobFailed",
+    "JobLost",
+    "JobOptions",
+    "JobTimeout",
+    "LocalCluster",
+    "NoLeader",
+    "Rejected",
+    "TaskFuture",
+]
 
 
 def __getattr__(name: str) -> object:
@@ -58,3 +114,7 @@ def __getattr__(name: str) -> object:
         globals()[name] = value
         return value
     raise AttributeError(f"module 'depalma' has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return [*_HOME, "__version__"]

@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack, overload
 
 import aiohttp
 from yarl import URL
 
 from depalma.accounting import JobUse
-from depalma.client import api_call, calls, exec, functions, specs
+from depalma.client import api_call, calls, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, AsyncCaller
 from depalma.client.client import Client
 from depalma.client.cluster_methods import ClusterMethods, CodeVersion, add_code, packed_code
@@ -48,7 +48,7 @@ T = TypeVar("T")
 class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMethods, AsyncCaller):
     """A connection to one cluster for asyncio; arguments and guarantees are those of `Client`.
 
-    Use it in one event loop, as `async with AsyncClient() as client`.
+    Use it as `async with AsyncClient() as client`. It may outlive an event loop, and go on in the next.
     """
 
     def __init__(
@@ -72,19 +72,24 @@ class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, Webhook
             patience_s=patience_s,
         )
         self._deadline_s = deadline_s
-        self._session: aiohttp.ClientSession | None = None
+        #: for each event loop its connections, and what closes them
+        self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, AsyncGenerator[None, None]]] = {}
         self._closed = False
 
     # ------------------------------------------------------------ work
 
+    @overload
+    async def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> asyncio.Future[T]: ...
+    @overload
+    async def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> asyncio.Future[Any]: ...
     async def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> asyncio.Future[Any]:
         """Runs `fn(*args, **kwargs)`; returns its future, to be awaited. Cancelling it cancels the job."""
+        option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [functions.pack_call(None, args, kwargs)], options={})
         future = LoneFuture(self._sync._with_data, self._sync._cancel_soon)
         session = await self._prepared()
         submitted = await self._run(calls.submit(prepared, session))
-        future.job_id = submitted.id
-        self._sync._stream.watch(submitted.id, future, session, submitted.master)
+        self._sync._single_calls.watch(future, submitted, session)
         return asyncio.wrap_future(future)
 
     async def map(
@@ -107,9 +112,9 @@ class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, Webhook
         prepared = specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options)
         return await self._start(prepared)
 
-    def executor(self, **options: Unpack[JobOptions]) -> Executor:
+    def executor(self, max_workers: int | None = None, **options: Unpack[JobOptions]) -> Executor:
         """Returns a `concurrent.futures.Executor`, for `loop.run_in_executor`."""
-        return self._sync.executor(**options)
+        return self._sync.executor(max_workers, **options)
 
     def graph(self) -> AsyncGraph:
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""
@@ -123,7 +128,7 @@ class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, Webhook
         return handle
 
     async def _prepared(self) -> str:
-        return self._sync._stream.session or await asyncio.to_thread(self._sync._stream.prepare)
+        return self._sync._stream.session or await _in_thread(self._sync._stream.prepare)
 
     # ------------------------------------------------------------ jobs
 
@@ -178,7 +183,7 @@ class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, Webhook
         timeout_s: float = 60.0,
     ) -> CodeVersion:
         """Puts a module, a folder or a wheel into the code log; see `Client.add_code`."""
-        return await self._run(add_code(*await asyncio.to_thread(packed_code, path, name, requirements), timeout_s))
+        return await self._run(add_code(*await _in_thread(packed_code, path, name, requirements), timeout_s))
 
     async def events(self, after: int | None = None, *, follow: bool = False) -> AsyncIterator[EventView]:
         """Yields events after an index, or all that are kept; with `follow` it waits for more and never ends."""
@@ -195,10 +200,9 @@ class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, Webhook
     async def close(self) -> None:
         """Closes the connections. Work on the cluster goes on."""
         self._closed = True
-        session, self._session = self._session, None
-        if session is not None:
-            await session.close()
-        await asyncio.to_thread(self._sync.close)
+        if known := self._sessions.get(asyncio.get_running_loop()):
+            await known[1].aclose()
+        await _in_thread(self._sync.close)
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -232,22 +236,36 @@ class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, Webhook
                     exchange.unanswered()
                 exchange.failed(step, error, clock())
                 if (trust := self._sync._connections.trust) is not None:
-                    await asyncio.to_thread(trust.refresh)  # its files may have been replaced
+                    await _in_thread(trust.refresh)  # its files may have been replaced
                 continue
             if exchange.answered(step, answer, clock()):
                 return answer
 
-    async def _send(
-        self, attempt: SendTo, request: Request, headers: Sequence[tuple[str, str]], trace: RequestTrace
-    ) -> Response:
-        if self._session is None:
-            connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=30)
-            self._session = aiohttp.ClientSession(
-                connector=connector,
+    async def _session(self) -> aiohttp.ClientSession:
+        loop = asyncio.get_running_loop()
+        if loop not in self._sessions:
+            session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=30),
                 headers={"Authorization": f"Bearer {self._sync._connections.token}"},
                 trace_configs=[noting()],
             )
-        async with self._session.request(
+            closer = self._close_with_loop(loop)
+            self._sessions[loop] = session, closer
+            await anext(closer)
+        return self._sessions[loop][0]
+
+    async def _close_with_loop(self, loop: asyncio.AbstractEventLoop) -> AsyncGenerator[None, None]:
+        """A loop that ends closes its generators, and tells nobody else."""
+        try:
+            yield
+        finally:
+            await self._sessions.pop(loop)[0].close()
+
+    async def _send(
+        self, attempt: SendTo, request: Request, headers: Sequence[tuple[str, str]], trace: RequestTrace
+    ) -> Response:
+        session = await self._session()
+        async with session.request(
             request.method,
             URL(attempt.url + request.path, encoded=True),
             data=request.body or None,
@@ -280,7 +298,7 @@ class AsyncTaskHandle(TaskOutcome):
     async def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Returns the folder with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         data = await self._client._run(calls.output_files(self.id))
-        return await asyncio.to_thread(unpack_outputs, data, folder)
+        return await _in_thread(unpack_outputs, data, folder)
 
     async def _data(self) -> bytes | None:
         payload = self._result.result
@@ -295,7 +313,6 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         self._client = client
         self._count = count
         self._first = first
-        self._loop = asyncio.get_running_loop()
         self._waiters: set[asyncio.Future[None]] = set()
 
     async def results(self, *, return_errors: bool = False) -> AsyncIterator[Any]:
@@ -344,27 +361,34 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         return await self._client._run(call)
 
     def _watch(self, session: str = "", master: str = "") -> JobResults:
-        if self._results is None:
+        if self._results is None or self._results.process != os.getpid():
             self._results = JobResults(self.id, notify=self._ring)
             self._client._sync._stream.watch(self.id, self._results, session, master)
         return self._results
 
     def _ring(self) -> None:
         """Wakes the waiters; called by the thread of the stream."""
-        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits
-            self._loop.call_soon_threadsafe(self._wake)
-
-    def _wake(self) -> None:
-        for waiter in self._waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        for waiter in self._waiters.copy():
+            with contextlib.suppress(RuntimeError):  # its loop is closed
+                waiter.get_loop().call_soon_threadsafe(_wake, waiter)
 
     async def _until(self, ready: Callable[[], bool]) -> None:
+        self._client._sync._stream.follow_here(ready)
         while not ready():
-            # No wake-up is lost: _wake runs in this loop, which does nothing else before the await.
-            waiter = self._loop.create_future()
+            waiter = asyncio.get_running_loop().create_future()
             self._waiters.add(waiter)
             try:
-                await waiter
+                if not ready():  # it may have rung before the waiter was there
+                    await waiter
             finally:
                 self._waiters.discard(waiter)
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)
+
+
+async def _in_thread(work: Callable[..., T], *arguments: object) -> T:
+    """Keeps blocking work off the loop, except when the program ends: asyncio's threads take nothing then."""
+    return work(*arguments) if lifetime.ending else await asyncio.to_thread(work, *arguments)

@@ -81,6 +81,8 @@ class Caller:
         raise NotImplementedError
 
     def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+
         def method_of(generator: Callable[..., ApiCall[T]]) -> Callable[..., T]:
             @wraps(generator)
             def method(self: Caller, *args: Any, **kwargs: Any) -> T:
@@ -98,6 +100,8 @@ class AsyncCaller:
         raise NotImplementedError
 
     def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+
         def method_of(generator: Callable[..., ApiCall[T]]) -> Callable[..., Coroutine[Any, Any, T]]:
             @wraps(generator)
             async def method(self: AsyncCaller, *args: Any, **kwargs: Any) -> T:

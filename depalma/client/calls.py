@@ -26,6 +26,10 @@ T = TypeVar("T")
 #: Long waits are split into requests of this length, so that a master that froze is noticed.
 SLICE_S = 2.0
 PAGE = 1000
+#: Most jobs or tasks that one request cancels.
+CANCEL_AT_ONCE = 10_000
+#: Code of a refusal: not all masters can do this yet.
+OLD_MASTERS = "old_masters"
 #: Payloads up to this size are part of the request (the master itself stores them as blobs if they are large);
 #: larger ones are uploaded first.
 SENT_INLINE_BYTES = 1024 * 1024
@@ -111,11 +115,18 @@ def submit(prepared: PreparedJob, session: str = "") -> ApiCall[Submitted]:
 
 def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
     """Creates jobs that wait for each other, all or none; returns their ids in order."""
+    return [job.id for job in (yield from submit_many(prepared_jobs))]
+
+
+def submit_many(prepared_jobs: Sequence[PreparedJob], session: str = "") -> ApiCall[list[Submitted]]:
+    """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
     specs = []
     for prepared in prepared_jobs:
         specs.append((yield from stored(prepared)))
-    answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK)
-    return [int(job) for job in answer.json()["ids"]]
+    headers = (("Depalma-Session", session),) if session else ()
+    answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK, headers=headers)
+    master = answer.master if "depalma-streamed" in answer.headers else ""
+    return [Submitted(int(job), master) for job in answer.json()["ids"]]
 
 
 def stored(prepared: PreparedJob) -> ApiCall[JobSpec]:
@@ -150,6 +161,18 @@ def cancel(jobs: list[int]) -> ApiCall[list[int]]:
     """Cancels jobs and returns those that were not over."""
     answer = yield from send("POST", "/v1/jobs/cancel", {"jobs": jobs, "by": login_name()})
     return [int(job) for job in answer["cancelled"]]
+
+
+def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
+    """Cancels tasks, named like `42.7`, and returns those that were not over."""
+    try:
+        answer = yield from send("POST", "/v1/tasks/cancel", {"tasks": tasks, "by": login_name()})
+    except Rejected as error:
+        if error.code not in ("not_found", "method_not_allowed"):
+            raise
+        message = "a master is too old to cancel single tasks: upgrade the masters, or cancel the whole job"
+        raise Rejected(message, code=OLD_MASTERS) from None
+    return [str(task) for task in answer["cancelled"]]
 
 
 def change(action: str, jobs: list[int], changes: Mapping[str, object] | None = None) -> ApiCall[list[int]]:

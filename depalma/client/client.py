@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
-import atexit
-import contextlib
 import os
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack, overload
 
 from depalma.accounting import JobUse
-from depalma.client import api_call, calls, contexts, exec, functions, specs
+from depalma.client import api_call, calls, contexts, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, Caller
+from depalma.client.background import ThreadPool, in_background, start_thread
+from depalma.client.cancellations import Cancellations
 from depalma.client.cluster_methods import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.connections import ConnectionPool
 from depalma.client.exec import ExecResult
+from depalma.client.executor import Executor
+from depalma.client.executor_job import ExecutorJob
 from depalma.client.functions import Function
-from depalma.client.futures import LoneFuture
+from depalma.client.futures import LoneFuture, PendingFutures, TaskFuture
 from depalma.client.graphs import Graph
 from depalma.client.host_methods import HostMethods
 from depalma.client.job import JobHandle
 from depalma.client.job_methods import HasId, JobMethods, ids_of
 from depalma.client.job_results import JobResults
 from depalma.client.order_methods import OrderMethods
+from depalma.client.single_calls import SingleCalls
 from depalma.client.specs import JobOptions
 from depalma.client.stream import ResultStream
 from depalma.client.transport import Endpoints, Request, Response
@@ -32,9 +34,6 @@ from depalma.client.webhook_methods import WebhookMethods
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, Payload
 from depalma.model.views import ExecGranted
-
-if TYPE_CHECKING:
-    from depalma.client.executor import Executor
 
 T = TypeVar("T")
 _FETCHERS = 4
@@ -68,30 +67,52 @@ class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMetho
         self.endpoints = Endpoints(chosen.masters)
         self._connections = ConnectionPool(self.endpoints, chosen.token, deadline_s=deadline_s, trust=chosen.trust)
         self._stream = ResultStream(self._connections, patience_s=patience_s)
-        self._fetchers: ThreadPoolExecutor | None = None
-        self._lock = threading.Lock()
-        self._executors: weakref.WeakSet[Executor] = weakref.WeakSet()
+        self._executors: lifetime.WeakList[Executor] = lifetime.WeakList()
+        self._closed = False
+        self._given_up = False  #: the end of the program does not wait for it
+        self._of_executor = False  #: an executor made it for itself
+        self._begin_in_process()
         # A client that is collected without close leaves no thread and no socket. Pending futures keep it alive.
         self._finalizer = weakref.finalize(self, _end, self._connections, self._stream)
         self._finalizer.atexit = False
-        _all_clients.add(self)
+        lifetime.clients.add(self)
+
+    def _begin_in_process(self) -> None:
+        """Makes what a forked child cannot take over."""
+        self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
+        self._single_calls = SingleCalls(self._connections, self._stream)
+        self._cancellations = Cancellations()
+        self._executor_jobs: lifetime.WeakList[ExecutorJob] = lifetime.WeakList()
 
     # ------------------------------------------------------------ work
 
-    def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> LoneFuture:
+    @overload
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> TaskFuture[T]: ...
+    @overload
+    def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]: ...
+    def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> TaskFuture:
         """Runs `fn(*args, **kwargs)` as a job of one task; returns its future, a `concurrent.futures.Future`.
 
         `fn` may be `"pkg.mod:qualname"` of synced code. The future raises JobFailed with the remote exception as its
         cause; its `cancel` cancels the job.
+
+        It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
+        background, and `future.job_id` or `flush` waits for that.
         """
+        option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [functions.pack_call(None, args, kwargs)], options={})
         future = LoneFuture(self._with_data, self._cancel_soon)
-        session = self._stream.prepare()
-        submitted = self._run(calls.submit(prepared, session))
-        future.job_id = submitted.id
-        self._stream.watch(submitted.id, future, session, submitted.master)
+        self._single_calls.submit(prepared, future, at_once=lifetime.ending or self._closed)
         return future
 
+    @overload
+    def map(
+        self, fn: Callable[..., T], items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
+    ) -> JobHandle[T]: ...
+    @overload
+    def map(
+        self, fn: str, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
+    ) -> JobHandle[Any]: ...
     def map(
         self, fn: Function, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
     ) -> JobHandle:
@@ -117,13 +138,10 @@ class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMetho
             specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options), watch=False
         )
 
-    def executor(self, **options: Unpack[JobOptions]) -> Executor:
-        """Returns a `concurrent.futures.Executor` whose calls run on the cluster with these options."""
-        from depalma.client.executor import Executor
-
-        executor = Executor(self, **options)
-        self._executors.add(executor)
-        return executor
+    def executor(self, max_workers: int | None = None, **options: Unpack[JobOptions]) -> Executor:
+        """Returns a `concurrent.futures.Executor` whose calls run on the cluster with these options, at most
+        `max_workers` at once."""
+        return Executor(self, max_workers=max_workers, **options)
 
     def graph(self) -> Graph:
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""
@@ -256,25 +274,31 @@ class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMetho
 
     def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the answer to any request."""
+        self._single_calls.flush()
         return self._connections.call(request, deadline_s=deadline_s)
 
     # ------------------------------------------------------------ life
 
+    def flush(self) -> None:
+        """Returns when the cluster has every call that was submitted so far, or its future has failed."""
+        self._flush(None)
+
     def close(self) -> None:
-        """Closes executors and connections. Work on the cluster goes on; futures that are not done get an error."""
-        for executor in list(self._executors):
-            executor.shutdown(wait=False)
-        for executor in list(self._executors):
-            executor.flush(timeout_s=5.0)
-        with self._lock:
-            fetchers, self._fetchers = self._fetchers, None
-        if fetchers is not None:
-            late = threading.Timer(_CLOSE_S, self._connections.refuse)
-            late.start()
-            fetchers.shutdown(wait=True)
-            late.cancel()
-        self._finalizer()
-        _all_clients.discard(self)
+        """Sends what was submitted, and closes executors and connections. Work on the cluster goes on; futures that are
+        not done get an error."""
+        if self._closed:
+            return
+        self._closed = True
+        try:
+            self._single_calls.flush()
+            for job in self._executor_jobs:
+                job.close()
+                while not job.flush(_CLOSE_S) and job.pending.unsent() and not in_background():
+                    pass
+            self._cancellations.wait(_CLOSE_S)
+            self._end_fetchers()
+        finally:
+            self._finalizer()
 
     def __enter__(self) -> Client:
         return self
@@ -292,7 +316,27 @@ class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMetho
     # ------------------------------------------------------------ inside
 
     def _run(self, call: ApiCall[T]) -> T:
-        return api_call.run(call, self._connections.call)
+        return api_call.run(call, self.request)
+
+    def _flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
+        jobs = [job.flush(timeout_s, close=close_jobs) for job in self._executor_jobs]
+        return self._single_calls.flush(timeout_s) and all(jobs)
+
+    def _pending(self) -> list[PendingFutures]:
+        return [self._single_calls.pending, *(job.pending for job in self._executor_jobs)]
+
+    def _end_fetchers(self) -> None:
+        ended = threading.Event()
+
+        def refuse_late() -> None:
+            if not ended.wait(_CLOSE_S):
+                self._connections.refuse()
+
+        timer = start_thread(refuse_late, "depalma-close")
+        self._fetchers.shutdown(wait=not in_background())
+        ended.set()
+        if timer is not None:
+            timer.join()
 
     def _fetch(self, payload: Payload) -> bytes:
         return self._run(calls.blob(payload))
@@ -313,29 +357,22 @@ class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMetho
                 then(data)
 
         try:
-            self._in_background(fetch)
-        except RuntimeError as error:  # the interpreter exits and takes no more work: do not leave it pending
+            self._fetchers.submit(fetch)
+        except RuntimeError as error:  # the client is closed: do not leave it pending
             fail(DepalmaError(f"the result of {payload.size_bytes} bytes was not fetched: {error}"))
 
-    def _cancel_soon(self, job: int) -> None:
-        # In the background: a future may be cancelled on an event loop, which must not wait for a master.
-        self._in_background(lambda: self._cancel_quietly(job))
-
-    def _cancel_quietly(self, job: int) -> None:
-        with contextlib.suppress(DepalmaError):  # nobody could handle it; the future is cancelled anyway
-            self._run(calls.cancel([job]))
-
-    def _in_background(self, prepared: Callable[[], None]) -> None:
-        with self._lock:
-            if self._fetchers is None:
-                self._fetchers = ThreadPoolExecutor(_FETCHERS, thread_name_prefix="depalma-fetch")
-            self._fetchers.submit(prepared)
+    def _cancel_soon(self, job: int, task: int | None = None) -> None:
+        if self._finalizer.alive:
+            self._cancellations.add(self._run, job, task)
 
     def _after_fork(self) -> None:
-        self._lock = threading.Lock()
-        self._fetchers = None
+        for futures in self._pending():
+            futures.of_parent = True
         self._connections.after_fork()
         self._stream.after_fork()
+        self._begin_in_process()
+        for executor in self._executors:
+            executor._after_fork()
 
 
 def _end(connections: ConnectionPool, stream: ResultStream) -> None:
@@ -344,24 +381,6 @@ def _end(connections: ConnectionPool, stream: ResultStream) -> None:
     connections.close()
 
 
-_all_clients: weakref.WeakSet[Client] = weakref.WeakSet()
-_process = os.getpid()
-
-
-def _after_fork() -> None:
-    for client in list(_all_clients):
-        client._after_fork()
-
-
-@atexit.register
-def _close_executors() -> None:
-    """Closes the open jobs of a program that ends, so that they end on the cluster too."""
-    if os.getpid() != _process:
-        return
-    for client in list(_all_clients):
-        for executor in list(client._executors):
-            executor.shutdown(wait=False)
-            executor.flush(timeout_s=3.0)
-
-
-os.register_at_fork(after_in_child=_after_fork)
+def newest_open_client() -> Client | None:
+    """Returns the client that the program made last and has not closed."""
+    return next((client for client in reversed(lifetime.open_clients()) if not client._of_executor), None)

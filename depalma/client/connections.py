@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import encodings.idna  # noqa: F401 - or a thread imports it when it connects, and a fork meanwhile inherits the lock
 import http.client
 import os
 import socket

@@ -1,292 +1,265 @@
-"""A `concurrent.futures.Executor` whose calls run on the cluster: one open job, to which calls are added as tasks.
+"""A `concurrent.futures.Executor` whose calls run on the cluster, as tasks of one open job (`executor_job.py`).
 
-A sender thread sends all calls that were submitted since its last request as one; a single call is sent at once, and
-under load batches grow by themselves. Futures raise what the function raised, as the standard library's do.
+Everything is pickled by the thread that submits, so that it gets the errors. Futures raise what the function raised, as
+the standard library's do.
 """
 
 from __future__ import annotations
 
-import queue
 import threading
+import time
 import types
 import weakref
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor as StandardExecutor
-from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
-from msgspec import Struct
+from msgspec.structs import replace
 
-from depalma.client import calls, functions, specs
+from depalma.client import functions, lifetime, option_checks, specs
+from depalma.client.background import in_background
+from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference
-from depalma.client.futures import TaskFuture
-from depalma.client.specs import JobOptions
-from depalma.client.wire import TaskResult
-from depalma.errors import DepalmaError
+from depalma.client.futures import MapFuture, TaskFuture
+from depalma.client.specs import JobOptions, PreparedJob
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
 
-BATCH_CALLS = 1000
-BATCH_BYTES = 1024 * 1024
-
-
-class _Call(Struct, gc=False):
-    """A submitted call that is not sent yet."""
-
-    future: TaskFuture
-    data: bytes
+T = TypeVar("T")
+#: After Ctrl-C, how long to wait for a master that takes the cancellation.
+_INTERRUPTED_S = 2.0
 
 
 class Executor(StandardExecutor):
-    """Runs calls on the cluster. Without a client it makes its own, for the current context.
+    """Runs calls on the cluster, in place of a `ProcessPoolExecutor`; options are those of `JobOptions`.
 
-    `submit` returns `concurrent.futures.Future`s that can be cancelled until they are sent. `cancel_futures=True` at
-    shutdown cancels the job: running tasks are stopped.
+    Without a client it makes its own, for the current context. `max_workers` (also as in `Executor(4)`): at most so
+    many calls run at once; by default as many as the cluster has room for. `mp_context` has no effect.
     """
 
-    def __init__(self, client: Client | None = None, **options: Unpack[JobOptions]) -> None:
+    def __init__(
+        self,
+        client: Client | int | None = None,
+        *,
+        max_workers: int | None = None,
+        mp_context: object = None,
+        **options: Unpack[JobOptions],
+    ) -> None:
         from depalma.client.client import Client
 
-        specs.fields(options)
+        if isinstance(client, int) and max_workers is None:
+            client, max_workers = None, client
+        if not isinstance(client, Client | None):
+            raise TypeError(f"client: {client!r} given; allowed: a Client, or None for the current context")
+        self._options = option_checks.of_executor(options, max_workers)
         self._own_client = client is None
         self._client = client or Client()
-        self._options = options
-        self._lock = threading.Lock()
-        self._queue: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
-        self._sender: threading.Thread | None = None
-        self._function: Function | None = None
-        self._pickled: weakref.WeakKeyDictionary[Any, Pickled] = weakref.WeakKeyDictionary()
-        self._tasks = _Tasks(self._client)
-        self._closing = False
+        self._client._of_executor |= self._own_client
+        self._prepared: PreparedJob | None = None
+        #: what stands for each function in a call; None: it is the job's own
+        self._pickled: weakref.WeakKeyDictionary[Any, Pickled | None] = weakref.WeakKeyDictionary()
         self._siblings: dict[str, Executor] = {}
+        self._begin()
+        self._client._executors.add(self)
+
+    def _begin(self) -> None:
+        self._lock = threading.RLock()
+        self._job = ExecutorJob(self._client)
+        self._client._executor_jobs.add(self._job)
+        weakref.finalize(self, self._job.close).atexit = False
 
     # ------------------------------------------------------------ the standard's methods
 
+    @overload
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> TaskFuture[T]: ...
+    @overload
+    def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> TaskFuture[Any]: ...
     def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> TaskFuture:
         """Runs `fn(*args, **kwargs)` on the cluster; `fn` may be `"pkg.mod:qualname"` of synced code.
 
         Errors: RuntimeError after shutdown, pickling errors.
         """
-        if self._function is None:
-            with self._lock:
-                self._function = self._function or fn
-        future = TaskFuture()
-        call = _Call(future, functions.pack_call(self._sent_as(fn), args, kwargs))
-        with self._lock:
-            if self._closing:
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            self._queue.put(call)
-            if self._sender is None:
-                self._sender = threading.Thread(target=self._send_all, name="depalma-sender", daemon=True)
-                self._sender.start()
+        option_checks.of_call(fn, kwargs)
+        future = TaskFuture(self._job.cancel_task)
+        self._add(future, fn, args, kwargs)
+        self._finish_if_late()
         return future
 
+    @overload
+    def map(
+        self, fn: Callable[..., T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+    ) -> Iterator[T]: ...
+    @overload
+    def map(
+        self, fn: str, *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+    ) -> Iterator[Any]: ...
+    def map(
+        self, fn: Function, *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+    ) -> Iterator[Any]:
+        """Submits all calls now, and yields their values in order. The rest is cancelled when one raises, when
+        `timeout` seconds have passed, or when the iteration is given up.
+
+        `chunksize` has no effect: calls are batched by themselves.
+        """
+        if chunksize and chunksize < 0:
+            raise specs.bad_option("chunksize", chunksize, "1 or more")
+        if type(self).submit is not Executor.submit:  # a subclass expects to see each call
+            return super().map(fn, *iterables, timeout=timeout)  # type: ignore[arg-type]
+        option_checks.of_call(fn, {})
+        deadline = None if timeout is None else time.monotonic() + timeout
+        futures: deque[MapFuture] = deque()
+        try:
+            for args in zip(*iterables, strict=False):
+                futures.append(MapFuture(self._job.cancel_task))
+                self._add(futures[-1], fn, args, {})
+        except BaseException:
+            _cancel(futures)
+            raise
+        self._finish_if_late()
+        return _values(futures, deadline)
+
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls and closes the job; with `wait` returns when all calls have ended."""
-        with self._lock:
-            first, self._closing = not self._closing, True
-            siblings = list(self._siblings.values())
-            if cancel_futures:
-                self._cancel_unsent()
-            if first and self._sender is not None:
-                self._queue.put(None)
-        for sibling in siblings:
-            sibling.shutdown(wait=False, cancel_futures=cancel_futures)
-        if wait or cancel_futures:
-            self.flush(None)
-        if cancel_futures and self._tasks.job:
-            self._client._cancel_quietly(self._tasks.job)
-        if wait:
-            self._tasks.wait()
-            for sibling in siblings:
-                sibling.shutdown(wait=True)
-            if self._own_client:
-                self._client.close()
+        """Takes no more calls and closes the job; with `wait` returns when all futures are done.
+
+        `cancel_futures`, and Ctrl-C while it waits, cancel the job: running tasks are stopped too.
+        """
+        jobs = self._jobs()
+        try:
+            for job in jobs:
+                if cancel_futures:
+                    job.cancel()
+                else:
+                    job.close()
+            if wait and not in_background():
+                self._wait(jobs)
+        except KeyboardInterrupt:
+            self._interrupt()
+            raise
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None and issubclass(kind, KeyboardInterrupt):
+            self._interrupt()
+        else:
+            self.shutdown(wait=True)
+
+    # ------------------------------------------------------------ more
 
     def with_options(self, **options: Unpack[JobOptions]) -> Executor:
         """Returns an executor with these options changed; it ends with this one. Equal options give the same one."""
         merged: JobOptions = {**self._options, **options}
         key = repr(sorted(merged.items()))
         with self._lock:
-            if self._closing:
+            if self._job.closed:
                 raise RuntimeError("cannot change the options after shutdown")
             if key not in self._siblings:
                 self._siblings[key] = Executor(self._client, **merged)
             return self._siblings[key]
 
-    def flush(self, timeout_s: float | None) -> None:
-        """After shutdown: returns when all calls were sent and the job is closed, or after the timeout."""
-        if self._sender is not None and self._sender is not threading.current_thread():
-            self._sender.join(timeout_s)
+    def flush(self, timeout_s: float | None = None) -> None:
+        """Returns when all calls so far were sent (after shutdown: and the job is closed), or after the timeout."""
+        self._job.flush(timeout_s)
 
     @property
     def job_id(self) -> int | None:
         """The job on the cluster, once there is one."""
-        return self._tasks.job or None
+        return self._job.id or None
+
+    @property
+    def _max_workers(self) -> int:
+        """Dask and others read here how many calls to keep in flight."""
+        limit = self._options.get("max_running")
+        return limit or sum(host.slots for host in self._client.hosts() if host.state == "up") or 1
+
+    def __repr__(self) -> str:
+        job = self._job
+        where = f"job {job.id}" if job.id else "no job yet"
+        return f"<Executor {where}, {len(job.pending)} pending{', shut down' if job.closed else ''}>"
 
     # ------------------------------------------------------------ inside
 
-    def _sent_as(self, fn: Function) -> object:
+    def _add(self, future: TaskFuture, fn: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        prepared = self._prepared or self._prepare(fn)
+        self._job.add(Call(future, functions.pack_call(self._sent_as(fn, prepared), args, kwargs), prepared))
+
+    def _prepare(self, fn: Function) -> PreparedJob:
+        """Returns the job without tasks. The first function is its own, if the same object surely means the same call
+        later: the object of a bound method may change."""
+        with self._lock:
+            if self._prepared is None:
+                prepared = specs.function_job(fn, [], is_open=True, options=self._options)
+                if isinstance(fn, types.FunctionType):
+                    self._pickled[fn] = None
+                else:
+                    prepared = replace(prepared, function=b"")
+                self._prepared = prepared
+            return self._prepared
+
+    def _sent_as(self, fn: Function, prepared: PreparedJob) -> object:
         """Returns what represents the function in a task's arguments: None for the job's own function."""
-        if fn is self._function and _steady(fn):
-            return None
         if isinstance(fn, str):
-            return None if fn == self._function else Reference(fn)
+            return None if fn and fn == prepared.spec.function else Reference(fn)
         if not isinstance(fn, types.FunctionType):
             return fn
-        pickled = self._pickled.get(fn)
-        if pickled is None:
-            pickled = self._pickled[fn] = Pickled(functions.dumps(fn))
-        return pickled
+        if fn not in self._pickled:
+            self._pickled[fn] = Pickled(functions.dumps(fn))
+        return self._pickled[fn]
 
-    def _cancel_unsent(self) -> None:
-        kept: list[_Call | None] = []
-        while True:
-            try:
-                call = self._queue.get_nowait()
-            except queue.Empty:
-                break
-            if call is None or not call.future.cancel():
-                kept.append(call)
-            else:
-                call.future.set_running_or_notify_cancel()
-        for call in kept:
-            self._queue.put(call)
+    def _finish_if_late(self) -> None:
+        """In an atexit handler nobody may come later to wait for the calls, and there may be no threads."""
+        if lifetime.is_late() or not self._job.has_thread:
+            self._job.flush()
+            self._client._stream.follow_here(lambda: not len(self._job.pending))
 
-    def _send_all(self) -> None:
-        """The sender thread."""
-        last = False
-        while not last:
-            batch, last = self._next_batch()
-            batch = [call for call in batch if call.future.set_running_or_notify_cancel()]
-            if not batch:
-                continue
-            try:
-                self._send(batch)
-            except Exception as error:  # any error belongs to the futures of these calls
-                for call in batch:
-                    call.future.fail(error)
-        try:
-            self._tasks.close()
-        except DepalmaError as error:
-            self._tasks.broken(error)
+    def _jobs(self) -> list[ExecutorJob]:
+        with self._lock:
+            return [self._job, *(job for sibling in self._siblings.values() for job in sibling._jobs())]
 
-    def _next_batch(self) -> tuple[list[_Call], bool]:
-        """Returns the calls to send next, at least one unless it is the end, and whether it is the end."""
-        call = self._queue.get()
-        batch: list[_Call] = []
-        size = 0
-        while call is not None:
-            batch.append(call)
-            size += len(call.data)
-            if len(batch) >= BATCH_CALLS or size >= BATCH_BYTES:
-                return batch, False
-            try:
-                call = self._queue.get_nowait()
-            except queue.Empty:
-                return batch, False
-        return batch, True
+    def _wait(self, jobs: list[ExecutorJob]) -> None:
+        for job in jobs:
+            job.flush()
+            job.pending.wait()
+        cancellations = self._client._cancellations
+        cancellations.wait()
+        for job in jobs:
+            if job.id in cancellations.refused:  # all that is left of it was cancelled here
+                cancellations.refused.discard(job.id)
+                job.cancel()
+        cancellations.wait()
+        if self._own_client:
+            self._client.close()
 
-    def _send(self, batch: list[_Call]) -> None:
-        arguments = [call.data for call in batch]
-        if self._tasks.job:
-            self._tasks.sent(self._client._run(calls.add_tasks(self._tasks.job, arguments)), batch)
-            return
-        assert self._function is not None
-        function = self._function
-        prepared = specs.function_job(function, arguments, is_open=True, options=self._options)
-        if not _steady(function):
-            prepared = specs.PreparedJob(prepared.spec, arguments=arguments)
-        session = self._client._stream.prepare()
-        submitted = self._client._run(calls.submit(prepared, session))
-        self._tasks.job = submitted.id
-        self._tasks.sent(0, batch)
-        self._client._stream.watch(submitted.id, self._tasks, session, submitted.master)
+    def _interrupt(self) -> None:
+        """Does what Ctrl-C does to the processes of a pool."""
+        jobs = self._jobs()
+        for job in jobs:
+            job.cancel()
+        if all(job.flush(_INTERRUPTED_S) for job in jobs):
+            self._client._cancellations.wait(_INTERRUPTED_S)
+
+    def _after_fork(self) -> None:
+        """The child's calls get a job of their own."""
+        closed = self._job.closed
+        self._begin()
+        if closed:
+            self._job.close()
 
 
-def _steady(fn: Function) -> bool:
-    """Returns whether the same object surely means the same call later: the object of a bound method may change."""
-    return isinstance(fn, (str, types.FunctionType))
+def _values(futures: deque[MapFuture], deadline: float | None) -> Iterator[Any]:
+    try:
+        while futures:
+            yield _take_first(futures, deadline)
+    finally:
+        _cancel(futures)
 
 
-class _Tasks:
-    """The sink of an executor's job: which future waits for which index."""
+def _take_first(futures: deque[MapFuture], deadline: float | None) -> Any:
+    value = futures[0].take(None if deadline is None else deadline - time.monotonic())
+    futures.popleft()
+    return value
 
-    def __init__(self, client: Client) -> None:
-        self.job = 0
-        self._client = client
-        self._changed = threading.Condition()
-        self._waiting: dict[int, TaskFuture] = {}
-        self._fetching: set[Future[Any]] = set()
-        self._unmatched: dict[int, TaskResult] = {}  #: results that arrived before the response that tells their index
-        self._error: Exception | None = None
 
-    def sent(self, first: int, batch: Sequence[_Call]) -> None:
-        """Notes that calls became tasks `first` and following."""
-        ready: list[tuple[TaskFuture, TaskResult]] = []
-        with self._changed:
-            for index, call in enumerate(batch, first):
-                call.future.job_id, call.future.index = self.job, index
-                result = self._unmatched.pop(index, None)
-                if result is None:
-                    self._waiting[index] = call.future
-                else:
-                    ready.append((call.future, result))
-            error = self._error
-        self._settle(ready)
-        if error is not None:
-            self.broken(error)
-
-    def deliver(self, results: Sequence[TaskResult]) -> None:
-        """Takes results."""
-        ready: list[tuple[TaskFuture, TaskResult]] = []
-        with self._changed:
-            for result in results:
-                future = self._waiting.get(result.task)
-                if future is None:
-                    self._unmatched[result.task] = result
-                else:
-                    ready.append((future, result))
-        self._settle(ready)
-
-    def _settle(self, ready: Sequence[tuple[TaskFuture, TaskResult]]) -> None:
-        for future, result in ready:
-            future.settle(self.job, result, self._client._with_data, original=True)
-        with self._changed:
-            for _, result in ready:
-                self._waiting.pop(result.task, None)
-            fetching = [future for future, _ in ready if not future.done()]  # large results are on their way
-            self._fetching.update(fetching)
-            self._changed.notify_all()
-        for waiting in fetching:
-            waiting.add_done_callback(self._fetched)
-
-    def _fetched(self, future: Future[Any]) -> None:
-        with self._changed:
-            self._fetching.discard(future)
-            self._changed.notify_all()
-
-    def ended(self, state: str) -> None:
-        """Fails the futures that are left: the job is over."""
-        self.broken(DepalmaError(f"job {self.job} is {state} without an outcome of this call"))
-
-    def broken(self, error: Exception) -> None:
-        """Fails all pending futures: no more results will come."""
-        with self._changed:
-            self._error = error
-            waiting, self._waiting = self._waiting, {}
-            self._changed.notify_all()
-        for future in waiting.values():
-            if not future.done():
-                future.fail(error)
-
-    def close(self) -> None:
-        """Closes the job, if there is one."""
-        if self.job:
-            self._client._run(calls.close_job(self.job))
-
-    def wait(self) -> None:
-        """Returns when no call is left."""
-        with self._changed:
-            self._changed.wait_for(lambda: not self._waiting and not self._fetching)
+def _cancel(futures: deque[MapFuture]) -> None:
+    while futures:
+        futures.pop().cancel()  # the last first: a slot that becomes free finds nothing to start

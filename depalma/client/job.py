@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from depalma.client import calls
 from depalma.client.api_call import ApiCall, Caller
+from depalma.client.futures import R
 from depalma.client.job_methods import JobHandleMethods
 from depalma.client.job_results import JobResults
 from depalma.client.task_outcome import error_of, payload_data, unpack_outputs, value_of
@@ -88,7 +90,7 @@ class TaskHandle(TaskOutcome):
         return unpack_outputs(self._client._run(calls.output_files(self.id)), folder)
 
 
-class JobHandle(JobHandleMethods, Caller):
+class JobHandle(JobHandleMethods, Caller, Generic[R]):
     """A job of the cluster. Dropping the handle does not affect the job."""
 
     def __init__(
@@ -108,6 +110,10 @@ class JobHandle(JobHandleMethods, Caller):
 
     # ------------------------------------------------------------ results
 
+    @overload
+    def results(self, timeout: float | None = None, *, return_errors: Literal[False] = False) -> Iterator[R]: ...
+    @overload
+    def results(self, timeout: float | None = None, *, return_errors: bool) -> Iterator[R | Exception]: ...
     def results(self, timeout: float | None = None, *, return_errors: bool = False) -> Iterator[Any]:
         """Yields the values of all tasks in order of index, each as soon as it is there.
 
@@ -120,7 +126,7 @@ class JobHandle(JobHandleMethods, Caller):
         index = first
         while count is None or index < first + count:
             if index not in results.by_index:
-                results.wait(lambda at=index: results.ready(at), _left(deadline))  # type: ignore[misc]
+                self._await(results, partial(results.ready, index), deadline)
             result = results.at_index(index)
             if result is None:
                 if count is None:
@@ -140,7 +146,7 @@ class JobHandle(JobHandleMethods, Caller):
         position = 0
         while True:
             if position >= len(results.order):
-                results.wait(lambda at=position: results.arrived(at), _left(deadline))  # type: ignore[misc]
+                self._await(results, partial(results.arrived, position), deadline)
             result = results.at_position(position)
             if result is None:
                 return
@@ -179,8 +185,12 @@ class JobHandle(JobHandleMethods, Caller):
             self._view = yield from super()._latest_view()
         return self._view
 
+    def _await(self, results: JobResults, ready: Callable[[], bool], deadline: float | None) -> None:
+        self._client._stream.follow_here(lambda: ready() or _left(deadline) == 0)
+        results.wait(ready, _left(deadline))
+
     def _watched(self) -> JobResults:
-        if self._results is None:
+        if self._results is None or self._results.process != os.getpid():
             self._results = JobResults(self.id)
             self._client._stream.watch(self.id, self._results)
         return self._results

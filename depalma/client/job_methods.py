@@ -42,6 +42,12 @@ class JobMethods:
         return (yield from calls.cancel(ids_of(jobs)))
 
     @api_method
+    def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:
+        """Cancels single tasks, named like `"42.7"`; the rest of their jobs goes on. Returns those that were not over.
+        Errors: Rejected (unknown_job, unknown_task), nothing is cancelled."""
+        return (yield from calls.cancel_tasks(specs.several("tasks", tasks, str)))
+
+    @api_method
     def hold(self, *jobs: int | HasId) -> ApiCall[list[int]]:
         """Starts no further task of them; returns the ids of those that were not held. Running tasks go on."""
         return (yield from calls.change("hold", ids_of(jobs)))

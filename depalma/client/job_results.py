@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Sequence
 
@@ -14,6 +15,7 @@ class JobResults:
 
     def __init__(self, job: int, *, notify: Callable[[], None] | None = None) -> None:
         self.job = job
+        self.process = os.getpid()  #: a forked child gets nothing here
         self.by_index: dict[int, TaskResult] = {}
         self.order: list[TaskResult] = []
         self.state = ""  #: final state of the job; empty until then

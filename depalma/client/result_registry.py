@@ -139,12 +139,6 @@ class ResultRegistry:
                 for reader in entry.readers:
                     reader.sink.broken(error)
 
-    def after_fork(self) -> None:
-        """Replaces the locks in a forked child: threads that do not exist there may have held them."""
-        self._lock = threading.Lock()
-        for entry in self._entries.values():
-            entry.lock = threading.RLock()
-
     def _entry(self, job: int) -> _Entry:
         with self._lock:
             return self._entries.setdefault(job, _Entry())

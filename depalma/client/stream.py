@@ -10,8 +10,12 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
 
 from depalma.client import calls
+from depalma.client.background import start_thread
 from depalma.client.connections import FAILURES, ConnectionPool, HttpStream
 from depalma.client.result_registry import CursorGap, ResultRegistry, ResultSink
 from depalma.client.transport import new_key
@@ -24,6 +28,8 @@ IDLE_S = 30.0
 DOUBT_S = 10.0
 #: How long a first submission waits for the stream, which saves opening it twice.
 _PREPARE_S = 0.25
+#: Most jobs that a master takes when a stream is opened.
+_MAX_JOBS = 100_000
 
 
 class ResultStream:
@@ -42,7 +48,8 @@ class ResultStream:
         self._master = ""
         self._stream: HttpStream | None = None
         self._reopen = False
-        self._in_doubt: dict[int, float] = {}
+        self._in_doubt: deque[tuple[int, float]] = deque()  #: job and since when, oldest first
+        self._down_since: float | None = None
         self._used_at = time.monotonic()
         self._closed = False
 
@@ -53,13 +60,24 @@ class ResultStream:
         """The session of the stream that is open now; empty if there is none."""
         return self._session
 
+    @property
+    def down_s(self) -> float:
+        """For how long it has been trying in vain to open the stream."""
+        since = self._down_since
+        return 0.0 if since is None else time.monotonic() - since
+
+    def follow_here(self, until: Callable[[], bool]) -> None:
+        """Does the thread's work until a condition holds, if no thread could be started."""
+        if self._thread is None:
+            self._go_on(lambda: until() or not len(self.registry))
+
     def prepare(self) -> str:
         """Returns the session to name in a submission; opens the stream if there is none."""
         with self._changed:
             self._used_at = time.monotonic()
             if not self._session and self._generation == 0:
                 self._start()
-                self._changed.wait_for(lambda: self._session or self._closed, _PREPARE_S)
+                self._changed.wait_for(lambda: self._session or self._thread is None, _PREPARE_S)
             return self._session
 
     def watch(self, job: int, sink: ResultSink, session: str = "", master: str = "") -> None:
@@ -71,7 +89,7 @@ class ResultStream:
             closed = self._closed
             self._used_at = time.monotonic()
             if in_step and session and session == self._session and master == self._master:
-                self._in_doubt[job] = self._used_at
+                self._in_doubt.append((job, self._used_at))
             else:
                 self._ask_again()
             self._start()
@@ -81,8 +99,7 @@ class ResultStream:
 
     def _start(self) -> None:
         if self._thread is None and not self._closed:
-            self._thread = threading.Thread(target=self._run, name="depalma-results", daemon=True)
-            self._thread.start()
+            self._thread = start_thread(self._run, "depalma-results")
 
     def _ask_again(self) -> None:
         self._reopen = True
@@ -102,9 +119,9 @@ class ResultStream:
             thread.join(2.0)
 
     def after_fork(self) -> None:
-        """Resets the copy in a forked child: awaited results are requested again when the child waits or submits."""
+        """Resets the copy in a forked child: the parent's sinks get nothing here, or callbacks would run twice."""
         self._changed = threading.Condition()
-        self.registry.after_fork()
+        self.registry = ResultRegistry()
         self._thread, self._stream = None, None
         self._session, self._generation = "", 0
         self._id = new_key()
@@ -113,7 +130,7 @@ class ResultStream:
 
     def _run(self) -> None:
         try:
-            self._go_on()
+            self._go_on(lambda: False)
         except BaseException as error:
             # A bug must not leave futures pending for ever; its traceback is printed as that of any thread.
             with self._changed:
@@ -121,13 +138,13 @@ class ResultStream:
             self.registry.fail(DepalmaError(f"the stream of results ended: {error!r}"))
             raise
 
-    def _go_on(self) -> None:
+    def _go_on(self, enough: Callable[[], bool]) -> None:
         process = os.getpid()
         failing_since: float | None = None
-        while self._await_need() and os.getpid() == process:
+        while not enough() and self._await_need() and os.getpid() == process:
             began = time.monotonic()
             try:
-                self._follow()
+                self._follow(enough)
                 failing_since = None
             except NoLeader as error:
                 failing_since = failing_since or began
@@ -149,15 +166,21 @@ class ResultStream:
             self._changed.wait_for(lambda: self._closed or first or len(self.registry) or self._reopen)
             return not self._closed
 
-    def _follow(self) -> None:
+    def _follow(self, enough: Callable[[], bool]) -> None:
         """Opens the stream and reads it to its end."""
         with self._changed:
             self._generation += 1
             session = f"{self._id}.{self._generation}"
             self._reopen = False
             self._in_doubt.clear()
-        request = calls.results_request(session, self.registry.cursors())
+        cursors = self.registry.cursors()
+        if len(cursors) > _MAX_JOBS:  # the rest is asked for when it has been silent for long
+            self._in_doubt.extend((job, time.monotonic()) for job in islice(cursors, _MAX_JOBS, None))
+            cursors = dict(islice(cursors.items(), _MAX_JOBS))
+        request = calls.results_request(session, cursors)
+        self._down_since = self._down_since or time.monotonic()
         stream = self._connections.open_stream(request, deadline_s=self._connections.deadline_s)
+        self._down_since = None
         try:
             stream.read_timeout(SILENCE_S)
             with self._changed:
@@ -165,7 +188,7 @@ class ResultStream:
                     return
                 self._session, self._master, self._stream = session, stream.answer.master, stream
                 self._changed.notify_all()
-            self._read(stream)
+            self._read(stream, enough)
         except FAILURES:
             if not self._reopen:
                 self._connections.endpoints.unreachable(stream.url, time.monotonic())
@@ -175,9 +198,9 @@ class ResultStream:
                 self._session, self._stream = "", None
             stream.close()
 
-    def _read(self, stream: HttpStream) -> None:
+    def _read(self, stream: HttpStream, enough: Callable[[], bool]) -> None:
         reader = FrameReader()
-        while True:
+        while not enough():
             data = stream.read()
             if not data:
                 return
@@ -196,9 +219,9 @@ class ResultStream:
     def _doubtful(self, now: float) -> bool:
         """Returns whether a job that was added through its session only has been silent for long; drops those that were
         not."""
-        for job, since in list(self._in_doubt.items()):
-            if job not in self.registry or self.registry.cursor(job):
-                del self._in_doubt[job]
-            elif now - since > DOUBT_S:
-                return True
+        while self._in_doubt:
+            job, since = self._in_doubt[0]
+            if job in self.registry and not self.registry.cursor(job):
+                return now - since > DOUBT_S
+            self._in_doubt.popleft()
         return False

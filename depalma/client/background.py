@@ -1,0 +1,80 @@
+"""The client's threads, which also work while the program ends.
+
+`ThreadPoolExecutor` refuses work in atexit handlers, and cannot even be imported there. Early releases of Python 3.12
+start no thread at all then: the work is done by whoever asks for it.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable
+
+
+class _ClientThread(threading.Thread):
+    """A thread of a client."""
+
+
+def start_thread(work: Callable[[], None], name: str) -> threading.Thread | None:
+    """Returns a daemon thread that does the work; None if the interpreter starts no more threads."""
+    thread = _ClientThread(target=work, name=name, daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:
+        return None
+    return thread
+
+
+def in_background() -> bool:
+    """Returns whether a client's thread runs this, in a future's callback: it must not wait for other futures."""
+    return isinstance(threading.current_thread(), _ClientThread)
+
+
+class ThreadPool:
+    """Begins work in order, in up to `size` threads that live only while there is some."""
+
+    def __init__(self, size: int, name: str) -> None:
+        self._size = size
+        self._name = name
+        self._changed = threading.Condition()
+        self._queue: deque[Callable[[], None]] = deque()
+        self._threads = 0
+        self._closed = False
+
+    def submit(self, work: Callable[[], None]) -> None:
+        """Has the work done. Errors: RuntimeError after `shutdown`."""
+        with self._changed:
+            if self._closed:
+                raise RuntimeError("the client is closed")
+            self._queue.append(work)
+            if self._threads >= self._size:
+                return
+            self._threads += 1
+        if start_thread(self._work, self._name) is None:
+            self._work()
+
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Returns whether all work was done in time."""
+        with self._changed:
+            return self._changed.wait_for(lambda: not self._threads, timeout_s)
+
+    def shutdown(self, wait: bool = True) -> None:
+        """Takes no more work."""
+        self._closed = True
+        if wait:
+            self.wait()
+
+    def _work(self) -> None:
+        while True:
+            with self._changed:
+                if not self._queue:
+                    self._threads -= 1
+                    self._changed.notify_all()
+                    return
+                work = self._queue.popleft()
+            try:
+                work()
+            except BaseException:  # a bug, or sys.exit in a callback: others wait for the rest
+                sys.excepthook(*sys.exc_info())
+            del work

@@ -1,0 +1,255 @@
+"""The open job of an executor: sends calls to it as tasks, and gives results to their futures.
+
+A thread sends all calls that were submitted since its last request as one; a single call is sent at once, and under
+load batches grow by themselves. Nothing here refers to the `Executor`, so that one that is dropped ends its job.
+"""
+
+from __future__ import annotations
+
+import logging
+import queue
+import threading
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from depalma.client import calls, lifetime
+from depalma.client.background import start_thread
+from depalma.client.futures import PendingFutures, TaskFuture
+from depalma.client.specs import PreparedJob
+from depalma.client.wire import TaskResult
+from depalma.errors import DepalmaError, NoLeader, Rejected
+from depalma.model import MAX_TASKS
+
+if TYPE_CHECKING:
+    from depalma.client.client import Client
+
+log = logging.getLogger("depalma")
+
+BATCH_CALLS = 1000
+BATCH_BYTES = 1024 * 1024
+
+
+class Call(Struct, gc=False):
+    """A submitted call that is not sent yet."""
+
+    future: TaskFuture
+    data: bytes
+    job: PreparedJob  #: without tasks; a call with another one than the call before begins a new job
+
+
+class _Mark(Struct):
+    """A place in the queue: `reached` is set when all before it is sent."""
+
+    reached: threading.Event
+    close: bool = False  #: the job is closed here
+    last: bool = False
+
+
+class ExecutorJob:
+    """The job that takes an executor's calls. When it can take no more, and was not cancelled, another follows."""
+
+    def __init__(self, client: Client) -> None:
+        self.id = 0
+        self.pending = PendingFutures()
+        self.closed = False
+        self._client = client
+        self._lock = threading.RLock()  # the garbage collector may close it
+        self._queue: queue.SimpleQueue[Call | _Mark] = queue.SimpleQueue()
+        self._sender: threading.Thread | None = None
+        self._all_sent = threading.Event()
+        self._tasks: _Tasks | None = None  #: of the job that is open
+        self._cancelled = False
+
+    def add(self, call: Call) -> None:
+        """Has a call sent. Errors: RuntimeError after `close`."""
+        with self._lock:
+            if self.closed:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            self.pending.add(call.future)
+            self._queue.put(call)
+            if self._sender is None:
+                self._sender = start_thread(self._send_all, "depalma-sender")
+
+    @property
+    def has_thread(self) -> bool:
+        """Whether calls are sent without `flush`."""
+        return self._sender is not None
+
+    def flush(self, timeout_s: float | None = None, *, close: bool = False) -> bool:
+        """Returns whether all calls so far were sent in time. With `close`, later ones begin a new job."""
+        with self._lock:
+            reached = self._all_sent if self.closed else threading.Event()
+            if not self.closed:
+                self._put_mark(_Mark(reached, close))
+        return self._sender is not threading.current_thread() and reached.wait(timeout_s)
+
+    def close(self) -> None:
+        """Takes no more calls; the job is closed when all are sent."""
+        if self.pending.of_parent:
+            return
+        with self._lock:
+            if not self.closed:
+                self.closed = True
+                self._put_mark(_Mark(self._all_sent, close=True, last=True))
+
+    def cancel(self) -> None:
+        """Cancels the job and all futures."""
+        self._cancelled = True
+        self.close()
+        if self.id:
+            self._client._cancel_soon(self.id)
+        self.pending.cancel()
+
+    def cancel_task(self, job: int, task: int) -> None:
+        """Has the task of a cancelled future cancelled."""
+        if not self._cancelled or job != self.id:
+            self._client._cancel_soon(job, task)
+
+    def _put_mark(self, mark: _Mark) -> None:
+        self._queue.put(mark)
+        while self._sender is None and not mark.reached.is_set():
+            self._send_next()
+
+    # ------------------------------------------------------------ the thread
+
+    def _send_all(self) -> None:
+        while self._send_next():
+            pass
+
+    def _send_next(self) -> bool:
+        """Waits for calls, and sends those that are there. Returns whether more may come."""
+        batch: list[Call] = []
+        size = 0
+        while True:
+            item = self._queue.get()
+            if isinstance(item, _Mark):
+                self._send(batch)
+                if item.close:
+                    self._close_job()
+                item.reached.set()
+                return not item.last
+            if batch and item.job is not batch[0].job:
+                self._send(batch)
+                batch, size = [], 0
+            if not item.future.done():
+                batch.append(item)
+                size += len(item.data)
+            if len(batch) >= BATCH_CALLS or size >= BATCH_BYTES or self._queue.empty():
+                self._send(batch)
+                return True
+
+    def _send(self, batch: list[Call]) -> None:
+        try:
+            if batch and not self._add_to_job(batch):
+                self._begin_job(batch)
+        except BaseException as error:  # any error belongs to the futures of these calls
+            failed = [call.future for call in batch]
+            if isinstance(error, NoLeader):  # the rest would wait as long again, batch by batch
+                failed = self.pending.unsent()
+            if self.closed or lifetime.ending:  # perhaps nobody looks at them
+                log.warning("depalma: submitting failed for %d of the calls: %s", len(failed), error)
+            for future in failed:
+                future.fail(error)
+
+    def _add_to_job(self, batch: list[Call]) -> bool:
+        """Returns False if the calls need a new job."""
+        tasks = self._tasks
+        if tasks is None:
+            return False
+        if tasks.prepared is not batch[0].job or tasks.unwatched or tasks.count + len(batch) > MAX_TASKS:
+            self._close_job()
+            return False
+        try:
+            first = self._client._run(calls.add_tasks(tasks.job, [call.data for call in batch]))
+        except Rejected as error:
+            # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
+            if error.code == "unknown_job" or (error.code == "job_closed" and not self._was_cancelled(tasks.job)):
+                self._tasks = None
+                return False
+            raise
+        tasks.sent(first, batch)
+        return True
+
+    def _was_cancelled(self, job: int) -> bool:
+        return self._client._run(calls.job(job)).reason.startswith("cancelled")
+
+    def _begin_job(self, batch: list[Call]) -> None:
+        client, empty = self._client, batch[0].job
+        prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
+        session = client._stream.prepare()
+        submitted = client._run(calls.submit(prepared, session))
+        self.id = submitted.id
+        if self._cancelled:
+            client._cancel_soon(self.id)
+        self._tasks = _Tasks(client, submitted.id, empty)
+        self._tasks.sent(0, batch)
+        client._stream.watch(submitted.id, self._tasks, session, submitted.master)
+
+    def _close_job(self) -> None:
+        tasks, self._tasks = self._tasks, None
+        if tasks is None or self._cancelled:
+            return
+        try:
+            self._client._run(calls.close_job(tasks.job))
+        except DepalmaError as error:  # results still come, and the cluster closes an idle job by itself
+            log.info("job %d was not closed: %s", tasks.job, error)
+
+
+class _Tasks:
+    """The sink of one job: which future waits for which index."""
+
+    def __init__(self, client: Client, job: int, prepared: PreparedJob) -> None:
+        self.job = job
+        self.prepared = prepared
+        self.count = 0
+        self.unwatched = False  #: the job lives, but its results do not come here any more
+        self._client = client
+        self._lock = threading.Lock()
+        self._waiting: dict[int, TaskFuture] = {}
+        self._unmatched: dict[int, TaskResult] = {}  #: results that arrived before the response that tells their index
+        self._error: Exception | None = None
+
+    def sent(self, first: int, batch: Sequence[Call]) -> None:
+        """Notes that calls became tasks `first` and following."""
+        futures = {index: call.future for index, call in enumerate(batch, first)}
+        for index, future in futures.items():
+            future._became(self.job, index)
+        with self._lock:
+            self.count = first + len(batch)
+            early = [(futures.pop(task), result) for task, result in self._unmatched.items() if task in futures]
+            self._unmatched.clear()
+            self._waiting.update(futures)
+            error = self._error
+        for future, result in early:
+            future.settle(self.job, result, self._client._with_data, original=True)
+        if error is not None:
+            self._fail(error)
+
+    def deliver(self, results: Sequence[TaskResult]) -> None:
+        """Takes results."""
+        for result in results:
+            with self._lock:
+                future = self._waiting.pop(result.task, None)
+                if future is None:
+                    self._unmatched[result.task] = result
+                    continue
+            future.settle(self.job, result, self._client._with_data, original=True)
+
+    def ended(self, state: str) -> None:
+        """Fails the futures that are left: the job is over."""
+        self._fail(DepalmaError(f"job {self.job} is {state} without an outcome of this call"))
+
+    def broken(self, error: Exception) -> None:
+        """Fails all pending futures: no more results will come."""
+        self.unwatched = True
+        self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        with self._lock:
+            self._error = error
+            waiting, self._waiting = self._waiting, {}
+        for future in waiting.values():
+            future.fail(error)

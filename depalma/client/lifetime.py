@@ -1,0 +1,147 @@
+"""The open clients of this process, and what becomes of them when it forks or ends.
+
+A program that ends waits for its futures, as with the standard executors. Like them it does so before the atexit
+handlers run, which remove folders and stop local clusters; and once more among these, for what they have submitted.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import itertools
+import os
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Collection, Iterator
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+if TYPE_CHECKING:
+    from depalma.client.client import Client
+
+T = TypeVar("T")
+#: A program that waits at its end says so after this time, …
+ANNOUNCE_S = 2.0
+#: … and waits this long for a master that closes or cancels its jobs.
+LAST_WORDS_S = 3.0
+
+
+class WeakList(Generic[T]):
+    """Objects that live, oldest first. Unlike a `WeakSet` it can be read while another thread adds to it."""
+
+    def __init__(self) -> None:
+        self._numbers = itertools.count()
+        self._references: dict[int, weakref.ref[T]] = {}
+
+    def add(self, value: T) -> None:
+        """Appends an object."""
+        number, references = next(self._numbers), self._references
+        references[number] = weakref.ref(value, lambda _: references.pop(number, None))
+
+    def __iter__(self) -> Iterator[T]:
+        return iter([value for reference in self._references.copy().values() if (value := reference()) is not None])
+
+
+clients: WeakList[Client] = WeakList()
+ending = False  #: the program's own code is over
+
+
+def open_clients() -> list[Client]:
+    """Returns the clients that are not closed, oldest first."""
+    return [client for client in clients if not client._closed]
+
+
+def is_late() -> bool:
+    """Returns whether this is an atexit handler: nothing may come after it that sends what it leaves."""
+    return ending and threading.current_thread() is threading.main_thread()
+
+
+def send_all() -> None:
+    """Sends all that was submitted and closes executors' jobs, for a process that may end without Python's help."""
+    for client in open_clients():
+        client._flush(None, close_jobs=True)
+        client._cancellations.wait()
+
+
+def cluster_stopped(masters: Collection[str]) -> None:
+    """Notes that this program has stopped a cluster: its end does not wait for it."""
+    for client in open_clients():
+        if not set(masters).isdisjoint(client.endpoints.urls):
+            client._given_up = True
+
+
+def _at_end() -> None:
+    global ending
+    ending = True
+    awaited = [client for client in open_clients() if not client._given_up]
+    # A notebook that is restarted is killed if it lingers, and at a prompt the last error may be long ago.
+    interactive = hasattr(sys, "ps1")
+    interrupted = not interactive and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+    try:
+        if not interrupted:
+            _wait(awaited, for_results=not _is_notebook())
+    except KeyboardInterrupt:
+        interrupted = True
+    with contextlib.suppress(KeyboardInterrupt):
+        for client in awaited:
+            if interrupted:
+                _interrupt(client)
+            if not client._flush(LAST_WORDS_S, close_jobs=True) or not client._cancellations.wait(LAST_WORDS_S):
+                client._given_up = True
+
+
+def _wait(awaited: list[Client], *, for_results: bool) -> None:
+    announce_at = time.monotonic() + ANNOUNCE_S
+    for client in awaited:
+        while pending := [futures for futures in client._pending() if len(futures)]:
+            if client._flush(0.1):
+                if not for_results:
+                    break
+                if client._stream.down_s > client._connections.deadline_s:
+                    _say(f"no master answers; not waiting for {_calls([client])}, which the cluster has")
+                    client._given_up = True
+                    break
+            if not pending[0].wait(0.1) and time.monotonic() > announce_at:
+                _say(f"waiting for {_calls(awaited)} before the program ends (Ctrl-C: do not wait)")
+                announce_at = float("inf")
+
+
+def _interrupt(client: Client) -> None:
+    client._given_up = True
+    for job in client._executor_jobs:
+        if len(job.pending):
+            job.cancel()
+    if left := len(client._single_calls.pending):
+        _say(f"jobs of client.submit go on ({left}); `depalmactl jobs` lists them")
+
+
+def _is_notebook() -> bool:
+    ipython = sys.modules.get("IPython")
+    return ipython is not None and hasattr(ipython.get_ipython(), "kernel")
+
+
+def _calls(awaited: list[Client]) -> str:
+    count = sum(len(futures) for client in awaited for futures in client._pending())
+    return f"{count:,} call{'' if count == 1 else 's'}"
+
+
+def _say(text: str) -> None:
+    with contextlib.suppress(OSError, ValueError, AttributeError):  # stderr is closed, or there is none
+        sys.stderr.write(f"depalma: {text}\n")
+        sys.stderr.flush()
+
+
+def _after_fork() -> None:
+    for client in open_clients():
+        client._after_fork()
+
+
+atexit.register(_at_end)
+try:
+    # What concurrent.futures uses. Children of multiprocessing run these, and no atexit handlers.
+    threading._register_atexit(_at_end)  # type: ignore[attr-defined]
+except RuntimeError:  # first imported by an atexit handler
+    ending = True
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,79 @@
+"""Finds mistakes with options at the call that makes them, where the cluster would find them later or not at all."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from typing import Any
+
+from depalma.client import functions, specs
+from depalma.client.functions import Function
+from depalma.client.specs import JobOptions, bad_option
+
+_OPTIONS = frozenset(JobOptions.__annotations__)
+_SET_UP = "workers belong to the cluster, not to one executor: set up in the function, or pass env={…}"
+#: Options of the standard executors, and what to do instead.
+_INSTEAD = {
+    "initializer": _SET_UP,
+    "initargs": _SET_UP,
+    "max_tasks_per_child": "isolate=True gives each call a new process",
+    "thread_name_prefix": "name=… names the job",
+}
+_KINDS: dict[str, tuple[tuple[type, ...], str]] = {
+    "int": ((int,), "a whole number"),
+    "float": ((int, float), "a number"),
+    "bool": ((bool,), "True or False"),
+    "str": ((str,), "a text"),
+}
+_MAY_BE_NEGATIVE = frozenset({"priority", "code_index", "timeout_retries", "lost_retries"})
+
+
+def of_executor(options: JobOptions, max_workers: int | None) -> JobOptions:
+    """Returns the options of an executor's job, which is made only later. Errors: TypeError, ValueError."""
+    given: Any = dict(options)
+    for name, instead in _INSTEAD.items():
+        if given.pop(name, None):  # libraries pass on the defaults
+            raise TypeError(f"unknown option {name!r}; {instead}")
+    specs.fields(given, ("max_workers",))
+    for name, value in given.items():
+        if value is not None:
+            _check(name, value)
+    if max_workers is not None:
+        if not hasattr(max_workers, "__index__") or max_workers <= 0:
+            raise ValueError(f"max_workers must be greater than 0, and a whole number; {max_workers!r} given")
+        given["max_running"] = int(max_workers)
+    checked: JobOptions = given
+    return checked
+
+
+def _check(name: str, value: Any) -> None:
+    annotation = JobOptions.__annotations__[name].__forward_arg__
+    if annotation not in _KINDS:
+        return
+    kinds, allowed = _KINDS[annotation]
+    if not isinstance(value, kinds) or (isinstance(value, bool) and bool not in kinds):
+        raise bad_option(name, value, allowed)
+    if isinstance(value, int | float) and not value >= 0 and name not in _MAY_BE_NEGATIVE:
+        raise bad_option(name, value, f"{allowed} that is not negative")
+
+
+def of_call(fn: Function, keywords: Mapping[str, object]) -> None:
+    """Refuses `submit(f(x))` and `submit(f, x, cpus=2)`. Errors: TypeError."""
+    if isinstance(fn, str):
+        return
+    if not callable(fn):
+        raise TypeError(f"a function is needed, not {type(fn).__name__}: write submit(f, x), not submit(f(x))")
+    if not keywords or _OPTIONS.isdisjoint(keywords):
+        return
+    try:
+        parameters = inspect.signature(fn, follow_wrapped=False).parameters
+    except (TypeError, ValueError):  # it does not tell what it takes
+        return
+    if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
+        return
+    for name in keywords:
+        if name in _OPTIONS and name not in parameters:
+            raise TypeError(
+                f"{functions.display_name(fn)}() takes no {name!r}, and submit passes all keywords to the function; "
+                f"for the option: client.executor({name}=…).submit(…)"
+            )

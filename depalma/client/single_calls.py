@@ -1,0 +1,149 @@
+"""Sends the calls of `Client.submit`, each a job of its own.
+
+A call is sent by its caller, who gets its errors, and has its job when `submit` returns. That costs a commit each, so
+a thread that submits in a tight loop does not wait: its calls go together, as a graph without edges. Whatever could
+tell the difference waits for them first: `future.job_id`, any other request of the client, `close`, the program's end.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from functools import partial
+
+from depalma.client import api_call, calls
+from depalma.client.background import ThreadPool
+from depalma.client.connections import ConnectionPool
+from depalma.client.futures import LoneFuture, PendingFutures
+from depalma.client.specs import PreparedJob
+from depalma.client.stream import ResultStream
+from depalma.client.transport import FORGOTTEN
+from depalma.errors import Rejected
+
+log = logging.getLogger("depalma")
+
+#: A burst begins after so many calls of one thread, each within BURST_GAP_S of the one before.
+BURST_CALLS = 10
+BURST_GAP_S = 0.05
+#: One batch is on its way and one is filled; then `submit` waits.
+BATCH_CALLS = 250
+BATCH_BYTES = 512 * 1024
+
+_Call = tuple[PreparedJob, LoneFuture]
+
+
+class _Batch:
+    """Calls that go in one request."""
+
+    def __init__(self) -> None:
+        self.calls: list[_Call] = []
+        self.size_bytes = 0
+        self.taken = False
+        self.answered = threading.Event()
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.calls) >= BATCH_CALLS or self.size_bytes >= BATCH_BYTES
+
+
+class _Streak(threading.local):
+    """The calls that this thread has made in quick succession."""
+
+    calls = 0
+    last_at = 0.0
+
+
+class SingleCalls:
+    """The single calls of one client."""
+
+    def __init__(self, connections: ConnectionPool, stream: ResultStream) -> None:
+        self.pending = PendingFutures()
+        self._connections = connections
+        self._stream = stream
+        self._streak = _Streak()
+        self._changed = threading.Condition()
+        self._newest: _Batch | None = None  #: None: all are answered
+        self._sender = ThreadPool(1, "depalma-submit")
+        # Callbacks do not run in the sender: they may need a lock whose holder waits for it.
+        self._notifier = ThreadPool(1, "depalma-submitted")
+
+    def submit(self, prepared: PreparedJob, future: LoneFuture, *, at_once: bool) -> None:
+        """Makes the job of a future. Errors, unless the call is part of a burst: NoLeader, Rejected."""
+        streak = self._streak
+        if self._newest is None and time.monotonic() - streak.last_at > BURST_GAP_S:
+            streak.calls = 0
+        overlaps = len(self.pending) > 0  # who waits for each result gains nothing
+        size_bytes = len(prepared.function) + sum(map(len, prepared.arguments or ()))
+        if overlaps and streak.calls >= BURST_CALLS and size_bytes < BATCH_BYTES and not at_once:
+            self._enqueue((prepared, future), size_bytes)
+        else:
+            self.flush()
+            session = self._stream.prepare()
+            self.watch(future, api_call.run(calls.submit(prepared, session), self._connections.call), session)
+        streak.calls += 1
+        streak.last_at = time.monotonic()
+
+    def watch(self, future: LoneFuture, submitted: calls.Submitted, session: str) -> None:
+        """Lets a future wait for its job."""
+        future.job_id = submitted.id
+        self.pending.add(future)
+        self._stream.watch(submitted.id, future, session, submitted.master)
+        self._stream.follow_here(future.done)
+
+    def flush(self, timeout_s: float | None = None) -> bool:
+        """Returns whether all calls so far were answered in time."""
+        batch = self._newest
+        return batch is None or batch.answered.wait(timeout_s)
+
+    def _enqueue(self, call: _Call, size_bytes: int) -> None:
+        with self._changed:
+            while (batch := self._newest) is not None and not batch.taken and batch.is_full:
+                self._changed.wait()
+            if batch is None or batch.taken:
+                batch = self._newest = _Batch()
+            call[1]._answered = batch.answered
+            batch.calls.append(call)
+            batch.size_bytes += size_bytes
+            self.pending.add(call[1])
+            if len(batch.calls) == 1:
+                self._sender.submit(partial(self._send, batch))
+
+    def _send(self, batch: _Batch) -> None:
+        with self._changed:
+            batch.taken = True
+            self._changed.notify_all()
+        try:
+            self._send_together(batch.calls)
+        finally:
+            with self._changed:
+                if self._newest is batch:
+                    self._newest = None
+            batch.answered.set()
+
+    def _send_together(self, batch: list[_Call]) -> None:
+        futures = [future for _, future in batch]
+        session = self._stream.prepare()
+        try:
+            jobs = api_call.run(calls.submit_many([prepared for prepared, _ in batch], session), self._connections.call)
+        except Exception as error:  # any error belongs to the futures of these calls
+            self._streak = _Streak()  # the next call waits for its answer, and raises
+            if isinstance(error, Rejected) and len(batch) > 1 and error.code != FORGOTTEN:
+                for call in batch:  # nothing was done, and perhaps only one is to blame
+                    self._send_together([call])
+                return
+            log.warning("depalma: submitting failed for %d of the calls: %s", len(batch), error)
+            self._notifier.submit(partial(_fail, futures, error))
+            return
+        for future, job in zip(futures, jobs, strict=True):
+            future.job_id = job.id
+        self._notifier.submit(partial(self._watch_all, futures, session, jobs[0].master))
+
+    def _watch_all(self, futures: list[LoneFuture], session: str, master: str) -> None:
+        for future in futures:
+            self._stream.watch(future.job_id, future, session, master)
+
+
+def _fail(futures: list[LoneFuture], error: Exception) -> None:
+    for future in futures:
+        future.fail(error)
