@@ -1,0 +1,82 @@
+// Single requests, to the master that the socket has found.
+
+import { useLayoutEffect, useRef, useState } from "./html.js";
+import { errorOf, session, status } from "./live.js";
+import { withQuery } from "./router.js";
+
+const PATIENCE_MS = 20_000;
+const RETRY_MS = 250;
+
+/** Returns `{response, content}`, or null if no whole answer came. */
+async function attempt(path, options) {
+  const origin = status.value.origin ?? location.origin;
+  const stop = new AbortController();
+  const moved = (changed) => changed.origin && changed.origin !== origin && stop.abort();
+  const timer = setTimeout(() => stop.abort(), 3 * PATIENCE_MS);
+  status.listeners.add(moved);
+  try {
+    const response = await fetch(origin + path, { ...options, cache: "no-store", signal: stop.signal });
+    clearTimeout(timer);
+    return { response, content: await response.arrayBuffer() };
+  } catch {
+    return null;
+  } finally {
+    clearTimeout(timer);
+    status.listeners.delete(moved);
+  }
+}
+
+const decode = (content) => JSON.parse(new TextDecoder().decode(content));
+
+function refusal(method, answer) {
+  if (answer?.response.headers.get("Content-Type")?.includes("problem+json")) return errorOf(decode(answer.content));
+  if (answer) return new Error(`The answer was HTTP ${answer.response.status}, and not from a master.`);
+  return new Error(`No master answers.${method === "GET" ? "" : " The change may or may not have been made."}`);
+}
+
+/** Repeats the request through a fail-over; a change happens once. Returns `{response, content}`. */
+export async function request(method, path, body, token = session.value?.token) {
+  const headers = token ? { Authorization: `Bearer ${token}` } : {};
+  if (method !== "GET") headers["Idempotency-Key"] = crypto.getRandomValues(new Uint32Array(4)).join("x");
+  if (body) headers["Content-Type"] = "application/json";
+  const deadline = performance.now() + PATIENCE_MS;
+  for (;;) {
+    const answer = await attempt(path, { method, headers, body: body && JSON.stringify(body) });
+    if (answer?.response.ok) return answer;
+    if ((answer && answer.response.status !== 503) || performance.now() > deadline) throw refusal(method, answer);
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+  }
+}
+
+export const call = async (...what) => decode((await request(...what)).content);
+export const get = (route, query) => call("GET", withQuery(route, query));
+export const post = (path, body) => call("POST", path, body);
+
+/**
+ * Like `useView`, for what is read once, and again when `version` changes. One request is under way at a time,
+ * and the next asks for the latest query: dragging sends no more than the masters answer.
+ */
+export function useFetched(route, query, version) {
+  const path = route && withQuery(route, query);
+  const [seen, setSeen] = useState({});
+  const busy = useRef(false);
+  useLayoutEffect(() => {
+    if (!path || busy.current || (seen.path === path && seen.version === version)) return;
+    busy.current = true;
+    const done = (answer) => {
+      busy.current = false;
+      setSeen({ ...answer, route, path, version });
+    };
+    get(path).then((data) => done({ data }), (error) => done({ error }));
+  });
+  return route && seen.route === route ? { ...seen, pending: seen.path !== path } : {};
+}
+
+/** Hands bytes to the browser as a download, never as something to show. */
+export function saveFile(name, parts) {
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  link.download = name;
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+}

@@ -1,0 +1,58 @@
+// Numbers, sizes and times for people, and back. Times are seconds since the epoch, shown in the chosen zone.
+
+import { zone } from "./preferences.js";
+
+export const NOTHING = "–";
+const NUMBERS = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const SECONDS = { d: 86400, h: 3600, m: 60, s: 1 };
+
+export const number = (value) => (value == null ? NOTHING : NUMBERS.format(value));
+export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const percent = (value) => `${Math.round(value)}%`;
+export const sum = (values) => values.reduce((total, value) => total + value, 0);
+export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+export function size(bytes) {
+  const power = Math.min(5, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${number(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+}
+
+export function duration(seconds) {
+  if (seconds == null) return NOTHING;
+  if (seconds <= 0) return "0s";
+  if (seconds < 1) return `${Math.round(seconds * 1000)}ms`;
+  if (seconds < 10) return `${number(seconds)}s`;
+  const units = Object.entries(SECONDS).filter(([, length]) => length <= seconds);
+  const [[large, largeLength], [small, smallLength] = []] = units;
+  const rest = Math.floor((seconds % largeLength) / smallLength);
+  return `${Math.floor(seconds / largeLength)}${large}${rest ? ` ${rest}${small}` : ""}`;
+}
+
+/** Returns `2026-12-24 18:30:00`. */
+export function dateTime(at) {
+  const date = new Date(at * 1000);
+  const shown = new Date(date - (zone.value === "UTC" ? 0 : date.getTimezoneOffset() * 60_000));
+  return at == null || isNaN(shown) ? NOTHING : shown.toISOString().slice(0, -5).replace("T", " ");
+}
+
+/** Like `dateTime`, without the date if that is today's. */
+export const time = (at) => dateTime(at).replace(dateTime(Date.now() / 1000).slice(0, 11), "");
+
+export const isoTime = (at) => new Date(at * 1000).toJSON()?.replace(/\.\d+/, "");
+
+/** Returns the time of what a `datetime-local` field holds. */
+export const parseDateTime = (text) => new Date(zone.value === "UTC" ? `${text}Z` : text) / 1000;
+
+export function parseDuration(text) {
+  if (/^\d+(\.\d+)?$/.test(text)) return Number(text);
+  if (!/^(\d+(\.\d+)?[dhms])+$/.test(text)) throw new Error(`“${text}” is not a time. Write it like 90s, 15m or 1h30m.`);
+  return sum(Array.from(text.matchAll(/([\d.]+)(\w)/g), ([, amount, unit]) => amount * SECONDS[unit]));
+}
+
+export function parseSize(text) {
+  const match = /^(\d+(?:\.\d+)?)(?:([KMGT])i?)?B?$/i.exec(text);
+  if (!match) throw new Error(`“${text}” is not a size. Write it like 500M or 2G.`);
+  return Math.round(match[1] * 1024 ** (match[2] ? "KMGT".indexOf(match[2].toUpperCase()) + 1 : 0));
+}
+
+export const parseList = (text) => text.split(",").map((word) => word.trim()).filter(Boolean);

@@ -1,0 +1,99 @@
+// This tab's end of the socket (socket/hub.js): the sign-in, the state of the connection, and views that stay current.
+
+import { useLayoutEffect, useState } from "./html.js";
+import { withQuery } from "./router.js";
+import { Store } from "./store.js";
+
+const WORKER = "/ui/static/socket/worker.js";
+// Not a cookie: those are sent to every port of a machine, where anybody's task may listen.
+const TOKEN_KEY = "depalma.token";
+
+/** `{token, reason}`; null until the hub has answered. */
+export const session = new Store(null);
+/** `{live, unreachable, leader, master, origin, at, liveAt}` */
+export const status = new Store({ live: false });
+export const paused = new Store(false);
+
+const watched = new Map(); // path → Store of {data, error}
+let port = null;
+let clockOffset = 0;
+
+/** Returns the time by the masters' clock. */
+export const now = () => Date.now() / 1000 + clockOffset;
+
+export const errorOf = (problem) => Object.assign(new Error(problem.detail), problem);
+
+function receive({ data: message }) {
+  if (message.session && message.session.token !== session.value?.token) {
+    sessionStorage.setItem(TOKEN_KEY, message.session.token);
+    session.set(message.session);
+  }
+  if (message.status) {
+    if (message.status.live) clockOffset = message.status.at - Date.now() / 1000;
+    document.documentElement.dataset.live = message.status.live;
+    status.set(message.status);
+  }
+  const view = watched.get(message.path);
+  if (!view || (message.problem?.status === 503 && view.value.data)) return;
+  view.set({ data: message.data, error: message.problem && errorOf(message.problem) });
+  if (paused.value) announce();
+}
+
+/** Tells the hub what is on the screen. A hidden or paused tab costs the masters nothing. */
+function announce() {
+  const resting = document.hidden || paused.value;
+  const paths = [...watched].filter(([, view]) => !resting || !view.value.data).map(([path]) => path);
+  port?.postMessage({ paths });
+}
+
+/** Connects to the hub; `token` is that of a sign-in that has just happened. */
+export function connect(token) {
+  const use = (given) => {
+    port = given;
+    port.onmessage = receive;
+    port.postMessage(token ? { token } : { stored: sessionStorage.getItem(TOKEN_KEY) });
+    announce();
+  };
+  const ownHub = async () => {
+    const { port1, port2 } = new MessageChannel();
+    (await import("../socket/hub.js")).attach(port1);
+    use(port2);
+  };
+  if (globalThis.SharedWorker) {
+    const policy = globalThis.trustedTypes?.createPolicy("depalma", { createScriptURL: () => WORKER });
+    const worker = new SharedWorker(policy?.createScriptURL("") ?? WORKER, { type: "module" });
+    worker.onerror = ownHub;
+    use(worker.port);
+  } else ownHub();
+  paused.listeners.add(announce);
+  addEventListener("visibilitychange", announce);
+  addEventListener("pagehide", () => port?.postMessage({ paths: [] }));
+  setInterval(announce, 20_000);
+}
+
+/** Signs all tabs in, or out if the token is empty. */
+export const setToken = (token) => port.postMessage({ token });
+
+/**
+ * Returns `{data, error, pending}` of a GET path, and draws the component again when it changes; nothing without
+ * a path. While only the query is new, the last answer stays, marked `pending`, so that typing does not flicker.
+ */
+export function useView(route, query) {
+  const path = route && withQuery(route, query);
+  const [seen, setSeen] = useState({});
+  useLayoutEffect(() => {
+    if (!path) return;
+    if (!watched.has(path)) watched.set(path, new Store({}));
+    const view = watched.get(path);
+    const changed = (answer) => setSeen({ ...answer, route, path });
+    view.listeners.add(changed);
+    if (view.value.data || view.value.error) changed(view.value);
+    announce();
+    return () => {
+      view.listeners.delete(changed);
+      if (!view.listeners.size) watched.delete(path);
+      announce();
+    };
+  }, [path]);
+  return route && seen.route === route ? { ...seen, pending: seen.path !== path } : {};
+}

@@ -1,0 +1,21 @@
+// What a person chose for this browser: theme and time zone.
+
+import { Store } from "./store.js";
+
+export const LOCAL_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+function preference(name, choices) {
+  const key = `depalma.${name}`;
+  const saved = () => choices.find((choice) => choice === localStorage.getItem(key)) ?? choices[0];
+  const store = new Store(saved());
+  store.listeners.add((value) => localStorage.setItem(key, value));
+  addEventListener("storage", (event) => event.key === key && store.set(saved()));
+  return Object.assign(store, { choices });
+}
+
+export const theme = preference("theme", ["system", "light", "dark"]);
+export const zone = preference("zone", [...new Set([LOCAL_ZONE, "UTC"])]);
+
+const applyTheme = () => (document.documentElement.dataset.theme = theme.value);
+theme.listeners.add(applyTheme);
+applyTheme();

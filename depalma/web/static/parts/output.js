@@ -1,0 +1,120 @@
+// The output of a task, a window of bytes at a time: its end while it grows, or any place that the address names.
+
+import { parseLine } from "../core/ansi.js";
+import { get, request, saveFile, useFetched } from "../core/api.js";
+import { number, size } from "../core/format.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { setQuery, withQuery } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
+import { perform } from "./actions.js";
+import { Icon } from "./icon.js";
+import { Card, Command, Empty, loaded, Notes } from "./layout.js";
+import { drawPieces, Hits } from "./output-search.js";
+import { Choice, useSettled } from "./table.js";
+
+const MAX_LINES = 1000;
+const CONTEXT_BYTES = 1024; // before a line that a search has found
+/** The parameters that name a place; without any, the end is followed. */
+const NOWHERE = { from: null, before: null, line: null };
+
+const go = (place) => setQuery({ ...NOWHERE, ...place });
+
+function shortened(part, keepEnd) {
+  const { lines } = part;
+  if (lines.length <= MAX_LINES) return part;
+  if (keepEnd) return { ...part, lines: lines.slice(-MAX_LINES), offset: lines.at(-MAX_LINES)[0] };
+  return { ...part, lines: lines.slice(0, MAX_LINES), end: lines[MAX_LINES][0] };
+}
+
+function drawLines(lines, wanted, found) {
+  let parsed = {};
+  return lines.map(([offset, text]) => {
+    parsed = parseLine(text, parsed.style);
+    return html`<div key=${offset} class=${String(offset) === found ? "found" : null}>${drawPieces(parsed.pieces, wanted)}</div>`;
+  });
+}
+
+function Window({ latest, context, query, following }) {
+  const box = useRef();
+  // Scrolling up holds the lines still, so that they can be read.
+  const [held, hold] = useState(null);
+  const fromEnd = following || Boolean(query.before);
+  const whole = (following && held) || latest;
+  const part = shortened(whole, fromEnd);
+  const drawn = useMemo(
+    () => drawLines([...(context?.end === part.offset ? context.lines : []), ...part.lines], query.find, query.line),
+    [whole, context, query.find, query.line],
+  );
+  useLayoutEffect(() => {
+    const found = box.current?.querySelector(".found");
+    box.current?.scrollTo(0, found ? found.offsetTop - 100 : fromEnd ? box.current.scrollHeight : 0);
+  }, [following && whole, part.offset, context]);
+  const scrolled = ({ target }) => hold(following && target.scrollHeight - target.scrollTop - target.clientHeight > 30 ? whole : null);
+  const toEnd = () => {
+    hold(null);
+    go({});
+    box.current?.scrollTo(0, box.current.scrollHeight);
+  };
+  const button = (text, possible, click) => html`<button aria-disabled=${!possible} onClick=${possible ? click : null}>${text}</button>`;
+  const [earlier, later] = [part.offset > part.first, part.end < latest.size_bytes];
+  if (!latest.size_bytes) return html`<${Empty}>${latest.note || (latest.ended ? "Nothing was written here." : "Nothing is written yet.")}<//>`;
+  return html`
+    <div class="output" ref=${box} data-output role="group" aria-label="Output" tabindex="0" onScroll=${scrolled}>${drawn}</div>
+    <${Notes} notes=${part.note ? [part.note] : []} />
+    <div class="pager">
+      <span>
+        ${(earlier || later) && `From byte ${number(part.offset)} of `}${size(latest.size_bytes)}
+        ${following && !latest.ended && (held ? " · held while you read" : " · following")}
+      </span>
+      ${button("Start", earlier, () => go({ from: part.first }))}
+      ${button("Earlier", earlier, () => go({ before: part.offset }))}
+      ${button("Later", later, () => go({ from: part.end }))}
+      ${button("End", !following || held, toEnd)}
+    </div>
+  `;
+}
+
+function Download({ task, source }) {
+  const [bytes, setBytes] = useState(null);
+  async function download() {
+    const { size_bytes: end, first } = await get(`/v1/tasks/${task}/output`, { ...source, limit: 1024 });
+    const parts = [];
+    for (let offset = first; offset < end; ) {
+      setBytes(offset);
+      const { response, content } = await request("GET", withQuery(`/v1/tasks/${task}/logs`, { ...source, offset }));
+      const next = Number(response.headers.get("Depalma-Next-Offset"));
+      if (next - content.byteLength !== offset || next === offset) throw new Error("The rest of the output is no longer available.");
+      parts.push(new Blob([content])); // which the browser may move to disk
+      offset = next;
+    }
+    saveFile(`${task}.${source.stream}.txt`, parts);
+  }
+  const click = () => bytes == null && perform(download).then(() => setBytes(null));
+  return html`<button onClick=${click}><${Icon} name="download" />${bytes == null ? "Download" : `${size(bytes)}…`}</button>`;
+}
+
+export function Output({ task, query }) {
+  const route = `/v1/tasks/${task.id}/output`;
+  const source = { stream: query.stream ?? "stdout", attempt: query.attempt ?? task.attempt };
+  const following = Object.keys(NOWHERE).every((name) => !query[name]);
+  const view = useView(route, { ...source, offset: query.line ?? query.from, before: query.before });
+  const context = useFetched(query.line && route, { ...source, before: query.line, limit: CONTEXT_BYTES });
+  const wanted = useSettled(query.find, 200);
+  const options = flags({ stderr: source.stream === "stderr", attempt: query.attempt });
+  const key = `${source.stream} ${source.attempt}`;
+  const streams = html`<${Choice} name="stream" label="Stream" fallback="stdout" resets=${Object.keys(NOWHERE)} options=${[["stdout", "stdout"], ["stderr", "stderr"]]} />`;
+  const command = wanted ? ctl("grep", options, wanted.startsWith("-") ? "--" : [], wanted, task.id) : ctl("logs", task.id, options);
+  return html`
+    <${Card} title=${task.attempt > 1 ? `Output of attempt ${source.attempt}` : "Output"} tools=${html`<${Command} text=${command} />`}>
+      <div class="row">
+        ${streams}
+        <input type="search" class="wide" data-output-search aria-label="Search the whole output" placeholder="Search the whole output"
+          maxlength="200" value=${query.find ?? ""} onInput=${(event) => setQuery({ find: event.target.value })} />
+        <${Download} task=${task.id} source=${source} />
+      </div>
+      ${wanted && html`<${Hits} key="${key} ${wanted}" route=${route} source=${source} wanted=${wanted} open=${(line) => go({ line })} />`}
+      ${loaded(view, (latest) => html`<${Window} key=${key} latest=${latest} context=${context.data} query=${query} following=${following} />`)}
+    <//>
+  `;
+}

@@ -1,0 +1,80 @@
+// States of jobs, tasks, hosts and masters: always an icon and a word, and a tone only besides.
+
+import { capital, number, percent } from "../core/format.js";
+import { html } from "../core/html.js";
+import { Icon } from "./icon.js";
+
+const LOOKS = {
+  queued: ["idle", "clock"],
+  blocked: ["idle", "lock"],
+  held: ["warn", "pause"],
+  suspended: ["warn", "pause"],
+  assigned: ["busy", "play"],
+  running: ["busy", "play"],
+  succeeded: ["good", "check"],
+  failed: ["bad", "cross"],
+  timed_out: ["bad", "clock"],
+  lost: ["bad", "alert"],
+  cancelled: ["off", "stop"],
+  up: ["good", "check"],
+  working: ["busy", "play"],
+  idle: ["good", "check"],
+  suspect: ["warn", "alert"],
+  lagging: ["warn", "clock"],
+  kicked: ["bad", "cross"],
+  draining: ["warn", "drain"],
+  drained: ["warn", "pause"],
+  owner: ["owner", "person"],
+  down: ["off", "stop"],
+  leader: ["busy", "crown"],
+  follower: ["good", "check"],
+  candidate: ["warn", "clock"],
+  unreachable: ["bad", "alert"],
+};
+
+export const RUNNING = ["running", "assigned", "suspended"];
+export const WAITING = ["queued", "held", "blocked"];
+export const FAILED = ["failed", "timed_out", "lost"];
+export const FINAL = ["succeeded", "cancelled", ...FAILED];
+/** What the tasks of a job are counted by, in the order in which they are drawn. */
+export const COUNTED = ["succeeded", "failed", "lost", "cancelled", "running", "queued"];
+
+const look = (state) => LOOKS[state] ?? ["idle", "ring"];
+export const toneOf = (state) => look(state)[0];
+export const iconOf = (state) => look(state)[1];
+export const wordOf = (state) => (state === "owner" ? "owner present" : state.replaceAll("_", " "));
+
+export const State = ({ state, children }) =>
+  html`<span class="state ${toneOf(state)}"><${Icon} name=${iconOf(state)} />${children ?? capital(wordOf(state))}</span>`;
+
+/** Counts by state, in words: the legend of a bar or a map. */
+export const Counts = ({ counts, states = Object.keys(counts) }) => html`
+  <div class="legend">
+    ${states
+      .filter((state) => counts[state])
+      .map((state) => html`<${State} state=${state}>${number(counts[state])} ${wordOf(state)}<//>`)}
+  </div>
+`;
+
+export function Progress({ tasks }) {
+  const states = COUNTED.filter((state) => tasks[state]);
+  const words = states.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
+  return html`
+    <span class="gauge" title=${words}>
+      <span class="bar" role="img" aria-label=${words}>
+        ${states.map((state) => html`<i class=${toneOf(state)} style=${{ flexGrow: tasks[state] }} />`)}
+      </span>
+      <span>${number(tasks.total - tasks.queued - tasks.running)}/${number(tasks.total)}</span>
+    </span>
+  `;
+}
+
+export function Meter({ value, of = 100, tone = "busy", children }) {
+  const share = of ? Math.min(100, (100 * value) / of) : 0;
+  return html`
+    <span class="gauge">
+      <span class="bar">${share > 0 && html`<i class=${tone} style=${{ width: `${share}%` }} />`}</span>
+      <span>${children ?? percent(share)}</span>
+    </span>
+  `;
+}

@@ -1,0 +1,114 @@
+// The frame around the views: menu, state of the connection, settings, messages.
+
+import { capital, time } from "./core/format.js";
+import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./core/html.js";
+import { paused, setToken, status, useView } from "./core/live.js";
+import { theme, zone } from "./core/preferences.js";
+import { withRights } from "./core/rights.js";
+import { address, href } from "./core/router.js";
+import { useStore } from "./core/store.js";
+import { ActionDialog, Outcome } from "./parts/actions.js";
+import { Icon } from "./parts/icon.js";
+import { Card, Empty, loaded, Notice, Page } from "./parts/layout.js";
+import { State } from "./parts/state.js";
+import { menuFor, ROUTES } from "./routes.js";
+
+function LinkState() {
+  const { live, liveAt, leader } = useStore(status);
+  const resting = useStore(paused);
+  let [state, words] = ["up", `Live · ${leader} leads`];
+  if (!live) [state, words] = liveAt ? ["lost", "Not live"] : ["queued", "Connecting"];
+  else if (resting) [state, words] = ["held", "Paused"];
+  return html`
+    <div class="link-state">
+      <${State} state=${state}>${words}<//>
+      <button class="plain" title="Pause updates" aria-label="Pause updates" aria-pressed=${resting} onClick=${() => paused.set(!resting)}>
+        <${Icon} name=${resting ? "play" : "pause"} />
+      </button>
+    </div>
+  `;
+}
+
+function Trouble() {
+  const { live, liveAt, at, unreachable } = useStore(status);
+  if (live || !(at || unreachable)) return null;
+  return html`
+    <${Notice}>
+      <b>${unreachable ? "No master answers." : "Waiting for a leader."}</b>
+      ${liveAt && ` What you see is as of ${time(liveAt)}.`}${" The page goes on by itself."}
+    <//>
+  `;
+}
+
+const Setting = ({ label, store }) => html`
+  <label>
+    ${label}
+    <select value=${useStore(store)} onChange=${(event) => store.set(event.target.value)}>
+      ${store.choices.map((choice) => html`<option value=${choice}>${capital(choice)}</option>`)}
+    </select>
+  </label>
+`;
+
+function Side({ me, path, skip }) {
+  const [open, setOpen] = useState(false);
+  const section = `/${path.split("/")[1].replace("tasks", "jobs")}`;
+  const entry = ([text, to, icon]) =>
+    html`<li><a href=${href(to)} aria-current=${to === section ? "page" : null}><${Icon} name=${icon} />${text}</a></li>`;
+  return html`
+    <header class="side">
+      <div>
+        <button class="skip" onClick=${skip}>Skip to the content</button>
+        <div class="brand"><img src="/ui/static/icon.svg" width="28" height="28" alt="" /><b>Depalma</b></div>
+        <${LinkState} />
+        <button class="menu-button" aria-label="Menu" aria-expanded=${open} onClick=${() => setOpen(!open)}><${Icon} name="menu" /></button>
+        <div class="menu">
+          <nav aria-label="Views" onClick=${() => setOpen(false)}>${menuFor(me).map((group) => html`<ul>${group.map(entry)}</ul>`)}</nav>
+          <div class="settings">
+            <${Setting} label="Times in" store=${zone} />
+            <${Setting} label="Theme" store=${theme} />
+            <div>
+              ${me && html`<span><b>${me.name || "Shared token"}</b><br />${me.role}</span>`}
+              <button onClick=${() => setToken("")}>Sign out</button>
+            </div>
+          </div>
+        </div>
+      </div>
+    </header>
+  `;
+}
+
+const DeadEnd = ({ title, children }) =>
+  html`<${Page} title=${title}><${Card}><${Empty}>${children}<a href=${href("/")}>To the overview</a><//><//><//>`;
+
+function View({ path, query, me }) {
+  const [error] = useErrorBoundary((caught) => reportError(caught));
+  if (error) return html`<${DeadEnd} title="This view has a defect">If the masters were upgraded, reload the page. ${String(error)}<//>`;
+  const [pattern, view] = ROUTES.find(([candidate]) => candidate.test(path)) ?? [];
+  if (!view) return html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`;
+  return html`<${view} id=${pattern.exec(path)[1]} query=${query} me=${me} />`;
+}
+
+export function Shell() {
+  const { path, query } = useStore(address);
+  const whoami = useView("/v1/whoami");
+  const me = whoami.data && withRights(whoami.data);
+  const main = useRef();
+  const shown = useRef(path);
+  useStore(zone);
+  useLayoutEffect(() => {
+    // Keyboards and screen readers begin at the new view, as after a real page load.
+    if (shown.current !== path) main.current.focus({ preventScroll: true });
+    shown.current = path;
+  }, [path]);
+  return html`
+    <div class="shell">
+      <${Side} me=${me} path=${path} skip=${() => main.current.focus()} />
+      <main ref=${main} tabindex="-1">
+        ${loaded(whoami, () => html`<${View} key="${me.name} ${path}" path=${path} query=${query} me=${me} />`)}
+        <p class="note zone">Times are in ${zone.value}.</p>
+      </main>
+    </div>
+    <div class="messages" role="status"><${Outcome} /><${Trouble} /></div>
+    <${ActionDialog} />
+  `;
+}

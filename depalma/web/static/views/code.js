@@ -1,0 +1,29 @@
+// The code log, newest first.
+
+import { number, size } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { href } from "../core/router.js";
+import { Card, Command, loaded, Page, when } from "../parts/layout.js";
+import { Meter } from "../parts/state.js";
+import { offsetOf, Pager, Table } from "../parts/table.js";
+
+const COLUMNS = [
+  { title: "Entry", class: "fill", cell: ({ index, name }) => html`<a class="job" href=${href(`/code/${index}`)}><span class="id">${index}</span> <bdi>${name}</bdi></a>` },
+  { title: "Kind", class: "muted", cell: (entry) => (entry.rollback_of ? `back to ${entry.rollback_of}` : entry.kind) },
+  { title: "Hosts that have it", cell: ({ hosts, missing }) => html`<${Meter} tone="good" value=${hosts} of=${hosts + missing}>${number(hosts)}/${number(hosts + missing)}<//>` },
+  { title: "Size", class: "figure minor muted", cell: (entry) => size(entry.size_bytes) },
+  { title: "By", class: "minor muted", cell: (entry) => entry.added_by },
+  { title: "Added", class: "figure minor muted", cell: (entry) => when(entry.added_at) },
+];
+
+export function Code() {
+  const empty = html`No code has been added yet.<${Command} text="depalmactl code add helpers.py" />`;
+  const show = ({ entries, total }) =>
+    html`<${Table} label="Code log" columns=${COLUMNS} rows=${entries} rowKey="index" empty=${empty} /><${Pager} total=${total} />`;
+  return html`
+    <${Page} title="Code" about="What every host installs, entry by entry." command="depalmactl code ls">
+      <${Card}>${loaded(useView("/v1/code-log", { offset: offsetOf() }), show)}<//>
+    <//>
+  `;
+}

@@ -1,0 +1,90 @@
+// One host: its load, its tasks, what happened to it, and draining.
+
+import { post } from "../core/api.js";
+import { capital, count, NOTHING, number, parseDuration, percent, size } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { href } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
+import { ActionButton } from "../parts/actions.js";
+import { HostLoad, HostTasks } from "../parts/host-cards.js";
+import { Card, Facts, Figure, loaded, Page, tags, when } from "../parts/layout.js";
+import { Marks } from "../parts/marks.js";
+import { State } from "../parts/state.js";
+
+const drain = (name) => ({
+  title: `Drain ${name}`,
+  verb: "Drain",
+  about: "The host gets no new tasks until it is undrained.",
+  fields: [
+    { name: "reason", label: "Reason" },
+    { name: "deadline", label: "Deadline", hint: "Such as 30m: what still runs then is stopped and runs elsewhere. Empty: tasks may finish." },
+  ],
+  command: (values) => ctl("host", "drain", name, flags(values)),
+  run: ({ reason, deadline }) => post(`/v1/hosts/${name}/drain`, { reason, deadline_s: deadline ? parseDuration(deadline) : null }),
+});
+
+const undrain = (name) => ({
+  title: `Undrain ${name}`,
+  verb: "Undrain",
+  about: "The host takes tasks again.",
+  command: () => ctl("host", "undrain", name),
+  run: () => post(`/v1/hosts/${name}/undrain`),
+});
+
+function Figures({ host: { load, ...host } }) {
+  const known = (text) => (load.memory_total_bytes && !["down", "lost"].includes(host.state) ? text : NOTHING);
+  return html`
+    <div class="tiles">
+      <${Figure} label="Tasks" icon="play" tone="busy" value=${number(host.running)}>in ${count(host.slots, "slot")}<//>
+      <${Figure} label="CPU" icon="cpu" value=${known(percent(load.cpu_percent))}>of ${count(host.cpus, "CPU")}<//>
+      <${Figure} label="Memory" icon="memory" value=${known(size(load.memory_used_bytes))}>of ${size(host.memory_bytes)}<//>
+      <${Figure} label="Free disk" icon="masters" value=${known(size(load.folder_free_bytes))}>for tasks<//>
+    </div>
+  `;
+}
+
+const pairs = (object) => tags(Object.entries(object).map(([name, value]) => `${name}=${value}`));
+
+const factsOf = (host) => ({
+  "State since": when(host.since),
+  "Drain deadline": host.deadline_at && when(host.deadline_at),
+  Person: host.person,
+  Address: host.address,
+  Groups: tags(host.groups),
+  Labels: pairs(host.labels),
+  Resources: pairs(host.resources),
+  GPUs: host.load.gpus.map((gpu) => gpu.name).join(", ") || host.gpus,
+  Priority: host.priority,
+  Code: host.code_index > 0 && html`<a href=${href(`/code/${host.code_index}`)}>Entry ${host.code_index}</a>`,
+  Agent: host.version && `${host.version} on Python ${host.python}`,
+  Limits: host.limits,
+});
+
+export function Host({ id, query, me }) {
+  const view = useView(`/v1/hosts/${id}`);
+  const history = useView("/v1/history/marks", { host: id, limit: 20 });
+  const host = view.data;
+  const show = () => html`
+    <${Figures} host=${host} />
+    <div class="columns">
+      <div class="stack"><${HostLoad} host=${host} history=${query.history} /><${HostTasks} name=${id} title="Tasks" /></div>
+      <div class="stack">
+        <${Card} title="Details"><${Facts} facts=${factsOf(host)} /><//>
+        <${Card} title="History" tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}>
+          ${loaded(history, ({ marks }) => html`<${Marks} marks=${marks} />`)}
+        <//>
+      </div>
+    </div>
+  `;
+  const actions = host && me.mayManage(host) && html`
+    <a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>
+    <${ActionButton} action=${host.state.startsWith("drain") ? undrain(id) : drain(id)} />
+  `;
+  return html`
+    <${Page} title=${id} above=${[["Hosts", "/hosts"]]} badge=${host && html`<${State} state=${host.state} />`}
+      about=${host && capital(host.reason)} command=${ctl("host", "show", id)} actions=${actions}>
+      ${loaded(view, show)}
+    <//>
+  `;
+}

@@ -1,0 +1,45 @@
+// All hosts: a map, and a list that is searched and sorted.
+
+import { capital, NOTHING, number } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { HostMap, mappedHosts } from "../parts/host-map.js";
+import { Card, hostLink, loaded, Page, tags } from "../parts/layout.js";
+import { Meter, State, wordOf } from "../parts/state.js";
+import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
+
+const measured = (host, value) => (["down", "lost"].includes(host.state) ? NOTHING : html`<${Meter} value=${value} tone="off" />`);
+
+const COLUMNS = [
+  { title: "Host", sort: "name", cell: (host) => hostLink(host.name) },
+  { title: "State", sort: "state", cell: (host) => html`<${State} state=${host.state} />` },
+  { title: "Tasks / slots", sort: "running", cell: ({ running, slots }) => html`<${Meter} value=${running} of=${slots}>${running}/${slots}<//>` },
+  { title: "CPU", sort: "cpu", class: "minor", cell: (host) => measured(host, host.cpu_percent) },
+  { title: "Memory", sort: "memory", class: "minor", cell: (host) => measured(host, host.memory_percent) },
+  { title: "Groups", class: "minor", cell: (host) => tags(host.groups) },
+  { title: "Person", class: "minor muted", cell: (host) => host.person },
+  { title: "Note", class: "fill minor muted", cell: (host) => html`<span title=${host.reason}>${host.reason}</span>` },
+];
+
+function List({ query: { q, state, group, person, sort = "name" } }) {
+  const view = useView("/v1/search/hosts", useSettled({ q, state, group, person, sort, offset: offsetOf() }));
+  const states = Object.entries(view.data?.states ?? {}).map(([one, many]) => [one, `${capital(wordOf(one))} ${number(many)}`]);
+  const show = ({ hosts, total }) => html`
+    <${Table} label="Host list" columns=${COLUMNS} rows=${hosts} rowKey="name" sort=${sort} empty="No host matches." />
+    <${Pager} total=${total} />
+  `;
+  return html`
+    <${Card}>
+      <div class="row" role="search">
+        <${Filter} name="q" label="Search hosts" wide /><${Filter} name="group" label="Group" /><${Filter} name="person" label="Person" />
+        <${Choice} name="state" label="State" options=${[["", "All"], ...states]} />
+      </div>
+      ${loaded(view, show)}
+    <//>
+  `;
+}
+
+export function Hosts({ query }) {
+  const show = (map) => html`<${Card}><${HostMap} hosts=${mappedHosts(map)} /><//>${map.names.length > 0 && html`<${List} query=${query} />`}`;
+  return html`<${Page} title="Hosts" command="depalmactl host ls">${loaded(useView("/v1/host-map"), show)}<//>`;
+}

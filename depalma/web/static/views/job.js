@@ -1,0 +1,146 @@
+// One job: its tasks, what failed, its course, its files and what it used.
+
+import { capital, count, duration, number, size } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { href } from "../core/router.js";
+import { ctl } from "../core/text.js";
+import { ActionButton } from "../parts/actions.js";
+import { Chart, perSecond } from "../parts/chart.js";
+import { editJob, STEERING, steerJobs } from "../parts/job-actions.js";
+import { elapsed, jobTitle } from "../parts/job-columns.js";
+import { TaskList, TaskMap } from "../parts/job-tasks.js";
+import { Card, Command, Facts, hostLink, loaded, momentLink, Notice, Page, tags, taskLink } from "../parts/layout.js";
+import { Output } from "../parts/output.js";
+import { FINAL, State, wordOf } from "../parts/state.js";
+import { Onward, Table } from "../parts/table.js";
+
+const report = (what, job) => html`<${Command} text=${ctl("report", what, job.id)} />`;
+
+const EXAMPLES = [
+  { title: "Task", cell: ({ task }) => taskLink(task) },
+  { title: "Argument", class: "fill", cell: ({ argument }) => html`<code>${argument || "–"}</code>` },
+  { title: "Host", cell: ({ host }) => hostLink(host) },
+];
+
+function Failures({ job }) {
+  const group = ({ id, message, state, count: tasks, hosts, error, examples }) => html`
+    <li key=${id}>
+      <div class="row apart"><code class="clamp"><b>${message}</b></code><${State} state=${state}>${number(tasks)} ${wordOf(state)}<//></div>
+      ${tasks > examples.length && html`<p class="note">On ${Object.entries(hosts).map(([name, some]) => `${name} (${number(some)})`).join(", ")}. For example:</p>`}
+      <${Table} label="Tasks that failed so" columns=${EXAMPLES} rows=${examples} />
+      ${error && error !== message && html`<details><summary>The whole error</summary><pre>${error}</pre></details>`}
+    </li>
+  `;
+  const show = ({ groups, other }) => html`
+    <ul class="list">${groups.map(group)}</ul>
+    ${other > 0 && html`<p class="note">And ${count(other, "task")} with other messages.</p>`}
+  `;
+  return html`<${Card} title="Failures" tools=${report("failures", job)}>${loaded(useView(`/v1/jobs/${job.id}/failures`), show)}<//>`;
+}
+
+function Timeline({ job }) {
+  const show = ({ since, step_s: step, waiting, running, started, failed }) => {
+    const lanes = [
+      { label: "Waiting", tone: "idle", values: waiting },
+      { label: "Started a second", tone: "good", values: perSecond(started, step) },
+      { label: "Running", tone: "busy", values: running },
+      { label: "Failed", tone: "bad", values: failed },
+    ];
+    const telling = job.tasks.total === 1 ? [lanes[0], lanes[2]] : lanes.slice(0, failed.some(Boolean) ? 4 : 3);
+    return html`<${Chart} lanes=${telling} since=${since} step=${step} />`;
+  };
+  return html`<${Card} title="Timeline" tools=${report("timeline", job)}>${loaded(useView(`/v1/jobs/${job.id}/timeline`, { bins: 120 }), show)}<//>`;
+}
+
+const USE = [
+  { title: "A task's", class: "muted", cell: ({ name }) => name },
+  { title: "Mean", class: "figure", cell: ({ mean, format }) => format(mean) },
+  { title: "Most", class: "figure", cell: ({ max, max_task, format }) => html`<a href=${href(`/tasks/${max_task}`)}>${format(max)}</a>` },
+  { title: "Asked for", class: "figure muted", cell: ({ asked }) => asked || "–" },
+];
+
+function Usage({ job }) {
+  const show = (usage) => {
+    const rows = [
+      { name: "Run time", ...usage.run_s, format: duration, asked: usage.timeout_s && duration(usage.timeout_s) },
+      { name: "CPU time", ...usage.cpu_s, format: duration, asked: count(usage.cpus, "CPU") },
+      { name: "Memory", ...usage.peak_memory_bytes, format: size, asked: usage.memory_bytes && size(usage.memory_bytes) },
+    ];
+    return html`<${Table} label="Measured use" columns=${USE} rows=${rows.filter((row) => row.count)} empty="Known when a task has ended." />`;
+  };
+  return html`<${Card} title="Measured use" tools=${report("usage", job)}>${loaded(useView(`/v1/jobs/${job.id}/usage`), show)}<//>`;
+}
+
+function Files({ job, query }) {
+  const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: 10 });
+  if (!data || !(data.tasks.length || query.files)) return null;
+  const columns = [
+    { title: "Of task", cell: ({ task }) => taskLink(task) },
+    { title: "Packed size", class: "figure", cell: (row) => size(row.size_bytes) },
+  ];
+  return html`
+    <${Card} title="Result files" tools=${html`<${Command} text=${ctl("result", job.id, "--output", "results")} />`}>
+      <${Table} label="Result files" columns=${columns} rows=${data.tasks} />
+      <${Onward} name="files" next=${data.more ? data.tasks.at(-1)?.index : null} />
+    <//>
+  `;
+}
+
+function Details({ job }) {
+  const facts = {
+    [capital(job.kind)]: html`<code>${job.command}</code>`,
+    User: job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
+    Submitted: momentLink(job.submitted_at),
+    Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
+    "Run time": job.started_at && elapsed(job.started_at, job.finished_at),
+    "Exit code": job.exit_code?.toString(),
+    Priority: job.priority,
+    Group: job.group,
+    Tags: tags(job.tags),
+    Code: job.code_index > 0 && html`<a href=${href(`/code/${job.code_index}`)}>Entry ${job.code_index}</a>`,
+    Open: job.open && "Tasks may be added",
+  };
+  return html`<${Card} title="Details" tools=${html`<${Command} text=${ctl("show", job.id)} />`}><${Facts} facts=${facts} /><//>`;
+}
+
+function OnlyOutput({ job, query }) {
+  const task = useView(`/v1/jobs/${job.id}/tasks`, { limit: 10 }).data?.tasks[0];
+  return task?.attempt > 0 && html`<${Output} task=${task} query=${query} />`;
+}
+
+function actionsOf(job, me) {
+  const verbs = Object.keys(STEERING).filter((verb) => me.maySteer(job) && STEERING[verb].fits(job));
+  return [
+    job.tasks.queued > 0 && html`<a class="button ${job.tasks.running ? "" : "primary"}" href=${href(`/jobs/${job.id}/why`)}>Why does it wait?</a>`,
+    me.maySteer(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
+    verbs.map((verb) => html`<${ActionButton} key=${verb} action=${steerJobs(verb, [job.id])}>${capital(verb)}<//>`),
+  ];
+}
+
+function Body({ job, query, me }) {
+  const kept = me.mayRead(job) && !job.archived;
+  return html`
+    ${job.archived && html`<${Notice} tone="idle" icon="record">This job is from the archive: its output and results are no longer kept.<//>`}
+    ${job.tasks.total > 1 ? html`<${TaskMap} job=${job} query=${query} />` : kept && html`<${OnlyOutput} job=${job} query=${query} />`}
+    <div class="columns">
+      <div class="stack">
+        ${me.mayRead(job) && job.tasks.failed + job.tasks.lost > 0 && html`<${Failures} job=${job} />`}
+        <${Timeline} job=${job} />
+        <${TaskList} job=${job} query=${query} />
+      </div>
+      <div class="stack"><${Details} job=${job} /><${Usage} job=${job} />${kept && html`<${Files} job=${job} query=${query} />`}</div>
+    </div>
+  `;
+}
+
+export function Job({ id, query, me }) {
+  const view = useView(`/v1/jobs/${id}`);
+  const job = view.data;
+  const head = job && { title: `Job ${job.id} · ${jobTitle(job)}`, badge: html`<${State} state=${job.state} />`, about: capital(job.reason), actions: actionsOf(job, me) };
+  return html`
+    <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>
+      ${loaded(view, () => html`<${Body} job=${job} query=${query} me=${me} />`)}
+    <//>
+  `;
+}

@@ -1,0 +1,86 @@
+// Finding jobs, and changing any number of them at once.
+
+import { capital, count, number, sum } from "../core/format.js";
+import { html, useLayoutEffect, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { href, setQuery } from "../core/router.js";
+import { ActionButton } from "../parts/actions.js";
+import { searchCommand, steerFound, STEERING, steerJobs } from "../parts/job-actions.js";
+import { JOB } from "../parts/job-columns.js";
+import { Card, loaded, Notes, Page } from "../parts/layout.js";
+import { FAILED, RUNNING, WAITING } from "../parts/state.js";
+import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
+
+const GROUPS = { Running: RUNNING, Waiting: WAITING, Failed: FAILED, Succeeded: ["succeeded"], Cancelled: ["cancelled"] };
+const FILTERS = ["user", "tag", "group", "host"];
+// Either the `ids` of ticked rows, or all that were `found`.
+const NONE = { ids: [], found: null };
+
+function Filters({ query, states = {} }) {
+  const option = ([text, among]) => [among.join(), `${text} ${number(sum(among.map((state) => states[state] ?? 0)))}`];
+  const archive = (event) => setQuery({ archive: event.target.checked ? 1 : null, offset: null });
+  return html`
+    <div class="row" role="search">
+      <${Filter} name="q" label="Search jobs" wide />
+      ${FILTERS.map((name) => html`<${Filter} name=${name} label=${capital(name)} />`)}
+    </div>
+    <div class="row apart">
+      <${Choice} name="state" label="State" options=${[["", "All"], ...Object.entries(GROUPS).map(option)]} />
+      <label class="row"><input type="checkbox" checked=${Boolean(query.archive)} onChange=${archive} />Include the archive</label>
+    </div>
+  `;
+}
+
+function Selection({ selection: { ids, found }, select, all }) {
+  if (!found && !ids.length) return null;
+  const clear = () => select(NONE);
+  const action = (verb) => (found ? steerFound(verb, found, clear) : steerJobs(verb, ids, clear));
+  return html`
+    <div class="selection row apart" role="group" aria-label="Selected jobs">
+      <div class="row">
+        <b>${count(found?.total ?? ids.length, "job")} selected</b>
+        ${!found && all.total > ids.length && html`<button onClick=${() => select({ ids: [], found: all })}>Select all ${number(all.total)}</button>`}
+        <button onClick=${clear}>Clear</button>
+      </div>
+      <div class="row">${Object.keys(STEERING).map((verb) => html`<${ActionButton} action=${action(verb)}>${capital(verb)}<//>`)}</div>
+    </div>
+  `;
+}
+
+function tickColumn(selectable, { ids, found }, select) {
+  const ticked = found ? selectable.filter((id) => id <= found.newest) : ids;
+  const box = (label, these) => {
+    const others = ticked.filter((id) => !these.includes(id));
+    const change = (event) => select({ ids: event.target.checked ? [...others, ...these] : others });
+    return html`<input type="checkbox" aria-label=${label} checked=${these.every((id) => ticked.includes(id))} onChange=${change} />`;
+  };
+  return {
+    title: [html`<span class="spoken">Selected</span>`, box("Select this page", selectable)],
+    cell: ({ id }) => selectable.includes(id) && box(`Select job ${id}`, [id]),
+  };
+}
+
+export function Jobs({ query, me }) {
+  const search = Object.fromEntries(["q", "state", ...FILTERS].map((name) => [name, query[name]]));
+  const listed = { ...search, archive: query.archive, sort: query.sort };
+  const view = useView("/v1/search/jobs", useSettled({ ...listed, offset: offsetOf() }));
+  const [selection, select] = useState(NONE);
+  useLayoutEffect(() => select(NONE), [JSON.stringify(search)]);
+  const empty = Object.values(search).some(Boolean) ? html`No job matches.<a href=${href("/jobs")}>Clear the filters</a>` : "No jobs yet.";
+  const show = ({ jobs, total, notes }) => {
+    const selectable = jobs.filter((job) => me.maySteer(job) && !job.archived).map((job) => job.id);
+    const ticks = selectable.length > 0 && tickColumn(selectable, selection, select);
+    const columns = [ticks, JOB.name, JOB.state, JOB.user, { ...JOB.tasks, class: "minor" }, JOB.priority, JOB.submitted, JOB.ended, JOB.ran];
+    return html`
+      <${Table} label="Jobs" columns=${columns} rows=${jobs} rowKey="id" sort=${query.sort ?? "-id"} empty=${empty} />
+      <${Pager} total=${total} />
+      <${Notes} notes=${notes} />
+    `;
+  };
+  return html`
+    <${Page} title="Jobs" command=${searchCommand(listed)}>
+      <${Selection} selection=${selection} select=${select} all=${{ search, total: view.data?.total, newest: view.data?.newest }} />
+      <${Card}><${Filters} query=${query} states=${view.data?.states} />${loaded(view, show)}<//>
+    <//>
+  `;
+}

@@ -1,0 +1,92 @@
+// What runs, what waits, what failed, and which hosts are there.
+
+import { count, number, sum } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { href } from "../core/router.js";
+import { Chart, perSecond } from "../parts/chart.js";
+import { HostMap, mappedHosts } from "../parts/host-map.js";
+import { JOB } from "../parts/job-columns.js";
+import { Card, Command, Empty, Figure, hostLink, loaded, Page } from "../parts/layout.js";
+import { Marks } from "../parts/marks.js";
+import { FAILED, RUNNING, State, WAITING } from "../parts/state.js";
+import { Table } from "../parts/table.js";
+
+const jobsIn = (states) => href("/jobs", { state: states.join() });
+const total = (counts, states) => sum(states.map((state) => counts[state] ?? 0));
+
+function Figures({ summary: { tasks, jobs, hosts, slots, used_slots } }) {
+  const failed = total(jobs, FAILED);
+  return html`
+    <div class="tiles">
+      <${Figure} label="Running tasks" icon="play" tone="busy" value=${number(tasks.running)} to=${jobsIn(RUNNING)}>
+        ${`${number(used_slots)} of ${count(slots, "slot")} in use`}
+      <//>
+      <${Figure} label="Waiting tasks" icon="clock" value=${number(tasks.queued)} to=${href("/queue")}>
+        ${`${count(total(jobs, WAITING), "job")} waiting`}
+      <//>
+      <${Figure} label="Failed jobs" icon="cross" tone=${failed ? "bad" : "idle"} value=${number(failed)} to=${jobsIn(FAILED)}>
+        ${`${number(jobs.succeeded ?? 0)} succeeded`}
+      <//>
+      <${Figure} label="Hosts up" icon="host" tone="good" value=${number(hosts.up ?? 0)} to=${href("/hosts")}>
+        ${`of ${count(sum(Object.values(hosts)), "host")}`}
+      <//>
+    </div>
+  `;
+}
+
+function JobLists({ summary }) {
+  if (!sum(Object.values(summary.jobs))) {
+    return html`<${Card} title="Jobs"><${Empty}>No jobs yet. Run one, and it appears here.<${Command} text="depalmactl run -- uname -a" /><//><//>`;
+  }
+  const list = (title, states, rows, columns, empty) => html`
+    <${Card} title=${title} tools=${rows.length > 0 && html`<a href=${jobsIn(states)}>All ${title.toLowerCase()}</a>`}>
+      <${Table} label="${title} jobs" rows=${rows} rowKey="id" columns=${[JOB.name, JOB.user, ...columns]} empty=${empty} />
+    <//>
+  `;
+  return [
+    list("Running", RUNNING, summary.running, [JOB.tasks, JOB.ran], "Nothing runs."),
+    list("Waiting", WAITING, summary.waiting, [JOB.state, JOB.waited, JOB.why], "Nothing waits."),
+    list("Failed", FAILED, summary.failed, [JOB.tasks, JOB.ended], "Nothing has failed."),
+  ];
+}
+
+const AllHosts = () => loaded(useView("/v1/host-map"), (map) => html`<${HostMap} hosts=${mappedHosts(map)} />`);
+
+const TROUBLED = [
+  { title: "Host", cell: (host) => hostLink(host.name) },
+  { title: "State", cell: (host) => html`<${State} state=${host.state} />` },
+  { title: "Reason", class: "fill muted", cell: (host) => html`<span title=${host.reason}>${host.reason}</span>` },
+];
+
+const Activity = () =>
+  loaded(useView("/v1/history", { last_s: 900, bins: 180 }), ({ running, finished, since, step_s }) => {
+    const first = Math.max(0, running.findIndex((value) => value != null));
+    const lanes = [
+      { label: "Running tasks", tone: "busy", values: running.slice(first) },
+      { label: "Finished a second", tone: "good", values: perSecond(finished.slice(first), step_s) },
+    ];
+    return html`<${Chart} lanes=${lanes} since=${since + first * step_s} step=${step_s} />`;
+  });
+
+const Lately = () => loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
+
+export function Overview() {
+  const view = useView("/v1/summary");
+  const show = (summary) => html`
+    <${Figures} summary=${summary} />
+    <div class="columns">
+      <div class="stack"><${JobLists} summary=${summary} /></div>
+      <div class="stack">
+        <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}>
+          <${AllHosts} />
+          ${summary.troubled.length > 0 && html`<${Table} label="Hosts that take no work" columns=${TROUBLED} rows=${summary.troubled} rowKey="name" />`}
+        <//>
+        <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Rewind</a>`}><${Activity} /><//>
+        <${Card} title="Lately"><${Lately} /><//>
+      </div>
+    </div>
+  `;
+  const cluster = view.data && html`<span class="tag">${view.data.cluster}</span>`;
+  return html`<${Page} title="Overview" badge=${cluster} command="depalmactl top">${loaded(view, show)}<//>`;
+}

@@ -1,0 +1,89 @@
+// People, their roles and their tokens.
+
+import { call, post } from "../core/api.js";
+import { count, dateTime, parseDuration, time } from "../core/format.js";
+import { html } from "../core/html.js";
+import { now, useView } from "../core/live.js";
+import { href, path } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
+import { ActionButton } from "../parts/actions.js";
+import { Card, hostLink, loaded, Page } from "../parts/layout.js";
+import { State } from "../parts/state.js";
+import { PagedTable } from "../parts/table.js";
+
+const ROLE = { name: "role", label: "Role", value: "user", options: ["viewer", "user", "admin"], hint: "A viewer looks, a user runs jobs, an admin may do everything." };
+const VALID = { name: "valid", label: "Token valid for", value: "365d", required: true };
+const ALL = "all";
+
+const shownOnce = ({ name, token }) => ({ secret: token, message: `Give this token to ${name}.` });
+
+const ADD = {
+  title: "Add a person",
+  verb: "Add",
+  fields: [{ name: "name", label: "Name", required: true }, ROLE, VALID],
+  command: ({ name, ...options }) => ctl("user", "add", name || "NAME", flags(options)),
+  run: ({ valid, ...person }) => post("/v1/users", { ...person, valid_s: parseDuration(valid) }).then(shownOnce),
+};
+
+const setRole = ({ name, role }) => ({
+  title: `Change the role of ${name}`,
+  verb: "Change role",
+  fields: [{ ...ROLE, value: role }],
+  command: (values) => ctl("user", "set", name, flags(values)),
+  run: (values) => call("PATCH", path`/v1/users/${name}`, values),
+});
+
+const newToken = ({ name }) => ({
+  title: `Make a new token for ${name}`,
+  verb: "New token",
+  fields: [VALID],
+  command: (values) => ctl("user", "token", name, flags(values)),
+  run: ({ valid }) => post(path`/v1/users/${name}/tokens`, { valid_s: parseDuration(valid) }).then(shownOnce),
+});
+
+const revoke = ({ name, tokens }) => ({
+  title: `Revoke tokens of ${name}`,
+  verb: "Revoke",
+  about: "Open pages, streams and shells end with their token.",
+  danger: true,
+  fields: [{ name: "id", label: "Token", value: ALL, options: [ALL, ...tokens.map(({ id }) => id)] }],
+  command: ({ id }) => ctl("user", "revoke", name, flags({ id: id !== ALL && id })),
+  run: ({ id }) => call("DELETE", path`/v1/users/${name}/tokens` + (id === ALL ? "" : `?id=${id}`)),
+});
+
+const remove = ({ name }) => ({
+  title: `Remove ${name}`,
+  verb: "Remove",
+  about: "Their tokens end at once. Their jobs and schedules go on.",
+  danger: true,
+  command: () => ctl("user", "remove", name),
+  async run() {
+    const { jobs, schedules } = await call("DELETE", path`/v1/users/${name}`);
+    return { message: `${name} is removed; ${count(jobs.length, "job")} and ${count(schedules.length, "schedule")} go on.` };
+  },
+});
+
+const token = ({ id, expires_at: end, used_at: used }) => html`
+  <div>
+    <code>${id}</code> ${end < now() ? html`<${State} state="timed_out">Expired<//>` : `until ${dateTime(end).slice(0, 10)}`}
+    <p class="note">${used ? `last used ${time(used)}` : "never used"}</p>
+  </div>
+`;
+
+export function People({ me }) {
+  const actions = me.admin ? [setRole, newToken, revoke, remove] : [revoke];
+  const columns = [
+    { title: "Name", cell: ({ name }) => html`<a href=${me.admin ? href("/record", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>` },
+    { title: "Role", cell: ({ role, submits_for: others }) => role + (others.length ? `, for ${others.join(", ")}` : "") },
+    { title: "Workstations", class: "fill minor", cell: ({ hosts }) => html`<div class="names">${hosts.map(hostLink)}</div>` },
+    { title: "Tokens", cell: ({ tokens }) => (tokens.length ? tokens.map(token) : "None") },
+    { title: "Actions", cell: (person) => html`<div class="row">${actions.map((make) => html`<${ActionButton} action=${make(person)} />`)}</div>` },
+  ];
+  const empty = "Everybody uses the shared token, and is an administrator. Add people to give them names and roles.";
+  const show = ({ users }) => html`<${PagedTable} label="People" columns=${columns} rows=${users} rowKey="name" empty=${empty} />`;
+  return html`
+    <${Page} title="People" command="depalmactl user ls" actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a person<//>`}>
+      <${Card}>${loaded(useView("/v1/users"), show)}<//>
+    <//>
+  `;
+}

@@ -1,0 +1,40 @@
+// The audit record: who changed what.
+
+import { isoTime } from "../core/format.js";
+import { html, useMemo } from "../core/html.js";
+import { now, useView } from "../core/live.js";
+import { ctl, flags } from "../core/text.js";
+import { Card, loaded, momentLink, Notes, Page } from "../parts/layout.js";
+import { MomentField } from "../parts/moment-field.js";
+import { Filter, Onward, Table, useSettled } from "../parts/table.js";
+
+const COLUMNS = [
+  { title: "Time", cell: ({ at }) => momentLink(at) },
+  { title: "Person", cell: ({ person, proven }) => html`<bdi>${person || "–"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}` },
+  { title: "Action", cell: ({ action }) => action },
+  { title: "Target", cell: ({ target }) => target },
+  { title: "Values", class: "prose minor muted", cell: ({ detail }) => html`<code class="clamp">${detail}</code>` },
+  { title: "Token", class: "minor muted", cell: ({ token }) => html`<code>${token}</code>` },
+  { title: "Address", class: "minor muted", cell: ({ address }) => address },
+];
+
+export function Record({ query: { person, action, since: chosen, offset: after } }) {
+  const since = useMemo(() => chosen ?? Math.floor(now()) - 86400, [chosen]);
+  const view = useView("/v1/audit", useSettled({ person, action, since, after, limit: 100 }));
+  const show = ({ entries, next, notes }) => html`
+    <${Table} label="Record" columns=${COLUMNS} rows=${entries} empty=${next ? "Nothing matches so far; there is more to look through." : "Nothing matches."} />
+    <${Notes} notes=${notes} />
+    <${Onward} name="offset" next=${next} />
+  `;
+  return html`
+    <${Page} title="Record" about="Every change${chosen ? "" : " of the last day"}, oldest first." command=${ctl("audit", flags({ since: isoTime(chosen) ?? "1d", person, action }))}>
+      <${Card}>
+        <div class="row" role="search">
+          <${Filter} name="action" label="Action, such as job.cancel" wide /><${Filter} name="person" label="Person" />
+          <${MomentField} label="Since" name="since" resets=${{ offset: null }} />
+        </div>
+        ${loaded(view, show)}
+      <//>
+    <//>
+  `;
+}

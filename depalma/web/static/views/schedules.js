@@ -1,0 +1,54 @@
+// Jobs at times of day.
+
+import { call, post } from "../core/api.js";
+import { NOTHING, number } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { zone } from "../core/preferences.js";
+import { path } from "../core/router.js";
+import { ctl } from "../core/text.js";
+import { ActionButton } from "../parts/actions.js";
+import { Card, jobLink, loaded, Page, when } from "../parts/layout.js";
+import { PagedTable } from "../parts/table.js";
+
+const add = () => ({
+  title: "Add a schedule",
+  verb: "Add",
+  fields: [
+    { name: "name", label: "Name", required: true },
+    { name: "cron", label: "When", value: "0 3 * * *", required: true, hint: "Minute, hour, day, month and weekday; or a word such as @daily." },
+    { name: "zone", label: "Time zone", value: zone.value, required: true },
+    { name: "line", label: "Shell command", required: true },
+  ],
+  command: ({ name, cron, zone, line }) => ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", "sh", "-c", line || "COMMAND"),
+  run: ({ line, ...schedule }) => post("/v1/schedules", { ...schedule, job: { kind: "command", argv: ["sh", "-c", line] } }),
+});
+
+const remove = ({ name }) => ({
+  title: `Remove the schedule ${name}`,
+  verb: "Remove",
+  about: "Jobs that it has submitted go on.",
+  danger: true,
+  command: () => ctl("cron", "rm", name),
+  run: () => call("DELETE", path`/v1/schedules/${name}`),
+});
+
+export function Schedules({ me }) {
+  const columns = [
+    { title: "Name", cell: (one) => html`<b>${one.name}</b>` },
+    { title: "When", cell: (one) => html`<code>${one.cron}</code> <span class="tag">${one.zone}</span>` },
+    { title: "Command", class: "fill muted", cell: (one) => html`<code>${one.command}</code>` },
+    { title: "User", class: "minor muted", cell: (one) => one.spec.user },
+    { title: "Next", cell: (one) => when(one.next_at) },
+    { title: "Last job", cell: (one) => (one.last_job ? jobLink(one.last_job) : NOTHING) },
+    { title: "Runs", class: "figure minor", cell: (one) => number(one.runs) + (one.skipped ? `, ${number(one.skipped)} skipped` : "") },
+    me.submits && { title: "Actions", cell: (one) => me.owns({ user: one.spec.user, submitted_by: one.by }) && html`<${ActionButton} action=${remove(one)} />` },
+  ];
+  const show = ({ schedules }) => html`<${PagedTable} label="Schedules" columns=${columns} rows=${schedules} rowKey="name" empty="No schedules yet." />`;
+  return html`
+    <${Page} title="Schedules" about="Jobs that are submitted at set times, once each." command="depalmactl cron ls"
+      actions=${me.submits && html`<${ActionButton} primary action=${add()}>Add a schedule<//>`}>
+      <${Card}>${loaded(useView("/v1/schedules"), show)}<//>
+    <//>
+  `;
+}

@@ -1,0 +1,83 @@
+// Who is told what happens, and whether they listen.
+
+import { call, post } from "../core/api.js";
+import { count, number, parseList, time } from "../core/format.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { path } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
+import { ActionButton } from "../parts/actions.js";
+import { Card, Empty, Facts, loaded, Notice, Page, tags } from "../parts/layout.js";
+import { State } from "../parts/state.js";
+
+const ADD = {
+  title: "Add a webhook",
+  verb: "Add",
+  fields: [
+    { name: "name", label: "Name", required: true },
+    { name: "url", label: "URL", required: true },
+    { name: "kinds", label: "Events", value: "job.finished", required: true, hint: "With commas between them; task.* stands for all of tasks." },
+  ],
+  command: ({ name, url, kinds }) => ctl("webhook", "add", name || "NAME", url || "URL", flags({ event: parseList(kinds) })),
+  async run(values) {
+    const { secret } = await post("/v1/webhooks", { ...values, kinds: parseList(values.kinds) });
+    return { secret, message: "This secret signs the deliveries." };
+  },
+};
+
+const actionsOf = ({ name, oldest, last }) => [
+  {
+    title: `Send a test event to ${name}`,
+    verb: "Test",
+    command: () => ctl("webhook", "test", name),
+    run: () => post(path`/v1/webhooks/${name}/test`),
+  },
+  {
+    title: `Deliver events to ${name} again`,
+    verb: "Replay",
+    fields: [{ name: "from", label: "From id", value: oldest, type: "number", required: true, hint: last ? `Ids ${oldest} to ${last} are kept.` : "There are none yet." }],
+    command: (values) => ctl("webhook", "replay", name, flags(values)),
+    run: ({ from }) => post(path`/v1/webhooks/${name}/replay`, { from: Number(from) }),
+  },
+  {
+    title: `Remove the webhook ${name}`,
+    verb: "Remove",
+    about: "Events that wait are not delivered.",
+    danger: true,
+    command: () => ctl("webhook", "remove", name),
+    run: () => call("DELETE", path`/v1/webhooks/${name}`),
+  },
+];
+
+function Webhook({ hook }) {
+  const facts = {
+    State: html`<${State} state=${hook.error ? "failed" : "up"}>${hook.error ? `Failing since ${time(hook.failing_since)}` : "No errors"}<//>`,
+    URL: html`<code>${hook.url}</code>`,
+    Events: tags(hook.kinds),
+    "Only jobs": hook.jobs.join(", "),
+    "Only tags": tags(hook.tags),
+    "Only users": tags(hook.users),
+    Delivered: `${number(hook.delivered)} of ${count(hook.last, "event")}`,
+    Dropped: hook.missing && count(hook.missing, "event"),
+  };
+  const buttons = actionsOf(hook).map((action) => html`<${ActionButton} action=${action} />`);
+  return html`
+    <${Card} title=${hook.name} tools=${html`<div class="row">${buttons}</div>`}>
+      <${Facts} facts=${facts} />
+      ${hook.error && html`<${Notice} tone="bad">${hook.error}<//>`}
+    <//>
+  `;
+}
+
+export function Webhooks({ me }) {
+  const show = ({ webhooks }) =>
+    webhooks.length
+      ? html`<div class="columns even">${webhooks.map((hook) => html`<${Webhook} key=${hook.name} hook=${hook} />`)}</div>`
+      : html`<${Card}><${Empty}>No webhooks yet.<//><//>`;
+  return html`
+    <${Page} title="Webhooks" about="Addresses that are told what happens, in order." command="depalmactl webhook ls"
+      actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a webhook<//>`}>
+      ${loaded(useView("/v1/webhooks"), show)}
+    <//>
+  `;
+}

@@ -1,0 +1,116 @@
+// A host as its owner sees it: who computes here, what that takes, and "not now".
+
+import { call, post } from "../core/api.js";
+import { capital, count, duration, parseDuration, percent, size, sum, time } from "../core/format.js";
+import { html, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { path } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
+import { ActionButton, perform } from "../parts/actions.js";
+import { HostLoad, HostTasks } from "../parts/host-cards.js";
+import { Icon } from "../parts/icon.js";
+import { Card, Command, Empty, Facts, Figure, loaded, Page } from "../parts/layout.js";
+import { State } from "../parts/state.js";
+import { Choice } from "../parts/table.js";
+
+const PAUSES = [["30m", "for 30 minutes"], ["2h", "for 2 hours"], ["8h", "for 8 hours"], ["", "until I say so"]];
+
+function Switch({ host: { name, pause } }) {
+  const [length, setLength] = useState("2h");
+  const notNow = () => perform(() => post(`/v1/hosts/${name}/pause`, length ? { for_s: parseDuration(length) } : {}), `${name} is paused.`);
+  const goOn = () => perform(() => post(`/v1/hosts/${name}/unpause`), `${name} may compute again.`);
+  const lengths = html`
+    <select aria-label="How long" value=${length} onChange=${(event) => setLength(event.target.value)}>
+      ${PAUSES.map(([value, text]) => html`<option value=${value}>${text}</option>`)}
+    </select>
+  `;
+  return html`
+    <div class="row apart">
+      <div class="row">
+        <button class="primary large" onClick=${pause ? goOn : notNow}><${Icon} name=${pause ? "play" : "pause"} />${pause ? "Let it compute" : "Not now"}</button>
+        ${!pause && lengths}
+      </div>
+      <${Command} text=${pause ? ctl("host", "unpause", name) : ctl("host", "pause", name, flags({ for: length }))} />
+    </div>
+  `;
+}
+
+const editRules = ({ name, owner_policy: policy }) => ({
+  title: `When ${name} may compute`,
+  verb: "Save",
+  fields: [
+    { name: "idle_s", label: "After being idle for", value: policy.idle_s, required: true, hint: "Such as 15m. 0: also while I work." },
+    { name: "cpu_percent", label: "While my programs use less CPU than (%)", value: policy.cpu_percent, type: "number", step: "any", required: true, hint: "0: whatever they use." },
+    { name: "hours", label: "During these hours", value: policy.hours, hint: "Such as mon-fri 18:00-08:00, sat-sun. Empty: always." },
+  ],
+  command: (values) => ctl("host", "set", name, flags({ owner: Object.entries(values).map((pair) => pair.join("=")) })),
+  run: ({ idle_s, cpu_percent, hours }) =>
+    call("PATCH", `/v1/hosts/${name}/owner`, { idle_s: parseDuration(idle_s), cpu_percent: Number(cpu_percent), hours }),
+});
+
+function Rules({ host, mine }) {
+  const policy = host.owner_policy;
+  const after = (seconds) => (seconds == null ? "Never" : seconds ? `After ${duration(seconds)}` : "At once");
+  const conditions = {
+    Hours: policy.hours || "Always",
+    "Idle for": policy.idle_s ? duration(policy.idle_s) : "Does not matter",
+    "My CPU use": policy.cpu_percent ? `Below ${percent(policy.cpu_percent)}` : "Does not matter",
+    "My GPU use": policy.gpu_percent && `Below ${percent(policy.gpu_percent)}`,
+  };
+  const steps = { "Slow down": after(policy.lower_s), "Stand still": after(policy.suspend_s), "Move away": after(policy.requeue_s) };
+  return html`
+    <${Card} title="When it may compute" tools=${mine && html`<${ActionButton} action=${editRules(host)}>Change<//>`}>
+      <${Facts} facts=${conditions} />
+      <h3>When I need it, tasks</h3>
+      <${Facts} facts=${steps} />
+    <//>
+  `;
+}
+
+function sentence({ pause, name }, users) {
+  if (pause) return `${name} is yours ${pause.until ? `until ${time(pause.until)}` : "until you let it compute again"}.`;
+  if (!users.length) return `Nobody computes on ${name} right now.`;
+  return `${new Intl.ListFormat("en").format(users)} ${users.length === 1 ? "computes" : "compute"} on ${name}.`;
+}
+
+function Body({ host, query, me }) {
+  const users = Object.keys(useView(`/v1/hosts/${host.name}/tasks`).data?.users ?? {}).map((user) => user || "somebody");
+  const measured = useView(me.submits && "/v1/ps", { host: host.name }).data;
+  const memory = measured ? sum(measured.processes.map((process) => process.rss_bytes)) : (host.taken.memory_bytes ?? 0);
+  return html`
+    <${Card}>
+      <p class="lead">${sentence(host, users)}</p>
+      ${me.mayManage(host) && html`<${Switch} host=${host} />`}
+    <//>
+    <div class="tiles">
+      <${Figure} label="Tasks here" icon="play" tone="busy" value=${host.running}>${host.owner_step || `in ${count(host.slots, "slot")}`}<//>
+      <${Figure} label="CPU they take" icon="cpu" value=${percent(host.load.tasks_cpu_percent)}>of ${count(host.cpus, "CPU")}<//>
+      <${Figure} label=${measured ? "Memory they take" : "Memory asked for"} icon="memory" value=${size(memory)}>of ${size(host.memory_bytes)}<//>
+      <${Figure} label="Left for me" icon="person" tone="owner" value=${size(host.load.memory_available_bytes)}>of memory<//>
+    </div>
+    <div class="columns">
+      <div class="stack"><${HostTasks} name=${host.name} title="Who computes here" /><${HostLoad} host=${host} history=${query.history} /></div>
+      <${Rules} host=${host} mine=${me.mayManage(host)} />
+    </div>
+  `;
+}
+
+export function Workstation({ query, me }) {
+  const name = query.host ?? me.hosts[0];
+  const view = useView(name && path`/v1/hosts/${name}`);
+  const host = view.data;
+  const none = html`
+    <${Card}><${Empty}>
+      <p>No workstation is yours yet. With a personal token, you see here who computes on yours, and can say “not now”.</p>
+      <p>An administrator gives a host to a person:</p>
+      <${Command} text=${ctl("host", "set", "HOST", "--person", me.name || "NAME")} />
+    <//><//>
+  `;
+  const mine = me.hosts.length > 1 && html`<${Choice} name="host" label="Workstation" fallback=${name} options=${me.hosts.map((one) => [one, one])} />`;
+  return html`
+    <${Page} title=${!name || me.hosts.includes(name) ? "My workstation" : `Workstation ${name}`} actions=${mine}
+      badge=${host && html`<${State} state=${host.state} />`} about=${host && capital(host.reason)}>
+      ${name ? loaded(view, () => html`<${Body} host=${host} query=${query} me=${me} />`) : none}
+    <//>
+  `;
+}
