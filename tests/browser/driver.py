@@ -23,8 +23,9 @@ FLAGS = (
 
 
 def find_chromium() -> str | None:
-    """Returns the program that `CHROMIUM` names, or the one on PATH."""
-    return os.environ.get("CHROMIUM") or shutil.which("chromium") or shutil.which("chromium-browser")
+    """Returns the program that `CHROMIUM` names, or one on PATH: the headless shell first, which costs less."""
+    found = map(shutil.which, ("chromium-headless-shell", "chromium", "chromium-browser"))
+    return os.environ.get("CHROMIUM") or next(filter(None, found), None)
 
 
 @contextmanager

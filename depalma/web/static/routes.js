@@ -41,8 +41,23 @@ export const ROUTES = [
 
 /** Returns the groups of the menu; an entry is `[text, path, icon]`. */
 export function menuFor(me) {
-  const work = [["Overview", "/", "overview"], ["Jobs", "/jobs", "jobs"], ["Queue", "/queue", "queue"], ["Schedules", "/schedules", "calendar"], ["Code", "/code", "code"]];
-  const machines = [["Hosts", "/hosts", "host"], ["My workstation", "/workstation", "home"], ["Masters", "/masters", "masters"], ["Rewind", "/time", "rewind"]];
-  const administration = [["People", "/people", "person"], ["Record", "/record", "record"], ["Webhooks", "/webhooks", "send"]];
+  const work = [
+    ["Overview", "/", "overview"],
+    ["Jobs", "/jobs", "jobs"],
+    ["Queue", "/queue", "queue"],
+    ["Schedules", "/schedules", "calendar"],
+    ["Code", "/code", "code"],
+  ];
+  const machines = [
+    ["Hosts", "/hosts", "host"],
+    ["My workstation", "/workstation", "home"],
+    ["Masters", "/masters", "masters"],
+    ["Rewind", "/time", "rewind"],
+  ];
+  const administration = [
+    ["People", "/people", "person"],
+    ["Record", "/record", "record"],
+    ["Webhooks", "/webhooks", "send"],
+  ];
   return me?.admin ? [work, machines, administration] : [work, machines];
 }

@@ -82,7 +82,8 @@ const DeadEnd = ({ title, children }) =>
 
 function View({ path, query, me }) {
   const [error] = useErrorBoundary((caught) => reportError(caught));
-  if (error) return html`<${DeadEnd} title="This view has a defect">If the masters were upgraded, reload the page. ${String(error)}<//>`;
+  if (error)
+    return html`<${DeadEnd} title="This view has a defect">If the masters were upgraded, reload the page. ${String(error)}<//>`;
   const [pattern, view] = ROUTES.find(([candidate]) => candidate.test(path)) ?? [];
   if (!view) return html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`;
   return html`<${view} id=${pattern.exec(path)[1]} query=${query} me=${me} />`;

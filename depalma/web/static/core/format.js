@@ -45,7 +45,8 @@ export const parseDateTime = (text) => new Date(zone.value === "UTC" ? `${text}Z
 
 export function parseDuration(text) {
   if (/^\d+(\.\d+)?$/.test(text)) return Number(text);
-  if (!/^(\d+(\.\d+)?[dhms])+$/.test(text)) throw new Error(`“${text}” is not a time. Write it like 90s, 15m or 1h30m.`);
+  if (!/^(\d+(\.\d+)?[dhms])+$/.test(text))
+    throw new Error(`“${text}” is not a time. Write it like 90s, 15m or 1h30m.`);
   return sum(Array.from(text.matchAll(/([\d.]+)(\w)/g), ([, amount, unit]) => amount * SECONDS[unit]));
 }
 
@@ -55,4 +56,8 @@ export function parseSize(text) {
   return Math.round(match[1] * 1024 ** (match[2] ? "KMGT".indexOf(match[2].toUpperCase()) + 1 : 0));
 }
 
-export const parseList = (text) => text.split(",").map((word) => word.trim()).filter(Boolean);
+export const parseList = (text) =>
+  text
+    .split(",")
+    .map((word) => word.trim())
+    .filter(Boolean);

@@ -28,13 +28,20 @@ export const ActionButton = ({ action, primary, children }) => html`
 
 export function Field({ label, hint, options, onValue, ...input }) {
   const id = useId();
-  const props = { id, "aria-describedby": hint && `${id}-hint`, onInput: (event) => onValue(event.target.value), ...input };
+  const props = {
+    id,
+    "aria-describedby": hint && `${id}-hint`,
+    onInput: (event) => onValue(event.target.value),
+    ...input,
+  };
   return html`
     <div class="field">
       <label for=${id}>${label}</label>
-      ${options
-        ? html`<select ...${props}>${options.map((option) => html`<option>${option}</option>`)}</select>`
-        : html`<input autocomplete="off" autocapitalize="off" spellcheck=${false} ...${props} />`}
+      ${
+        options
+          ? html`<select ...${props}>${options.map((option) => html`<option>${option}</option>`)}</select>`
+          : html`<input autocomplete="off" autocapitalize="off" spellcheck=${false} ...${props} />`
+      }
       ${hint && html`<small id="${id}-hint">${hint}</small>`}
     </div>
   `;
@@ -52,7 +59,9 @@ function Secret({ result, close }) {
 
 function Form({ action, close }) {
   const { fields = [] } = action;
-  const [values, setValues] = useState(Object.fromEntries(fields.map(({ name, value }) => [name, String(value ?? "")])));
+  const [values, setValues] = useState(
+    Object.fromEntries(fields.map(({ name, value }) => [name, String(value ?? "")])),
+  );
   const [{ busy, error, result }, setProgress] = useState({});
   const submit = async (event) => {
     event.preventDefault();
@@ -114,5 +123,8 @@ export function Outcome() {
     const timer = setTimeout(() => outcome.set(null), shown?.failed ? 20_000 : 6000);
     return () => clearTimeout(timer);
   }, [shown]);
-  return shown && html`<${Notice} tone=${shown.failed ? "bad" : "good"} icon=${shown.failed ? "alert" : "check"}>${shown.message}<//>`;
+  return (
+    shown &&
+    html`<${Notice} tone=${shown.failed ? "bad" : "good"} icon=${shown.failed ? "alert" : "check"}>${shown.message}<//>`
+  );
 }

@@ -49,7 +49,11 @@ export function shareAt(event) {
 
 export function AsTable({ lanes, since, step }) {
   const [open, setOpen] = useState(false);
-  const column = ({ label, values, format = number }) => ({ title: label, class: "figure", cell: (bin) => format(values[bin]) });
+  const column = ({ label, values, format = number }) => ({
+    title: label,
+    class: "figure",
+    cell: (bin) => format(values[bin]),
+  });
   const columns = [{ title: "Time", cell: (bin) => dateTime(since + bin * step) }, ...lanes.map(column)];
   const changes = (bin) => lanes.some(({ values }) => values[bin] != null && values[bin] !== values[bin - 1]);
   return html`

@@ -16,7 +16,11 @@ const COLUMNS = [
   { title: "Job", class: "fill", cell: (task) => jobLink(task.job, task.name) },
   { title: "User", class: "muted", cell: (task) => task.user },
   { title: "State", class: "minor", cell: (task) => html`<${State} state=${task.state} />` },
-  { title: "Asked for", class: "minor muted", cell: (task) => count(task.cpus, "CPU") + (task.memory_bytes ? `, ${size(task.memory_bytes)}` : "") },
+  {
+    title: "Asked for",
+    class: "minor muted",
+    cell: (task) => count(task.cpus, "CPU") + (task.memory_bytes ? `, ${size(task.memory_bytes)}` : ""),
+  },
   { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at) },
 ];
 
@@ -29,7 +33,8 @@ export function HostTasks({ name, title }) {
 }
 
 function loadChart(host, history) {
-  if (!history?.points.length) return html`<${Empty}>${history ? "Nothing is measured yet." : "The host does not answer; it keeps these figures itself."}<//>`;
+  if (!history?.points.length)
+    return html`<${Empty}>${history ? "Nothing is measured yet." : "The host does not answer; it keeps these figures itself."}<//>`;
   const { points, step_s: step } = history;
   const bin = (point) => Math.round((point.at - points[0].at) / step);
   const lane = (label, tone, key) => {
@@ -49,7 +54,10 @@ function loadChart(host, history) {
 export function HostLoad({ host, history = "5m" }) {
   // The answer is some 50 KB, so it is not read more often than this.
   const view = useFetched("/v1/load", { host: host.name, history }, Math.floor(now() / 20));
-  const span = html`<${Choice} name="history" label="Time span" fallback="5m" options=${[["5m", "5 minutes"], ["1h", "1 hour"]]} />`;
+  const span = html`<${Choice} name="history" label="Time span" fallback="5m" options=${[
+    ["5m", "5 minutes"],
+    ["1h", "1 hour"],
+  ]} />`;
   return html`
     <${Card} title="Load" tools=${span}>
       ${loaded(view, ({ hosts }) => loadChart(host, hosts[0]?.history))}

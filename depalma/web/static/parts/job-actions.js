@@ -17,7 +17,10 @@ export const STEERING = {
     fits: (job) => unfinished(job) && job.tasks.queued > 0 && job.state !== "held",
   },
   // A held job counts as running while its last tasks run.
-  release: { about: "Held tasks may start again.", fits: (job) => job.state === "held" || (job.state === "running" && job.tasks.queued > 0) },
+  release: {
+    about: "Held tasks may start again.",
+    fits: (job) => job.state === "held" || (job.state === "running" && job.tasks.queued > 0),
+  },
   suspend: {
     about: "Running tasks stand still and keep their place until they are resumed.",
     fits: (job) => job.tasks.running > 0 && job.state !== "suspended",
@@ -39,7 +42,9 @@ export const steerJobs = (verb, ids, done) => ({
   async run() {
     const { changed, cancelled } = await post(`/v1/jobs/${verb}`, { jobs: ids });
     done?.();
-    return { message: `${capital(verb)}: ${number((changed ?? cancelled).length)} of ${count(ids.length, "job")} changed.` };
+    return {
+      message: `${capital(verb)}: ${number((changed ?? cancelled).length)} of ${count(ids.length, "job")} changed.`,
+    };
   },
 });
 
@@ -55,7 +60,9 @@ export const steerFound = (verb, { search, newest, total }, done) => ({
     const answer = await post("/v1/jobs/bulk", { action: verb, search, newest });
     done();
     const refused = answer.not_allowed ? ` Not yours to change: ${number(answer.not_allowed)}.` : "";
-    return { message: `${capital(verb)}: ${number(answer.changed)} of ${count(answer.matched, "job")} changed.${refused}` };
+    return {
+      message: `${capital(verb)}: ${number(answer.changed)} of ${count(answer.matched, "job")} changed.${refused}`,
+    };
   },
 });
 
@@ -70,7 +77,14 @@ export function editJob(job) {
     verb: "Save",
     fields: [
       { name: "name", label: "Name", value: job.name, required: Boolean(job.name) },
-      { name: "priority", label: "Priority", value: job.priority, type: "number", required: true, hint: "Higher runs first." },
+      {
+        name: "priority",
+        label: "Priority",
+        value: job.priority,
+        type: "number",
+        required: true,
+        hint: "Higher runs first.",
+      },
       { name: "tags", label: "Tags", value: job.tags.join(", "), hint: "With commas between them." },
     ],
     command(values) {

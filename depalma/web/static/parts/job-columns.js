@@ -22,7 +22,12 @@ export function elapsed(since, until) {
 export const jobTitle = (job) => job.name || job.command.slice(0, 200);
 
 export const JOB = {
-  name: { title: "Job", sort: "name", class: "fill", cell: (job) => html`<span data-job=${job.id}>${jobLink(job.id, jobTitle(job))}${tags(job.tags)}</span>` },
+  name: {
+    title: "Job",
+    sort: "name",
+    class: "fill",
+    cell: (job) => html`<span data-job=${job.id}>${jobLink(job.id, jobTitle(job))}${tags(job.tags)}</span>`,
+  },
   state: { title: "State", sort: "state", cell: (job) => html`<${State} state=${job.state} />` },
   user: { title: "User", sort: "user", class: "minor muted", cell: (job) => job.user },
   tasks: { title: "Tasks done", sort: "tasks", cell: (job) => html`<${Progress} tasks=${job.tasks} />` },
@@ -31,5 +36,8 @@ export const JOB = {
   ended: { title: "Ended", sort: "finished", class: "figure minor muted", cell: (job) => when(job.finished_at) },
   ran: { title: "Run time", class: "figure minor muted", cell: (job) => elapsed(job.started_at, job.finished_at) },
   waited: { title: "Waited", class: "figure minor muted", cell: (job) => elapsed(job.submitted_at, job.started_at) },
-  why: { title: "Reason", cell: (job) => html`<a href=${href(`/jobs/${job.id}/why`)} aria-label="Why does job ${job.id} wait?">Why?</a>` },
+  why: {
+    title: "Reason",
+    cell: (job) => html`<a href=${href(`/jobs/${job.id}/why`)} aria-label="Why does job ${job.id} wait?">Why?</a>`,
+  },
 };

@@ -26,9 +26,16 @@ export function TaskMap({ job, query }) {
       return `Tasks ${start(cell)} to ${Math.min(start(cell + 1), first + count) - 1}: ${counts.join(", ")}`;
     };
     const open = (cell) =>
-      navigate(perCell === 1 ? href(`/tasks/${job.id}.${start(cell)}`) : href(`/jobs/${job.id}`, { first: start(cell), count: perCell }));
+      navigate(
+        perCell === 1
+          ? href(`/tasks/${job.id}.${start(cell)}`)
+          : href(`/jobs/${job.id}`, { first: start(cell), count: perCell }),
+      );
     const range = query.count ? `Tasks ${first} to ${first + count - 1}. ` : "";
-    const hint = perCell === 1 ? "A square is a task; click to open it." : `A square is ${number(perCell)} tasks; click to look closer.`;
+    const hint =
+      perCell === 1
+        ? "A square is a task; click to open it."
+        : `A square is ${number(perCell)} tasks; click to look closer.`;
     return html`<${StateMap} label="Tasks" states=${cells} describe=${describe} open=${open} hint=${range + hint} />`;
   };
   return html`
@@ -47,7 +54,12 @@ const COLUMNS = [
   { title: "Started", class: "figure minor muted", cell: (task) => when(task.started_at) },
   { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at, task.finished_at) },
 ];
-const STATES = [["", "All"], [RUNNING.join(), "Running"], [FAILED.join(), "Failed"], ["succeeded", "Succeeded"]];
+const STATES = [
+  ["", "All"],
+  [RUNNING.join(), "Running"],
+  [FAILED.join(), "Failed"],
+  ["succeeded", "Succeeded"],
+];
 
 export function TaskList({ job, query }) {
   const after = query.after ?? (query.first > 0 ? query.first - 1 : null);
@@ -56,6 +68,7 @@ export function TaskList({ job, query }) {
     <${Table} label="Task list" columns=${COLUMNS} rows=${tasks} rowKey="id" empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
-  const states = job.tasks.total > 1 && html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
+  const states =
+    job.tasks.total > 1 && html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
   return html`<${Card} title="Task list" tools=${states}>${loaded(view, show)}<//>`;
 }

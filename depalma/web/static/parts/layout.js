@@ -21,7 +21,11 @@ function copy(text) {
 export function CopyButton({ text, label, children }) {
   const [outcome, setOutcome] = useState("");
   useEffect(() => setOutcome(""), [text]);
-  const click = () => copy(text).then(() => setOutcome("Copied"), () => setOutcome("Not copied"));
+  const click = () =>
+    copy(text).then(
+      () => setOutcome("Copied"),
+      () => setOutcome("Not copied"),
+    );
   return html`
     <button type="button" aria-label=${label} title=${label} onClick=${click} onBlur=${() => setOutcome("")}>
       <${Icon} name="copy" /><span aria-live="polite">${outcome || children}</span>
@@ -92,7 +96,8 @@ export const Figure = ({ label, icon, tone = "idle", value, to, children }) => h
   <//>
 `;
 
-export const when = (at) => (at ? html`<span class="time" title="${dateTime(at)} ${zone.value}">${time(at)}</span>` : NOTHING);
+export const when = (at) =>
+  at ? html`<span class="time" title="${dateTime(at)} ${zone.value}">${time(at)}</span>` : NOTHING;
 export const tags = (words) => words.length > 0 && words.map((word) => html`<span class="tag">${word}</span>`);
 export const hostLink = (name) => (name ? html`<a href=${href(path`/hosts/${name}`)}>${name}</a>` : NOTHING);
 export const taskLink = (id) => html`<a href=${href(`/tasks/${id}`)}>${id}</a>`;

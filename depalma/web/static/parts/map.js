@@ -60,7 +60,14 @@ export function StateMap({ label, states, describe, open, hint }) {
   };
   const press = (event) => {
     if (event.key === "Enter") return open(at ?? 0);
-    const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -columns, ArrowDown: columns, Home: -Infinity, End: Infinity }[event.key];
+    const step = {
+      ArrowLeft: -1,
+      ArrowRight: 1,
+      ArrowUp: -columns,
+      ArrowDown: columns,
+      Home: -Infinity,
+      End: Infinity,
+    }[event.key];
     if (!step || event.altKey) return;
     event.preventDefault();
     point(Math.max(0, Math.min(states.length - 1, at + step)));

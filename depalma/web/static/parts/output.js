@@ -50,15 +50,18 @@ function Window({ latest, context, query, following }) {
     const found = box.current?.querySelector(".found");
     box.current?.scrollTo(0, found ? found.offsetTop - 100 : fromEnd ? box.current.scrollHeight : 0);
   }, [following && whole, part.offset, context]);
-  const scrolled = ({ target }) => hold(following && target.scrollHeight - target.scrollTop - target.clientHeight > 30 ? whole : null);
+  const scrolled = ({ target }) =>
+    hold(following && target.scrollHeight - target.scrollTop - target.clientHeight > 30 ? whole : null);
   const toEnd = () => {
     hold(null);
     go({});
     box.current?.scrollTo(0, box.current.scrollHeight);
   };
-  const button = (text, possible, click) => html`<button aria-disabled=${!possible} onClick=${possible ? click : null}>${text}</button>`;
+  const button = (text, possible, click) =>
+    html`<button aria-disabled=${!possible} onClick=${possible ? click : null}>${text}</button>`;
   const [earlier, later] = [part.offset > part.first, part.end < latest.size_bytes];
-  if (!latest.size_bytes) return html`<${Empty}>${latest.note || (latest.ended ? "Nothing was written here." : "Nothing is written yet.")}<//>`;
+  if (!latest.size_bytes)
+    return html`<${Empty}>${latest.note || (latest.ended ? "Nothing was written here." : "Nothing is written yet.")}<//>`;
   return html`
     <div class="output" ref=${box} data-output role="group" aria-label="Output" tabindex="0" onScroll=${scrolled}>${drawn}</div>
     <${Notes} notes=${part.note ? [part.note] : []} />
@@ -80,11 +83,12 @@ function Download({ task, source }) {
   async function download() {
     const { size_bytes: end, first } = await get(`/v1/tasks/${task}/output`, { ...source, limit: 1024 });
     const parts = [];
-    for (let offset = first; offset < end; ) {
+    for (let offset = first; offset < end;) {
       setBytes(offset);
       const { response, content } = await request("GET", withQuery(`/v1/tasks/${task}/logs`, { ...source, offset }));
       const next = Number(response.headers.get("Depalma-Next-Offset"));
-      if (next - content.byteLength !== offset || next === offset) throw new Error("The rest of the output is no longer available.");
+      if (next - content.byteLength !== offset || next === offset)
+        throw new Error("The rest of the output is no longer available.");
       parts.push(new Blob([content])); // which the browser may move to disk
       offset = next;
     }
@@ -103,8 +107,13 @@ export function Output({ task, query }) {
   const wanted = useSettled(query.find, 200);
   const options = flags({ stderr: source.stream === "stderr", attempt: query.attempt });
   const key = `${source.stream} ${source.attempt}`;
-  const streams = html`<${Choice} name="stream" label="Stream" fallback="stdout" resets=${Object.keys(NOWHERE)} options=${[["stdout", "stdout"], ["stderr", "stderr"]]} />`;
-  const command = wanted ? ctl("grep", options, wanted.startsWith("-") ? "--" : [], wanted, task.id) : ctl("logs", task.id, options);
+  const streams = html`<${Choice} name="stream" label="Stream" fallback="stdout" resets=${Object.keys(NOWHERE)} options=${[
+    ["stdout", "stdout"],
+    ["stderr", "stderr"],
+  ]} />`;
+  const command = wanted
+    ? ctl("grep", options, wanted.startsWith("-") ? "--" : [], wanted, task.id)
+    : ctl("logs", task.id, options);
   return html`
     <${Card} title=${task.attempt > 1 ? `Output of attempt ${source.attempt}` : "Output"} tools=${html`<${Command} text=${command} />`}>
       <div class="row">

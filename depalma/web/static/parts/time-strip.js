@@ -24,10 +24,17 @@ function bands({ leaders, marks }, share) {
 /** Returns the stretch of a history from its first recorded value to `latest`: a young cluster fills the strip too. */
 function recorded(history, latest) {
   const step = history.step_s;
-  const first = Math.max(0, history.running.findIndex((value) => value != null));
+  const first = Math.max(
+    0,
+    history.running.findIndex((value) => value != null),
+  );
   const end = Math.max(first + 1, Math.min(history.running.length, Math.ceil((latest - history.since) / step)));
   const lane = (label, tone, values) => ({ label, tone, values: values.slice(first, end) });
-  const lanes = [lane("Running tasks", "busy", history.running), lane("Waiting tasks", "idle", history.queued), lane("Hosts up", "good", history.hosts_up)];
+  const lanes = [
+    lane("Running tasks", "busy", history.running),
+    lane("Waiting tasks", "idle", history.queued),
+    lane("Hosts up", "good", history.hosts_up),
+  ];
   return { lanes, step, since: history.since + first * step, until: history.since + end * step };
 }
 
@@ -35,7 +42,10 @@ export function TimeStrip({ history, at, latest, choose }) {
   const [dragged, drag] = useState(null);
   const { lanes, step, since, until } = useMemo(() => recorded(history, latest), [history]);
   const share = (moment) => Math.max(0, Math.min(1, (moment - since) / (until - since)));
-  const drawn = useMemo(() => html`${bands(history, share)}${lanes.map((lane) => html`<${Lane} ...${lane} />`)}`, [history]);
+  const drawn = useMemo(
+    () => html`${bands(history, share)}${lanes.map((lane) => html`<${Lane} ...${lane} />`)}`,
+    [history],
+  );
   const go = (moment) => choose(Math.round(Math.max(since, Math.min(until, moment))));
   const move = (event) => {
     drag(shareAt(event));
@@ -47,7 +57,16 @@ export function TimeStrip({ history, at, latest, choose }) {
   };
   const press = (event) => {
     const leap = Math.ceil((until - since) / 20);
-    const by = { ArrowLeft: -1, ArrowDown: -1, ArrowRight: 1, ArrowUp: 1, PageDown: -leap, PageUp: leap, Home: -Infinity, End: Infinity }[event.key];
+    const by = {
+      ArrowLeft: -1,
+      ArrowDown: -1,
+      ArrowRight: 1,
+      ArrowUp: 1,
+      PageDown: -leap,
+      PageUp: leap,
+      Home: -Infinity,
+      End: Infinity,
+    }[event.key];
     if (!by || event.altKey) return;
     event.preventDefault();
     go(at + by);

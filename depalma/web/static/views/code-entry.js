@@ -19,12 +19,19 @@ const rollBack = (index) => ({
   verb: "Roll back",
   about: `A new entry makes all code what it was at entry ${index}, for jobs submitted from now on.`,
   command: () => ctl("code", "rollback", index),
-  run: async () => ({ message: `Entry ${(await post("/v1/code/rollback", { index })).index} restores the code of entry ${index}.` }),
+  run: async () => ({
+    message: `Entry ${(await post("/v1/code/rollback", { index })).index} restores the code of entry ${index}.`,
+  }),
 });
 
 function FileChange({ file, first }) {
   const [open, setOpen] = useState(first);
-  const lines = () => file.diff.replace(/^--- .*\n\+\+\+ .*\n/, "").trimEnd().split("\n").map((line) => html`<div class=${LINE_TONES[line[0]]}>${line}</div>`);
+  const lines = () =>
+    file.diff
+      .replace(/^--- .*\n\+\+\+ .*\n/, "")
+      .trimEnd()
+      .split("\n")
+      .map((line) => html`<div class=${LINE_TONES[line[0]]}>${line}</div>`);
   return html`
     <details open=${open} onToggle=${(event) => setOpen(event.target.open)}>
       <summary><b><bdi>${file.path}</bdi></b> · ${file.change} · +${file.added} −${file.removed}</summary>
@@ -60,7 +67,12 @@ function Holders({ entry }) {
   const rows = all.filter(({ host }) => !named.has(host) && named.add(host));
   const columns = [
     { title: "Host", cell: ({ host }) => hostLink(host) },
-    { title: "State", class: "prose", cell: ({ state, words, reason }) => html`<${State} state=${state}>${words}<//><p class="note clamp">${reason}</p>` },
+    {
+      title: "State",
+      class: "prose",
+      cell: ({ state, words, reason }) =>
+        html`<${State} state=${state}>${words}<//><p class="note clamp">${reason}</p>`,
+    },
   ];
   return html`
     <${Card} title="Who has it" tools=${html`<span class="muted">${entry.acknowledged.length} of ${count(rows.length, "host")}</span>`}>

@@ -9,9 +9,18 @@ import { Meter } from "../parts/state.js";
 import { offsetOf, Pager, Table } from "../parts/table.js";
 
 const COLUMNS = [
-  { title: "Entry", class: "fill", cell: ({ index, name }) => html`<a class="job" href=${href(`/code/${index}`)}><span class="id">${index}</span> <bdi>${name}</bdi></a>` },
+  {
+    title: "Entry",
+    class: "fill",
+    cell: ({ index, name }) =>
+      html`<a class="job" href=${href(`/code/${index}`)}><span class="id">${index}</span> <bdi>${name}</bdi></a>`,
+  },
   { title: "Kind", class: "muted", cell: (entry) => (entry.rollback_of ? `back to ${entry.rollback_of}` : entry.kind) },
-  { title: "Hosts that have it", cell: ({ hosts, missing }) => html`<${Meter} tone="good" value=${hosts} of=${hosts + missing}>${number(hosts)}/${number(hosts + missing)}<//>` },
+  {
+    title: "Hosts that have it",
+    cell: ({ hosts, missing }) =>
+      html`<${Meter} tone="good" value=${hosts} of=${hosts + missing}>${number(hosts)}/${number(hosts + missing)}<//>`,
+  },
   { title: "Size", class: "figure minor muted", cell: (entry) => size(entry.size_bytes) },
   { title: "By", class: "minor muted", cell: (entry) => entry.added_by },
   { title: "Added", class: "figure minor muted", cell: (entry) => when(entry.added_at) },

@@ -18,10 +18,15 @@ const drain = (name) => ({
   about: "The host gets no new tasks until it is undrained.",
   fields: [
     { name: "reason", label: "Reason" },
-    { name: "deadline", label: "Deadline", hint: "Such as 30m: what still runs then is stopped and runs elsewhere. Empty: tasks may finish." },
+    {
+      name: "deadline",
+      label: "Deadline",
+      hint: "Such as 30m: what still runs then is stopped and runs elsewhere. Empty: tasks may finish.",
+    },
   ],
   command: (values) => ctl("host", "drain", name, flags(values)),
-  run: ({ reason, deadline }) => post(`/v1/hosts/${name}/drain`, { reason, deadline_s: deadline ? parseDuration(deadline) : null }),
+  run: ({ reason, deadline }) =>
+    post(`/v1/hosts/${name}/drain`, { reason, deadline_s: deadline ? parseDuration(deadline) : null }),
 });
 
 const undrain = (name) => ({
@@ -77,7 +82,10 @@ export function Host({ id, query, me }) {
       </div>
     </div>
   `;
-  const actions = host && me.mayManage(host) && html`
+  const actions =
+    host &&
+    me.mayManage(host) &&
+    html`
     <a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>
     <${ActionButton} action=${host.state.startsWith("drain") ? undrain(id) : drain(id)} />
   `;

@@ -8,12 +8,17 @@ import { Card, hostLink, loaded, Page, tags } from "../parts/layout.js";
 import { Meter, State, wordOf } from "../parts/state.js";
 import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
 
-const measured = (host, value) => (["down", "lost"].includes(host.state) ? NOTHING : html`<${Meter} value=${value} tone="off" />`);
+const measured = (host, value) =>
+  ["down", "lost"].includes(host.state) ? NOTHING : html`<${Meter} value=${value} tone="off" />`;
 
 const COLUMNS = [
   { title: "Host", sort: "name", cell: (host) => hostLink(host.name) },
   { title: "State", sort: "state", cell: (host) => html`<${State} state=${host.state} />` },
-  { title: "Tasks / slots", sort: "running", cell: ({ running, slots }) => html`<${Meter} value=${running} of=${slots}>${running}/${slots}<//>` },
+  {
+    title: "Tasks / slots",
+    sort: "running",
+    cell: ({ running, slots }) => html`<${Meter} value=${running} of=${slots}>${running}/${slots}<//>`,
+  },
   { title: "CPU", sort: "cpu", class: "minor", cell: (host) => measured(host, host.cpu_percent) },
   { title: "Memory", sort: "memory", class: "minor", cell: (host) => measured(host, host.memory_percent) },
   { title: "Groups", class: "minor", cell: (host) => tags(host.groups) },
@@ -23,7 +28,10 @@ const COLUMNS = [
 
 function List({ query: { q, state, group, person, sort = "name" } }) {
   const view = useView("/v1/search/hosts", useSettled({ q, state, group, person, sort, offset: offsetOf() }));
-  const states = Object.entries(view.data?.states ?? {}).map(([one, many]) => [one, `${capital(wordOf(one))} ${number(many)}`]);
+  const states = Object.entries(view.data?.states ?? {}).map(([one, many]) => [
+    one,
+    `${capital(wordOf(one))} ${number(many)}`,
+  ]);
   const show = ({ hosts, total }) => html`
     <${Table} label="Host list" columns=${COLUMNS} rows=${hosts} rowKey="name" sort=${sort} empty="No host matches." />
     <${Pager} total=${total} />
@@ -40,6 +48,7 @@ function List({ query: { q, state, group, person, sort = "name" } }) {
 }
 
 export function Hosts({ query }) {
-  const show = (map) => html`<${Card}><${HostMap} hosts=${mappedHosts(map)} /><//>${map.names.length > 0 && html`<${List} query=${query} />`}`;
+  const show = (map) =>
+    html`<${Card}><${HostMap} hosts=${mappedHosts(map)} /><//>${map.names.length > 0 && html`<${List} query=${query} />`}`;
   return html`<${Page} title="Hosts" command="depalmactl host ls">${loaded(useView("/v1/host-map"), show)}<//>`;
 }

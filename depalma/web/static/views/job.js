@@ -27,7 +27,12 @@ function Failures({ job }) {
   const group = ({ id, message, state, count: tasks, hosts, error, examples }) => html`
     <li key=${id}>
       <div class="row apart"><code class="clamp"><b>${message}</b></code><${State} state=${state}>${number(tasks)} ${wordOf(state)}<//></div>
-      ${tasks > examples.length && html`<p class="note">On ${Object.entries(hosts).map(([name, some]) => `${name} (${number(some)})`).join(", ")}. For example:</p>`}
+      ${
+        tasks > examples.length &&
+        html`<p class="note">On ${Object.entries(hosts)
+          .map(([name, some]) => `${name} (${number(some)})`)
+          .join(", ")}. For example:</p>`
+      }
       <${Table} label="Tasks that failed so" columns=${EXAMPLES} rows=${examples} />
       ${error && error !== message && html`<details><summary>The whole error</summary><pre>${error}</pre></details>`}
     </li>
@@ -56,7 +61,11 @@ function Timeline({ job }) {
 const USE = [
   { title: "A task's", class: "muted", cell: ({ name }) => name },
   { title: "Mean", class: "figure", cell: ({ mean, format }) => format(mean) },
-  { title: "Most", class: "figure", cell: ({ max, max_task, format }) => html`<a href=${href(`/tasks/${max_task}`)}>${format(max)}</a>` },
+  {
+    title: "Most",
+    class: "figure",
+    cell: ({ max, max_task, format }) => html`<a href=${href(`/tasks/${max_task}`)}>${format(max)}</a>`,
+  },
   { title: "Asked for", class: "figure muted", cell: ({ asked }) => asked || "–" },
 ];
 
@@ -65,7 +74,12 @@ function Usage({ job }) {
     const rows = [
       { name: "Run time", ...usage.run_s, format: duration, asked: usage.timeout_s && duration(usage.timeout_s) },
       { name: "CPU time", ...usage.cpu_s, format: duration, asked: count(usage.cpus, "CPU") },
-      { name: "Memory", ...usage.peak_memory_bytes, format: size, asked: usage.memory_bytes && size(usage.memory_bytes) },
+      {
+        name: "Memory",
+        ...usage.peak_memory_bytes,
+        format: size,
+        asked: usage.memory_bytes && size(usage.memory_bytes),
+      },
     ];
     return html`<${Table} label="Measured use" columns=${USE} rows=${rows.filter((row) => row.count)} empty="Known when a task has ended." />`;
   };
@@ -90,7 +104,8 @@ function Files({ job, query }) {
 function Details({ job }) {
   const facts = {
     [capital(job.kind)]: html`<code>${job.command}</code>`,
-    User: job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
+    User:
+      job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
     Submitted: momentLink(job.submitted_at),
     Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
     "Run time": job.started_at && elapsed(job.started_at, job.finished_at),
@@ -112,7 +127,8 @@ function OnlyOutput({ job, query }) {
 function actionsOf(job, me) {
   const verbs = Object.keys(STEERING).filter((verb) => me.maySteer(job) && STEERING[verb].fits(job));
   return [
-    job.tasks.queued > 0 && html`<a class="button ${job.tasks.running ? "" : "primary"}" href=${href(`/jobs/${job.id}/why`)}>Why does it wait?</a>`,
+    job.tasks.queued > 0 &&
+      html`<a class="button ${job.tasks.running ? "" : "primary"}" href=${href(`/jobs/${job.id}/why`)}>Why does it wait?</a>`,
     me.maySteer(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
     verbs.map((verb) => html`<${ActionButton} key=${verb} action=${steerJobs(verb, [job.id])}>${capital(verb)}<//>`),
   ];
@@ -137,7 +153,12 @@ function Body({ job, query, me }) {
 export function Job({ id, query, me }) {
   const view = useView(`/v1/jobs/${id}`);
   const job = view.data;
-  const head = job && { title: `Job ${job.id} · ${jobTitle(job)}`, badge: html`<${State} state=${job.state} />`, about: capital(job.reason), actions: actionsOf(job, me) };
+  const head = job && {
+    title: `Job ${job.id} · ${jobTitle(job)}`,
+    badge: html`<${State} state=${job.state} />`,
+    about: capital(job.reason),
+    actions: actionsOf(job, me),
+  };
   return html`
     <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>
       ${loaded(view, () => html`<${Body} job=${job} query=${query} me=${me} />`)}

@@ -11,7 +11,13 @@ import { Card, loaded, Notes, Page } from "../parts/layout.js";
 import { FAILED, RUNNING, WAITING } from "../parts/state.js";
 import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
 
-const GROUPS = { Running: RUNNING, Waiting: WAITING, Failed: FAILED, Succeeded: ["succeeded"], Cancelled: ["cancelled"] };
+const GROUPS = {
+  Running: RUNNING,
+  Waiting: WAITING,
+  Failed: FAILED,
+  Succeeded: ["succeeded"],
+  Cancelled: ["cancelled"],
+};
 const FILTERS = ["user", "tag", "group", "host"];
 // Either the `ids` of ticked rows, or all that were `found`.
 const NONE = { ids: [], found: null };
@@ -66,11 +72,23 @@ export function Jobs({ query, me }) {
   const view = useView("/v1/search/jobs", useSettled({ ...listed, offset: offsetOf() }));
   const [selection, select] = useState(NONE);
   useLayoutEffect(() => select(NONE), [JSON.stringify(search)]);
-  const empty = Object.values(search).some(Boolean) ? html`No job matches.<a href=${href("/jobs")}>Clear the filters</a>` : "No jobs yet.";
+  const empty = Object.values(search).some(Boolean)
+    ? html`No job matches.<a href=${href("/jobs")}>Clear the filters</a>`
+    : "No jobs yet.";
   const show = ({ jobs, total, notes }) => {
     const selectable = jobs.filter((job) => me.maySteer(job) && !job.archived).map((job) => job.id);
     const ticks = selectable.length > 0 && tickColumn(selectable, selection, select);
-    const columns = [ticks, JOB.name, JOB.state, JOB.user, { ...JOB.tasks, class: "minor" }, JOB.priority, JOB.submitted, JOB.ended, JOB.ran];
+    const columns = [
+      ticks,
+      JOB.name,
+      JOB.state,
+      JOB.user,
+      { ...JOB.tasks, class: "minor" },
+      JOB.priority,
+      JOB.submitted,
+      JOB.ended,
+      JOB.ran,
+    ];
     return html`
       <${Table} label="Jobs" columns=${columns} rows=${jobs} rowKey="id" sort=${query.sort ?? "-id"} empty=${empty} />
       <${Pager} total=${total} />

@@ -39,10 +39,18 @@ function Members({ masters, me }) {
     { title: "Address", class: "fill minor muted", cell: ({ url }) => url },
     { title: "Term", class: "figure minor", cell: known(({ term }) => term) },
     { title: "Applied", class: "figure minor", cell: known((master) => number(master.applied_index)) },
-    { title: "Lag", class: "figure", cell: known((master) => number(committed && Math.max(0, committed - master.applied_index))) },
+    {
+      title: "Lag",
+      class: "figure",
+      cell: known((master) => number(committed && Math.max(0, committed - master.applied_index))),
+    },
     { title: "Last heard", class: "figure minor muted", cell: (master) => duration(master.last_contact_s) },
     { title: "Version", class: "minor muted", cell: ({ version }) => version },
-    me.admin && masters.length > 1 && { title: "Actions", cell: (master) => master.role === "follower" && html`<${ActionButton} action=${transfer(master)} />` },
+    me.admin &&
+      masters.length > 1 && {
+        title: "Actions",
+        cell: (master) => master.role === "follower" && html`<${ActionButton} action=${transfer(master)} />`,
+      },
   ];
   return html`<${Majority} masters=${masters} /><${Card}><${Table} label="Masters" columns=${columns} rows=${masters} rowKey="id" /><//>`;
 }

@@ -61,7 +61,10 @@ const TROUBLED = [
 
 const Activity = () =>
   loaded(useView("/v1/history", { last_s: 900, bins: 180 }), ({ running, finished, since, step_s }) => {
-    const first = Math.max(0, running.findIndex((value) => value != null));
+    const first = Math.max(
+      0,
+      running.findIndex((value) => value != null),
+    );
     const lanes = [
       { label: "Running tasks", tone: "busy", values: running.slice(first) },
       { label: "Finished a second", tone: "good", values: perSecond(finished.slice(first), step_s) },
@@ -69,7 +72,8 @@ const Activity = () =>
     return html`<${Chart} lanes=${lanes} since=${since + first * step_s} step=${step_s} />`;
   });
 
-const Lately = () => loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
+const Lately = () =>
+  loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
 
 export function Overview() {
   const view = useView("/v1/summary");

@@ -11,7 +11,13 @@ import { Card, hostLink, loaded, Page } from "../parts/layout.js";
 import { State } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
 
-const ROLE = { name: "role", label: "Role", value: "user", options: ["viewer", "user", "admin"], hint: "A viewer looks, a user runs jobs, an admin may do everything." };
+const ROLE = {
+  name: "role",
+  label: "Role",
+  value: "user",
+  options: ["viewer", "user", "admin"],
+  hint: "A viewer looks, a user runs jobs, an admin may do everything.",
+};
 const VALID = { name: "valid", label: "Token valid for", value: "365d", required: true };
 const ALL = "all";
 
@@ -59,7 +65,9 @@ const remove = ({ name }) => ({
   command: () => ctl("user", "remove", name),
   async run() {
     const { jobs, schedules } = await call("DELETE", path`/v1/users/${name}`);
-    return { message: `${name} is removed; ${count(jobs.length, "job")} and ${count(schedules.length, "schedule")} go on.` };
+    return {
+      message: `${name} is removed; ${count(jobs.length, "job")} and ${count(schedules.length, "schedule")} go on.`,
+    };
   },
 });
 
@@ -73,14 +81,30 @@ const token = ({ id, expires_at: end, used_at: used }) => html`
 export function People({ me }) {
   const actions = me.admin ? [setRole, newToken, revoke, remove] : [revoke];
   const columns = [
-    { title: "Name", cell: ({ name }) => html`<a href=${me.admin ? href("/record", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>` },
-    { title: "Role", cell: ({ role, submits_for: others }) => role + (others.length ? `, for ${others.join(", ")}` : "") },
-    { title: "Workstations", class: "fill minor", cell: ({ hosts }) => html`<div class="names">${hosts.map(hostLink)}</div>` },
+    {
+      title: "Name",
+      cell: ({ name }) =>
+        html`<a href=${me.admin ? href("/record", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>`,
+    },
+    {
+      title: "Role",
+      cell: ({ role, submits_for: others }) => role + (others.length ? `, for ${others.join(", ")}` : ""),
+    },
+    {
+      title: "Workstations",
+      class: "fill minor",
+      cell: ({ hosts }) => html`<div class="names">${hosts.map(hostLink)}</div>`,
+    },
     { title: "Tokens", cell: ({ tokens }) => (tokens.length ? tokens.map(token) : "None") },
-    { title: "Actions", cell: (person) => html`<div class="row">${actions.map((make) => html`<${ActionButton} action=${make(person)} />`)}</div>` },
+    {
+      title: "Actions",
+      cell: (person) =>
+        html`<div class="row">${actions.map((make) => html`<${ActionButton} action=${make(person)} />`)}</div>`,
+    },
   ];
   const empty = "Everybody uses the shared token, and is an administrator. Add people to give them names and roles.";
-  const show = ({ users }) => html`<${PagedTable} label="People" columns=${columns} rows=${users} rowKey="name" empty=${empty} />`;
+  const show = ({ users }) =>
+    html`<${PagedTable} label="People" columns=${columns} rows=${users} rowKey="name" empty=${empty} />`;
   return html`
     <${Page} title="People" command="depalmactl user ls" actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a person<//>`}>
       <${Card}>${loaded(useView("/v1/users"), show)}<//>

@@ -15,7 +15,17 @@ import { offsetOf, PagedTable, Pager, Table } from "../parts/table.js";
 const setShare = ({ user, weight }) => ({
   title: `Set the share of ${user}`,
   verb: "Save",
-  fields: [{ name: "weight", label: "Weight", value: weight, type: "number", step: "any", required: true, hint: "Twice the weight gets twice the slots when others wait too." }],
+  fields: [
+    {
+      name: "weight",
+      label: "Weight",
+      value: weight,
+      type: "number",
+      step: "any",
+      required: true,
+      hint: "Twice the weight gets twice the slots when others wait too.",
+    },
+  ],
   command: (values) => ctl("order", "share", user.startsWith("-") ? "--" : [], user, values.weight),
   run: (values) => call("PUT", path`/v1/shares/${user}`, { weight: Number(values.weight) }),
 });
@@ -29,15 +39,20 @@ const SET_LIMIT = {
     { name: "limit", label: "At most", type: "number", hint: "Empty removes the limit." },
   ],
   command: ({ kind, name, limit }) => ctl("order", "limit", kind, name || "NAME", limit || "none"),
-  run: ({ kind, name, limit }) => call(limit ? "PUT" : "DELETE", path`/v1/limits/${kind}/${name}`, limit ? { limit: Number(limit) } : undefined),
+  run: ({ kind, name, limit }) =>
+    call(limit ? "PUT" : "DELETE", path`/v1/limits/${kind}/${name}`, limit ? { limit: Number(limit) } : undefined),
 };
 
 function Shares({ order, me }) {
   const most = Math.max(...order.users.map((one) => one.usage_s));
-  const weight = (one) => (me.admin && one.user ? html`<${ActionButton} action=${setShare(one)}>${one.weight}<//>` : one.weight);
+  const weight = (one) =>
+    me.admin && one.user ? html`<${ActionButton} action=${setShare(one)}>${one.weight}<//>` : one.weight;
   const columns = [
     { title: "User", class: "fill", cell: (one) => one.user || "(no name)" },
-    { title: "Recent slot time", cell: (one) => html`<${Meter} value=${one.usage_s} of=${most}>${duration(one.usage_s)}<//>` },
+    {
+      title: "Recent slot time",
+      cell: (one) => html`<${Meter} value=${one.usage_s} of=${most}>${duration(one.usage_s)}<//>`,
+    },
     { title: "Slots now", class: "figure minor", cell: (one) => number(one.slots) },
     { title: "Weight", class: "figure", cell: weight },
   ];
@@ -52,10 +67,13 @@ function Shares({ order, me }) {
 function Limits({ order, me }) {
   const rows = [
     ...order.limits.map((limit) => ({ ...limit, what: "tasks", most: limit.limit, used: limit.tasks })),
-    ...order.quotas.flatMap((quota) => Object.entries(quota.most).map(([what, most]) => ({ ...quota, what, most, used: quota.used[what] ?? 0 }))),
+    ...order.quotas.flatMap((quota) =>
+      Object.entries(quota.most).map(([what, most]) => ({ ...quota, what, most, used: quota.used[what] ?? 0 })),
+    ),
   ];
   const use = ({ what, used, most }) => {
-    const words = what === "memory_bytes" ? `${size(used)} of ${size(most)}` : `${number(used)} of ${number(most)} ${what}`;
+    const words =
+      what === "memory_bytes" ? `${size(used)} of ${size(most)}` : `${number(used)} of ${number(most)} ${what}`;
     return html`<${Meter} value=${used} of=${most} tone=${used >= most ? "warn" : "busy"}>${words}<//>`;
   };
   const columns = [
@@ -79,7 +97,8 @@ function readyJobs({ jobs, total, offset }) {
 }
 
 export function Queue({ me }) {
-  const rules = (order) => html`<div class="columns even"><${Shares} order=${order} me=${me} /><${Limits} order=${order} me=${me} /></div>`;
+  const rules = (order) =>
+    html`<div class="columns even"><${Shares} order=${order} me=${me} /><${Limits} order=${order} me=${me} /></div>`;
   return html`
     <${Page} title="Queue" command="depalmactl queue">
       <${Card} title="Ready, in the order of their turn" tools=${html`<a href=${href("/jobs", { state: "held,blocked" })}>Held and blocked jobs</a>`}>

@@ -10,7 +10,11 @@ import { Filter, Onward, Table, useSettled } from "../parts/table.js";
 
 const COLUMNS = [
   { title: "Time", cell: ({ at }) => momentLink(at) },
-  { title: "Person", cell: ({ person, proven }) => html`<bdi>${person || "–"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}` },
+  {
+    title: "Person",
+    cell: ({ person, proven }) =>
+      html`<bdi>${person || "–"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}`,
+  },
   { title: "Action", cell: ({ action }) => action },
   { title: "Target", cell: ({ target }) => target },
   { title: "Values", class: "prose minor muted", cell: ({ detail }) => html`<code class="clamp">${detail}</code>` },

@@ -8,14 +8,33 @@ import { zone } from "../core/preferences.js";
 import { href, setQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { HostMap } from "../parts/host-map.js";
-import { Card, CopyButton, Empty, Figure, hostLink, jobLink, loaded, Notes, Page, taskLink, when } from "../parts/layout.js";
+import {
+  Card,
+  CopyButton,
+  Empty,
+  Figure,
+  hostLink,
+  jobLink,
+  loaded,
+  Notes,
+  Page,
+  taskLink,
+  when,
+} from "../parts/layout.js";
 import { Marks } from "../parts/marks.js";
 import { MomentField } from "../parts/moment-field.js";
 import { State } from "../parts/state.js";
 import { Choice, PagedTable } from "../parts/table.js";
 import { TimeStrip } from "../parts/time-strip.js";
 
-const SPANS = [[300, "5m"], [3600, "1h"], [21600, "6h"], [86400, "1d"], [604800, "7d"], [2592000, "30d"]];
+const SPANS = [
+  [300, "5m"],
+  [3600, "1h"],
+  [21600, "6h"],
+  [86400, "1d"],
+  [604800, "7d"],
+  [2592000, "30d"],
+];
 const JOBS = [
   { title: "Job", class: "fill", cell: (job) => jobLink(job.id, job.name) },
   { title: "User", class: "muted", cell: (job) => job.user },
@@ -65,7 +84,10 @@ export function Rewind({ query }) {
   // With a moment the strip stands still, around it or up to `until`; without one it follows the present.
   const around = useMemo(() => chosen && Math.ceil(Math.min(now(), chosen + span / 2)), [chosen, span]);
   const until = chosen && (Number(query.until) || around);
-  const history = useView("/v1/history", { ...(until ? { since: Math.max(0, until - span), until } : { last_s: span }), bins: 900 });
+  const history = useView("/v1/history", {
+    ...(until ? { since: Math.max(0, until - span), until } : { last_s: span }),
+    bins: 900,
+  });
   const at = chosen ?? Math.floor(now());
   const moment = useFetched("/v1/history/moment", { at, host });
   const shown = useMemo(
@@ -73,7 +95,8 @@ export function Rewind({ query }) {
     [moment.data, moment.error, query.offset, query.jobs, zone.value],
   );
   const choose = (wanted) => {
-    if (wanted !== chosen) setQuery({ at: Math.min(wanted, Math.floor(now())), until: until ?? Math.ceil(now()), offset: null, jobs: null });
+    if (wanted !== chosen)
+      setQuery({ at: Math.min(wanted, Math.floor(now())), until: until ?? Math.ceil(now()), offset: null, jobs: null });
   };
   const shift = (by) => setQuery({ at: at + by < now() ? at + by : null, until: null });
   const link = html`<${CopyButton} text=${location.origin + href("/time", { ...query, at })}>Link to this second<//>`;

@@ -16,12 +16,20 @@ const add = () => ({
   verb: "Add",
   fields: [
     { name: "name", label: "Name", required: true },
-    { name: "cron", label: "When", value: "0 3 * * *", required: true, hint: "Minute, hour, day, month and weekday; or a word such as @daily." },
+    {
+      name: "cron",
+      label: "When",
+      value: "0 3 * * *",
+      required: true,
+      hint: "Minute, hour, day, month and weekday; or a word such as @daily.",
+    },
     { name: "zone", label: "Time zone", value: zone.value, required: true },
     { name: "line", label: "Shell command", required: true },
   ],
-  command: ({ name, cron, zone, line }) => ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", "sh", "-c", line || "COMMAND"),
-  run: ({ line, ...schedule }) => post("/v1/schedules", { ...schedule, job: { kind: "command", argv: ["sh", "-c", line] } }),
+  command: ({ name, cron, zone, line }) =>
+    ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", "sh", "-c", line || "COMMAND"),
+  run: ({ line, ...schedule }) =>
+    post("/v1/schedules", { ...schedule, job: { kind: "command", argv: ["sh", "-c", line] } }),
 });
 
 const remove = ({ name }) => ({
@@ -41,10 +49,19 @@ export function Schedules({ me }) {
     { title: "User", class: "minor muted", cell: (one) => one.spec.user },
     { title: "Next", cell: (one) => when(one.next_at) },
     { title: "Last job", cell: (one) => (one.last_job ? jobLink(one.last_job) : NOTHING) },
-    { title: "Runs", class: "figure minor", cell: (one) => number(one.runs) + (one.skipped ? `, ${number(one.skipped)} skipped` : "") },
-    me.submits && { title: "Actions", cell: (one) => me.owns({ user: one.spec.user, submitted_by: one.by }) && html`<${ActionButton} action=${remove(one)} />` },
+    {
+      title: "Runs",
+      class: "figure minor",
+      cell: (one) => number(one.runs) + (one.skipped ? `, ${number(one.skipped)} skipped` : ""),
+    },
+    me.submits && {
+      title: "Actions",
+      cell: (one) =>
+        me.owns({ user: one.spec.user, submitted_by: one.by }) && html`<${ActionButton} action=${remove(one)} />`,
+    },
   ];
-  const show = ({ schedules }) => html`<${PagedTable} label="Schedules" columns=${columns} rows=${schedules} rowKey="name" empty="No schedules yet." />`;
+  const show = ({ schedules }) =>
+    html`<${PagedTable} label="Schedules" columns=${columns} rows=${schedules} rowKey="name" empty="No schedules yet." />`;
   return html`
     <${Page} title="Schedules" about="Jobs that are submitted at set times, once each." command="depalmactl cron ls"
       actions=${me.submits && html`<${ActionButton} primary action=${add()}>Add a schedule<//>`}>

@@ -9,7 +9,8 @@ import { Command, Problem } from "../parts/layout.js";
 export const redeem = async (code) => (await call("POST", "/v1/sign-ins/redeem", { code }, "")).token;
 
 async function signIn(token) {
-  if (!/^[!-~]{1,1000}$/.test(token)) throw new Error("That is not a token: a token is one word of plain letters, digits and signs.");
+  if (!/^[!-~]{1,1000}$/.test(token))
+    throw new Error("That is not a token: a token is one word of plain letters, digits and signs.");
   const { code } = await call("POST", "/v1/sign-ins", undefined, token);
   setToken(await redeem(code));
 }

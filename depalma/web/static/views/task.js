@@ -16,7 +16,10 @@ import { PagedTable } from "../parts/table.js";
 
 function Attempts({ task }) {
   const columns = [
-    { title: "Output of", cell: ({ number }) => html`<a href=${href(`/tasks/${task.id}`, { attempt: number })}>Attempt ${number}</a>` },
+    {
+      title: "Output of",
+      cell: ({ number }) => html`<a href=${href(`/tasks/${task.id}`, { attempt: number })}>Attempt ${number}</a>`,
+    },
     { title: "State", cell: ({ state }) => html`<${State} state=${state} />` },
     { title: "Host", cell: ({ host }) => hostLink(host) },
     { title: "Run time", class: "figure minor", cell: (one) => elapsed(one.started_at, one.finished_at) },
@@ -34,7 +37,11 @@ function Files({ task }) {
   const columns = [
     { title: "File", class: "fill", cell: ({ name }) => name },
     { title: "Size", class: "figure", cell: (file) => size(file.size_bytes) },
-    { title: "Get", cell: ({ name }) => html`<button aria-label="Download ${name}" onClick=${() => perform(() => save(name))}><${Icon} name="download" /></button>` },
+    {
+      title: "Get",
+      cell: ({ name }) =>
+        html`<button aria-label="Download ${name}" onClick=${() => perform(() => save(name))}><${Icon} name="download" /></button>`,
+    },
   ];
   const show = ({ files, more }) => html`
     <${PagedTable} label="Result files" name="files" columns=${columns} rows=${files} />
@@ -75,7 +82,10 @@ export function Task({ id, query, me }) {
       <${Details} task=${task} readable=${readable} />
     </div>
   `;
-  const above = [["Jobs", "/jobs"], [`${jobId} ${job?.name ?? ""}`, `/jobs/${jobId}`]];
+  const above = [
+    ["Jobs", "/jobs"],
+    [`${jobId} ${job?.name ?? ""}`, `/jobs/${jobId}`],
+  ];
   return html`
     <${Page} title="Task ${id}" above=${above} badge=${view.data && html`<${State} state=${view.data.state} />`} command=${ctl("explain", id)}>
       ${loaded(view, show)}

@@ -16,9 +16,16 @@ const ADD = {
   fields: [
     { name: "name", label: "Name", required: true },
     { name: "url", label: "URL", required: true },
-    { name: "kinds", label: "Events", value: "job.finished", required: true, hint: "With commas between them; task.* stands for all of tasks." },
+    {
+      name: "kinds",
+      label: "Events",
+      value: "job.finished",
+      required: true,
+      hint: "With commas between them; task.* stands for all of tasks.",
+    },
   ],
-  command: ({ name, url, kinds }) => ctl("webhook", "add", name || "NAME", url || "URL", flags({ event: parseList(kinds) })),
+  command: ({ name, url, kinds }) =>
+    ctl("webhook", "add", name || "NAME", url || "URL", flags({ event: parseList(kinds) })),
   async run(values) {
     const { secret } = await post("/v1/webhooks", { ...values, kinds: parseList(values.kinds) });
     return { secret, message: "This secret signs the deliveries." };
@@ -35,7 +42,16 @@ const actionsOf = ({ name, oldest, last }) => [
   {
     title: `Deliver events to ${name} again`,
     verb: "Replay",
-    fields: [{ name: "from", label: "From id", value: oldest, type: "number", required: true, hint: last ? `Ids ${oldest} to ${last} are kept.` : "There are none yet." }],
+    fields: [
+      {
+        name: "from",
+        label: "From id",
+        value: oldest,
+        type: "number",
+        required: true,
+        hint: last ? `Ids ${oldest} to ${last} are kept.` : "There are none yet.",
+      },
+    ],
     command: (values) => ctl("webhook", "replay", name, flags(values)),
     run: ({ from }) => post(path`/v1/webhooks/${name}/replay`, { from: Number(from) }),
   },

@@ -1,6 +1,17 @@
 // Why a job waits, and what would happen if it asked for something else.
 
-import { capital, count, duration, isoTime, number, parseDuration, parseSize, size, sum, time } from "../core/format.js";
+import {
+  capital,
+  count,
+  duration,
+  isoTime,
+  number,
+  parseDuration,
+  parseSize,
+  size,
+  sum,
+  time,
+} from "../core/format.js";
 import { html } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { href, setQuery } from "../core/router.js";
@@ -14,12 +25,22 @@ import { Table, useSettled } from "../parts/table.js";
 
 // By the option of `depalmactl why`, which is also the name in the address.
 const TRIALS = {
-  memory: { label: "Memory", key: "memory_bytes", parse: parseSize, show: (bytes) => (bytes ? size(bytes).replace(/[ ,]|iB/g, "") : "any") },
+  memory: {
+    label: "Memory",
+    key: "memory_bytes",
+    parse: parseSize,
+    show: (bytes) => (bytes ? size(bytes).replace(/[ ,]|iB/g, "") : "any"),
+  },
   cpus: { label: "CPUs", key: "cpus" },
   gpus: { label: "GPUs", key: "gpus" },
   group: { label: "Group", key: "group", show: (group) => group || "any" },
   priority: { label: "Priority", key: "priority" },
-  timeout: { label: "Time limit", key: "timeout_s", parse: parseDuration, show: (seconds) => (seconds ? duration(seconds).replace(" ", "") : "none") },
+  timeout: {
+    label: "Time limit",
+    key: "timeout_s",
+    parse: parseDuration,
+    show: (seconds) => (seconds ? duration(seconds).replace(" ", "") : "none"),
+  },
 };
 // Obstacles that pass by themselves; the others need somebody to act.
 const TONES = { free: "good", busy: "busy", taken: "busy", owner: "owner", code: "warn", drained: "warn", down: "off" };
@@ -51,7 +72,10 @@ function Obstacles({ why }) {
       <div class="row apart"><b>${capital(text)}</b><span class="figure">${count(many, "host")}</span></div>
       <${Meter} value=${many} of=${total} tone=${TONES[id] ?? "bad"} />
       <details>
-        <summary>${hosts.slice(0, 4).map(({ name }) => name).join(", ")}${many > 4 && ` and ${number(many - 4)} more`}</summary>
+        <summary>${hosts
+          .slice(0, 4)
+          .map(({ name }) => name)
+          .join(", ")}${many > 4 && ` and ${number(many - 4)} more`}</summary>
         <${Table} label=${text} columns=${columns} rows=${hosts} />
         ${many > hosts.length && html`<p class="note">These are the first ${hosts.length}.</p>`}
       </details>
@@ -93,7 +117,10 @@ export function Why({ id, query }) {
   const view = useView(route);
   const { parameters = {}, error } = parametersOf(useSettled(query, 250));
   const trial = useView(Object.values(parameters).some((value) => value != null) && route, parameters);
-  const options = { ...Object.fromEntries(Object.keys(TRIALS).map((name) => [name, query[name]])), at: isoTime(query.at) };
+  const options = {
+    ...Object.fromEntries(Object.keys(TRIALS).map((name) => [name, query[name]])),
+    at: isoTime(query.at),
+  };
   const show = (why) => html`
     <${Card}>
       <p class="lead">${why.waiting ? capital(why.reason || `${count(why.waiting, "task")} wait for room on a host`) : "No task of this job waits."}</p>
@@ -105,7 +132,10 @@ export function Why({ id, query }) {
     </div>
   `;
   return html`
-    <${Page} title="Why job ${id} waits" above=${[["Jobs", "/jobs"], [`Job ${id}`, `/jobs/${id}`]]}
+    <${Page} title="Why job ${id} waits" above=${[
+      ["Jobs", "/jobs"],
+      [`Job ${id}`, `/jobs/${id}`],
+    ]}
       badge=${view.data && html`<${State} state=${view.data.state} />`} command=${ctl("why", id, flags(options))}>
       ${loaded(view, show)}
     <//>

@@ -13,11 +13,20 @@ import { Card, Command, Empty, Facts, Figure, loaded, Page } from "../parts/layo
 import { State } from "../parts/state.js";
 import { Choice } from "../parts/table.js";
 
-const PAUSES = [["30m", "for 30 minutes"], ["2h", "for 2 hours"], ["8h", "for 8 hours"], ["", "until I say so"]];
+const PAUSES = [
+  ["30m", "for 30 minutes"],
+  ["2h", "for 2 hours"],
+  ["8h", "for 8 hours"],
+  ["", "until I say so"],
+];
 
 function Switch({ host: { name, pause } }) {
   const [length, setLength] = useState("2h");
-  const notNow = () => perform(() => post(`/v1/hosts/${name}/pause`, length ? { for_s: parseDuration(length) } : {}), `${name} is paused.`);
+  const notNow = () =>
+    perform(
+      () => post(`/v1/hosts/${name}/pause`, length ? { for_s: parseDuration(length) } : {}),
+      `${name} is paused.`,
+    );
   const goOn = () => perform(() => post(`/v1/hosts/${name}/unpause`), `${name} may compute again.`);
   const lengths = html`
     <select aria-label="How long" value=${length} onChange=${(event) => setLength(event.target.value)}>
@@ -39,13 +48,36 @@ const editRules = ({ name, owner_policy: policy }) => ({
   title: `When ${name} may compute`,
   verb: "Save",
   fields: [
-    { name: "idle_s", label: "After being idle for", value: policy.idle_s, required: true, hint: "Such as 15m. 0: also while I work." },
-    { name: "cpu_percent", label: "While my programs use less CPU than (%)", value: policy.cpu_percent, type: "number", step: "any", required: true, hint: "0: whatever they use." },
-    { name: "hours", label: "During these hours", value: policy.hours, hint: "Such as mon-fri 18:00-08:00, sat-sun. Empty: always." },
+    {
+      name: "idle_s",
+      label: "After being idle for",
+      value: policy.idle_s,
+      required: true,
+      hint: "Such as 15m. 0: also while I work.",
+    },
+    {
+      name: "cpu_percent",
+      label: "While my programs use less CPU than (%)",
+      value: policy.cpu_percent,
+      type: "number",
+      step: "any",
+      required: true,
+      hint: "0: whatever they use.",
+    },
+    {
+      name: "hours",
+      label: "During these hours",
+      value: policy.hours,
+      hint: "Such as mon-fri 18:00-08:00, sat-sun. Empty: always.",
+    },
   ],
   command: (values) => ctl("host", "set", name, flags({ owner: Object.entries(values).map((pair) => pair.join("=")) })),
   run: ({ idle_s, cpu_percent, hours }) =>
-    call("PATCH", `/v1/hosts/${name}/owner`, { idle_s: parseDuration(idle_s), cpu_percent: Number(cpu_percent), hours }),
+    call("PATCH", `/v1/hosts/${name}/owner`, {
+      idle_s: parseDuration(idle_s),
+      cpu_percent: Number(cpu_percent),
+      hours,
+    }),
 });
 
 function Rules({ host, mine }) {
@@ -57,7 +89,11 @@ function Rules({ host, mine }) {
     "My CPU use": policy.cpu_percent ? `Below ${percent(policy.cpu_percent)}` : "Does not matter",
     "My GPU use": policy.gpu_percent && `Below ${percent(policy.gpu_percent)}`,
   };
-  const steps = { "Slow down": after(policy.lower_s), "Stand still": after(policy.suspend_s), "Move away": after(policy.requeue_s) };
+  const steps = {
+    "Slow down": after(policy.lower_s),
+    "Stand still": after(policy.suspend_s),
+    "Move away": after(policy.requeue_s),
+  };
   return html`
     <${Card} title="When it may compute" tools=${mine && html`<${ActionButton} action=${editRules(host)}>Change<//>`}>
       <${Facts} facts=${conditions} />
@@ -68,15 +104,20 @@ function Rules({ host, mine }) {
 }
 
 function sentence({ pause, name }, users) {
-  if (pause) return `${name} is yours ${pause.until ? `until ${time(pause.until)}` : "until you let it compute again"}.`;
+  if (pause)
+    return `${name} is yours ${pause.until ? `until ${time(pause.until)}` : "until you let it compute again"}.`;
   if (!users.length) return `Nobody computes on ${name} right now.`;
   return `${new Intl.ListFormat("en").format(users)} ${users.length === 1 ? "computes" : "compute"} on ${name}.`;
 }
 
 function Body({ host, query, me }) {
-  const users = Object.keys(useView(`/v1/hosts/${host.name}/tasks`).data?.users ?? {}).map((user) => user || "somebody");
+  const users = Object.keys(useView(`/v1/hosts/${host.name}/tasks`).data?.users ?? {}).map(
+    (user) => user || "somebody",
+  );
   const measured = useView(me.submits && "/v1/ps", { host: host.name }).data;
-  const memory = measured ? sum(measured.processes.map((process) => process.rss_bytes)) : (host.taken.memory_bytes ?? 0);
+  const memory = measured
+    ? sum(measured.processes.map((process) => process.rss_bytes))
+    : (host.taken.memory_bytes ?? 0);
   return html`
     <${Card}>
       <p class="lead">${sentence(host, users)}</p>
@@ -106,7 +147,9 @@ export function Workstation({ query, me }) {
       <${Command} text=${ctl("host", "set", "HOST", "--person", me.name || "NAME")} />
     <//><//>
   `;
-  const mine = me.hosts.length > 1 && html`<${Choice} name="host" label="Workstation" fallback=${name} options=${me.hosts.map((one) => [one, one])} />`;
+  const mine =
+    me.hosts.length > 1 &&
+    html`<${Choice} name="host" label="Workstation" fallback=${name} options=${me.hosts.map((one) => [one, one])} />`;
   return html`
     <${Page} title=${!name || me.hosts.includes(name) ? "My workstation" : `Workstation ${name}`} actions=${mine}
       badge=${host && html`<${State} state=${host.state} />`} about=${host && capital(host.reason)}>

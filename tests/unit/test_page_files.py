@@ -1,0 +1,24 @@
+"""The files of the web page, without a browser."""
+
+from __future__ import annotations
+
+import gzip
+import hashlib
+import re
+from pathlib import Path
+
+STATIC = Path(__file__).parents[2] / "depalma" / "web" / "static"
+
+
+def test_each_library_is_listed_with_its_digest() -> None:
+    listed = re.findall(r"^\| (\S+) .* (\w{64}) \|$", (STATIC / "vendor" / "README.md").read_text(), re.MULTILINE)
+
+    assert dict(listed) == {
+        file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in STATIC.glob("vendor/*.js")
+    }
+
+
+def test_the_whole_page_leaves_room_for_its_data_in_150_kb() -> None:
+    loaded = [file for file in STATIC.rglob("*") if file.suffix in (".html", ".css", ".js", ".svg")]
+
+    assert sum(len(gzip.compress(file.read_bytes())) for file in loaded) < 100_000
