@@ -27,4 +27,7 @@ session.listeners.add(({ token }) => token && refusedLink.set(""));
 connect(await tokenFromLink());
 // A link that is pasted into a tab that shows the page already does not load it again.
 addEventListener("hashchange", () => tokenFromLink().then((token) => token && setToken(token)));
-render(html`<${Root} />`, document.getElementById("page"));
+render(
+  html`<${Root} />`,
+  document.getElementById("page"),
+);

@@ -22,7 +22,13 @@ function LinkState() {
   return html`
     <div class="link-state">
       <${State} state=${state}>${words}<//>
-      <button class="plain" title="Pause updates" aria-label="Pause updates" aria-pressed=${resting} onClick=${() => paused.set(!resting)}>
+      <button
+        class="plain"
+        title="Pause updates"
+        aria-label="Pause updates"
+        aria-pressed=${resting}
+        onClick=${() => paused.set(!resting)}
+      >
         <${Icon} name=${resting ? "play" : "pause"} />
       </button>
     </div>
@@ -52,22 +58,48 @@ const Setting = ({ label, store }) => html`
 function Side({ me, path, skip }) {
   const [open, setOpen] = useState(false);
   const section = `/${path.split("/")[1].replace("tasks", "jobs")}`;
-  const entry = ([text, to, icon]) =>
-    html`<li><a href=${href(to)} aria-current=${to === section ? "page" : null}><${Icon} name=${icon} />${text}</a></li>`;
+  const entry = ([text, to, icon]) => html`
+    <li>
+      <a href=${href(to)} aria-current=${to === section ? "page" : null}>
+        <${Icon} name=${icon} />
+        ${text}
+      </a>
+    </li>
+  `;
   return html`
     <header class="side">
       <div>
         <button class="skip" onClick=${skip}>Skip to the content</button>
-        <div class="brand"><img src="/ui/static/icon.svg" width="28" height="28" alt="" /><b>Depalma</b></div>
+        <div class="brand">
+          <img src="/ui/static/icon.svg" width="28" height="28" alt="" />
+          <b>Depalma</b>
+        </div>
         <${LinkState} />
-        <button class="menu-button" aria-label="Menu" aria-expanded=${open} onClick=${() => setOpen(!open)}><${Icon} name="menu" /></button>
+        <button class="menu-button" aria-label="Menu" aria-expanded=${open} onClick=${() => setOpen(!open)}>
+          <${Icon} name="menu" />
+        </button>
         <div class="menu">
-          <nav aria-label="Views" onClick=${() => setOpen(false)}>${menuFor(me).map((group) => html`<ul>${group.map(entry)}</ul>`)}</nav>
+          <nav aria-label="Views" onClick=${() => setOpen(false)}>
+            ${menuFor(me).map(
+              (group) => html`
+                <ul>
+                  ${group.map(entry)}
+                </ul>
+              `,
+            )}
+          </nav>
           <div class="settings">
             <${Setting} label="Times in" store=${zone} />
             <${Setting} label="Theme" store=${theme} />
             <div>
-              ${me && html`<span><b>${me.name || "Shared token"}</b><br />${me.role}</span>`}
+              ${me &&
+              html`
+                <span>
+                  <b>${me.name || "Shared token"}</b>
+                  <br />
+                  ${me.role}
+                </span>
+              `}
               <button onClick=${() => setToken("")}>Sign out</button>
             </div>
           </div>
@@ -77,15 +109,26 @@ function Side({ me, path, skip }) {
   `;
 }
 
-const DeadEnd = ({ title, children }) =>
-  html`<${Page} title=${title}><${Card}><${Empty}>${children}<a href=${href("/")}>To the overview</a><//><//><//>`;
+const DeadEnd = ({ title, children }) => html`
+  <${Page} title=${title}>
+    <${Card}>
+      <${Empty}>
+        ${children}
+        <a href=${href("/")}>To the overview</a>
+      <//>
+    <//>
+  <//>
+`;
 
 function View({ path, query, me }) {
   const [error] = useErrorBoundary((caught) => reportError(caught));
   if (error)
-    return html`<${DeadEnd} title="This view has a defect">If the masters were upgraded, reload the page. ${String(error)}<//>`;
+    return html`
+      <${DeadEnd} title="This view has a defect">If the masters were upgraded, reload the page. ${String(error)}<//>
+    `;
   const [pattern, view] = ROUTES.find(([candidate]) => candidate.test(path)) ?? [];
-  if (!view) return html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`;
+  if (!view)
+    return html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`;
   return html`<${view} id=${pattern.exec(path)[1]} query=${query} me=${me} />`;
 }
 
@@ -105,11 +148,17 @@ export function Shell() {
     <div class="shell">
       <${Side} me=${me} path=${path} skip=${() => main.current.focus()} />
       <main ref=${main} tabindex="-1">
-        ${loaded(whoami, () => html`<${View} key="${me.name} ${path}" path=${path} query=${query} me=${me} />`)}
+        ${loaded(
+          whoami,
+          () => html`<${View} key="${me.name} ${path}" path=${path} query=${query} me=${me} />`,
+        )}
         <p class="note zone">Times are in ${zone.value}.</p>
       </main>
     </div>
-    <div class="messages" role="status"><${Outcome} /><${Trouble} /></div>
+    <div class="messages" role="status">
+      <${Outcome} />
+      <${Trouble} />
+    </div>
     <${ActionDialog} />
   `;
 }

@@ -21,7 +21,11 @@ export async function perform(run, message) {
 }
 
 export const ActionButton = ({ action, primary, children }) => html`
-  <button class=${primary ? "primary" : action.danger && "danger"} title=${action.title} onClick=${() => asked.set(action)}>
+  <button
+    class=${primary ? "primary" : action.danger && "danger"}
+    title=${action.title}
+    onClick=${() => asked.set(action)}
+  >
     ${children ?? action.verb}
   </button>
 `;
@@ -37,11 +41,13 @@ export function Field({ label, hint, options, onValue, ...input }) {
   return html`
     <div class="field">
       <label for=${id}>${label}</label>
-      ${
-        options
-          ? html`<select ...${props}>${options.map((option) => html`<option>${option}</option>`)}</select>`
-          : html`<input autocomplete="off" autocapitalize="off" spellcheck=${false} ...${props} />`
-      }
+      ${options
+        ? html`
+            <select ...${props}>
+              ${options.map((option) => html`<option>${option}</option>`)}
+            </select>
+          `
+        : html`<input autocomplete="off" autocapitalize="off" spellcheck=${false} ...${props} />`}
       ${hint && html`<small id="${id}-hint">${hint}</small>`}
     </div>
   `;
@@ -52,7 +58,10 @@ function Secret({ result, close }) {
   useLayoutEffect(() => box.current.querySelector("button").focus(), []);
   return html`
     <p role="alert">${result.message} It is not shown again.</p>
-    <div class="command secret" ref=${box}><code>${result.secret}</code><${CopyButton} text=${result.secret} label="Copy it" /></div>
+    <div class="command secret" ref=${box}>
+      <code>${result.secret}</code>
+      <${CopyButton} text=${result.secret} label="Copy it" />
+    </div>
     <div class="row end"><button class="primary" onClick=${close}>Done</button></div>
   `;
 }
@@ -77,9 +86,11 @@ function Form({ action, close }) {
       if (asked.value !== action) outcome.set({ message: `${action.title}: ${error.message}`, failed: true });
     }
   };
-  const field = (one) =>
-    html`<${Field} ...${one} value=${values[one.name]} onValue=${(text) => setValues({ ...values, [one.name]: text })} />`;
-  if (result) return html`<${Secret} result=${result} close=${close} />`;
+  const field = (one) => html`
+    <${Field} ...${one} value=${values[one.name]} onValue=${(text) => setValues({ ...values, [one.name]: text })} />
+  `;
+  if (result)
+    return html`<${Secret} result=${result} close=${close} />`;
   return html`
     <form class="stack" onSubmit=${submit}>
       ${action.about && html`<p class="muted">${action.about}</p>`}
@@ -88,7 +99,9 @@ function Form({ action, close }) {
       <${Problem} error=${error} />
       <div class="row end">
         <button type="button" onClick=${close}>Close</button>
-        <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy}>${busy ? "Working…" : action.verb}</button>
+        <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy}>
+          ${busy ? "Working…" : action.verb}
+        </button>
       </div>
     </form>
   `;
@@ -114,7 +127,9 @@ function Dialog({ action }) {
 /** Stands outside the views, so that nothing that happens to them loses what is typed. */
 export function ActionDialog() {
   const action = useStore(asked);
-  return action && html`<${Dialog} key=${action} action=${action} />`;
+  return (
+    action && html`<${Dialog} key=${action} action=${action} />`
+  );
 }
 
 export function Outcome() {
@@ -125,6 +140,8 @@ export function Outcome() {
   }, [shown]);
   return (
     shown &&
-    html`<${Notice} tone=${shown.failed ? "bad" : "good"} icon=${shown.failed ? "alert" : "check"}>${shown.message}<//>`
+    html`
+      <${Notice} tone=${shown.failed ? "bad" : "good"} icon=${shown.failed ? "alert" : "check"}>${shown.message}<//>
+    `
   );
 }

@@ -27,16 +27,24 @@ export function Lane({ label, tone, values, top, format = number, at }) {
   const figure = at == null ? `peak ${format(peak)}` : values[at] == null ? "not recorded" : format(values[at]);
   return html`
     <div class="lane ${tone}">
-      <div class="row apart"><span class="state">${label}</span><span class="muted figure">${figure}</span></div>
+      <div class="row apart">
+        <span class="state">${label}</span>
+        <span class="muted figure">${figure}</span>
+      </div>
       <svg class="area" viewBox="0 0 ${values.length || 1} 100" preserveAspectRatio="none" aria-hidden="true">
-        <path class="under" d=${area} /><path d=${line} />
+        <path class="under" d=${area} />
+        <path d=${line} />
       </svg>
     </div>
   `;
 }
 
 export const Axis = ({ since, until, children }) => html`
-  <div class="axis"><span class="time">${time(since)}</span><span class="time minor">${children ?? duration(until - since)}</span><span class="time">${time(until)}</span></div>
+  <div class="axis">
+    <span class="time">${time(since)}</span>
+    <span class="time minor">${children ?? duration(until - since)}</span>
+    <span class="time">${time(until)}</span>
+  </div>
 `;
 
 export const Cursor = ({ share }) => html`<div class="cursor" style=${{ transform: `translateX(${100 * share}%)` }} />`;
@@ -59,7 +67,10 @@ export function AsTable({ lanes, since, step }) {
   return html`
     <details onToggle=${(event) => setOpen(event.target.open)}>
       <summary>As a table</summary>
-      ${open && html`<${Table} label="Values over time" columns=${columns} rows=${[...lanes[0].values.keys()].filter(changes)} />`}
+      ${open &&
+      html`
+        <${Table} label="Values over time" columns=${columns} rows=${[...lanes[0].values.keys()].filter(changes)} />
+      `}
     </details>
   `;
 }

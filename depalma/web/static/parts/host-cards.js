@@ -7,7 +7,7 @@ import { now, useView } from "../core/live.js";
 import { ctl } from "../core/text.js";
 import { Chart } from "./chart.js";
 import { elapsed } from "./job-columns.js";
-import { Card, Command, Empty, jobLink, loaded, taskLink } from "./layout.js";
+import { Card, Empty, jobLink, loaded, taskLink } from "./layout.js";
 import { State } from "./state.js";
 import { Choice, PagedTable } from "./table.js";
 
@@ -26,15 +26,28 @@ const COLUMNS = [
 
 export function HostTasks({ name, title }) {
   const show = ({ tasks, total }) => html`
-    <${PagedTable} label=${title} columns=${COLUMNS} rows=${tasks} rowKey="id" pageRows=${20} empty="Nothing runs here." />
+    <${PagedTable}
+      label=${title}
+      columns=${COLUMNS}
+      rows=${tasks}
+      rowKey="id"
+      pageRows=${20}
+      empty="Nothing runs here."
+    />
     ${total > tasks.length && html`<p class="note">The first ${tasks.length} of ${number(total)}.</p>`}
   `;
-  return html`<${Card} title=${title} tools=${html`<${Command} text=${ctl("host", "tasks", name)} />`}>${loaded(useView(`/v1/hosts/${name}/tasks`), show)}<//>`;
+  return html`
+    <${Card} title=${title} command=${ctl("host", "tasks", name)}>
+      ${loaded(useView(`/v1/hosts/${name}/tasks`), show)}
+    <//>
+  `;
 }
 
 function loadChart(host, history) {
   if (!history?.points.length)
-    return html`<${Empty}>${history ? "Nothing is measured yet." : "The host does not answer; it keeps these figures itself."}<//>`;
+    return html`
+      <${Empty}>${history ? "Nothing is measured yet." : "The host does not answer; it keeps these figures itself."}<//>
+    `;
   const { points, step_s: step } = history;
   const bin = (point) => Math.round((point.at - points[0].at) / step);
   const lane = (label, tone, key) => {
@@ -54,13 +67,18 @@ function loadChart(host, history) {
 export function HostLoad({ host, history = "5m" }) {
   // The answer is some 50 KB, so it is not read more often than this.
   const view = useFetched("/v1/load", { host: host.name, history }, Math.floor(now() / 20));
-  const span = html`<${Choice} name="history" label="Time span" fallback="5m" options=${[
-    ["5m", "5 minutes"],
-    ["1h", "1 hour"],
-  ]} />`;
+  const span = html`
+    <${Choice}
+      name="history"
+      label="Time span"
+      fallback="5m"
+      options=${[
+        ["5m", "5 minutes"],
+        ["1h", "1 hour"],
+      ]}
+    />
+  `;
   return html`
-    <${Card} title="Load" tools=${span}>
-      ${loaded(view, ({ hosts }) => loadChart(host, hosts[0]?.history))}
-    <//>
+    <${Card} title="Load" tools=${span}>${loaded(view, ({ hosts }) => loadChart(host, hosts[0]?.history))}<//>
   `;
 }

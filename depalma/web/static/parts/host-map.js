@@ -12,13 +12,25 @@ export const mappedHosts = ({ names, states, running }) =>
   names.map((name, index) => ({ name, state: states[index], running: running[index] }));
 
 export function HostMap({ hosts, open = (name) => navigate(href(path`/hosts/${name}`)) }) {
-  if (!hosts.length) return html`<${Empty}>No host has joined yet.<${Command} text="depalmactl host invite ws1" /><//>`;
+  if (!hosts.length)
+    return html`
+      <${Empty}>
+        No host has joined yet.
+        <${Command} text="depalmactl host invite ws1" />
+      <//>
+    `;
   const states = hosts.map(({ state, running }) => (state !== "up" ? state : running ? "working" : "idle"));
   const counts = { working: 0, idle: 0 };
   for (const state of states) counts[state] = (counts[state] ?? 0) + 1;
   const describe = (index) => `${hosts[index].name}: ${wordOf(states[index])}, ${count(hosts[index].running, "task")}`;
   return html`
     <${Counts} counts=${counts} />
-    <${StateMap} label="Hosts" states=${states} describe=${describe} open=${(index) => open(hosts[index].name)} hint="A square is a host." />
+    <${StateMap}
+      label="Hosts"
+      states=${states}
+      describe=${describe}
+      open=${(index) => open(hosts[index].name)}
+      hint="A square is a host."
+    />
   `;
 }

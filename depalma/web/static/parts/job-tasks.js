@@ -16,7 +16,8 @@ const BY_WEIGHT = [...FAILED, ...RUNNING, ...WAITING, "cancelled", "succeeded"];
 export function TaskMap({ job, query }) {
   const view = useView(`/v1/jobs/${job.id}/map`, { first: query.first, count: query.count });
   const show = ({ first, count, per_cell: perCell, states }) => {
-    if (!count) return html`<${Empty}>No tasks here.<//>`;
+    if (!count)
+      return html`<${Empty}>No tasks here.<//>`;
     const within = (cell) => BY_WEIGHT.filter((state) => states[state]?.[cell]);
     const cells = Array.from({ length: Math.ceil(count / perCell) }, (_, cell) => within(cell)[0] ?? "queued");
     const start = (cell) => first + cell * perCell;
@@ -39,7 +40,10 @@ export function TaskMap({ job, query }) {
     return html`<${StateMap} label="Tasks" states=${cells} describe=${describe} open=${open} hint=${range + hint} />`;
   };
   return html`
-    <${Card} title="${number(job.tasks.total)} tasks" tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}>
+    <${Card}
+      title="${number(job.tasks.total)} tasks"
+      tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}
+    >
       ${loaded(view, show)}
       ${query.count && html`<div><a class="button" href=${href(`/jobs/${job.id}`)}>Show all tasks</a></div>`}
     <//>

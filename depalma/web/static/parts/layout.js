@@ -28,14 +28,19 @@ export function CopyButton({ text, label, children }) {
     );
   return html`
     <button type="button" aria-label=${label} title=${label} onClick=${click} onBlur=${() => setOutcome("")}>
-      <${Icon} name="copy" /><span aria-live="polite">${outcome || children}</span>
+      <${Icon} name="copy" />
+      <span aria-live="polite">${outcome || children}</span>
     </button>
   `;
 }
 
 /** The same on the command line. */
-export const Command = ({ text }) =>
-  html`<div class="command"><code>${text}</code><${CopyButton} text=${text} label="Copy the command" /></div>`;
+export const Command = ({ text }) => html`
+  <div class="command">
+    <code>${text}</code>
+    <${CopyButton} text=${text} label="Copy the command" />
+  </div>
+`;
 
 /** A view's frame. `above` are the `[text, path]` of the views that lead to it. */
 export function Page({ title, badge, about, above = [], command, actions, children }) {
@@ -47,35 +52,52 @@ export function Page({ title, badge, about, above = [], command, actions, childr
     <header class="page-head">
       <div class="heading">
         ${crumbs.length > 0 && html`<nav class="crumbs" aria-label="Above this page">${crumbs}</nav>`}
-        <div class="row"><h1>${title}</h1>${badge}</div>
+        <div class="row">
+          <h1>${title}</h1>
+          ${badge}
+        </div>
         ${about && html`<p class="muted">${about}</p>`}
       </div>
-      <div class="row">${command && html`<${Command} text=${command} />`}${actions}</div>
+      <div class="row">
+        ${command && html`<${Command} text=${command} />`}${actions}
+      </div>
     </header>
     ${children}
   `;
 }
 
-export const Card = ({ title, tools, children }) => html`
+export const Card = ({ title, tools, command, children }) => html`
   <section class="card">
-    ${(title || tools) && html`<header>${title && html`<h2>${title}</h2>`}${tools}</header>`}
+    ${title &&
+    html`
+      <header>
+        <h2>${title}</h2>
+        ${tools}${command && html`<${Command} text=${command} />`}
+      </header>
+    `}
     ${children}
   </section>
 `;
 
 export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
 
-export const Notice = ({ tone = "warn", icon = "alert", role, children }) =>
-  html`<div class="notice ${tone}" role=${role}><${Icon} name=${icon} /><div>${children}</div></div>`;
+export const Notice = ({ tone = "warn", icon = "alert", role, children }) => html`
+  <div class="notice ${tone}" role=${role}>
+    <${Icon} name=${icon} />
+    <div>${children}</div>
+  </div>
+`;
 
 export const Problem = ({ error }) => error && html`<${Notice} tone="bad" role="alert">${capital(error.message)}<//>`;
 
 /** What the masters say is missing from an answer. */
-export const Notes = ({ notes = [] }) => notes.map((note) => html`<p class="note">${capital(note)}</p>`);
+export const Notes = ({ notes = [] }) =>
+  notes.map((note) => html`<p class="note">${capital(note)}</p>`);
 
 /** Returns what `show` makes of an answer, or why there is none. */
 export function loaded({ data, error }, show) {
-  if (error) return html`<${Problem} error=${error} />`;
+  if (error)
+    return html`<${Problem} error=${error} />`;
   return data ? show(data) : html`<div class="empty loading" aria-busy="true">Loading…</div>`;
 }
 
@@ -84,13 +106,23 @@ export const Facts = ({ facts }) => html`
   <dl class="facts">
     ${Object.entries(facts)
       .filter(([, value]) => value)
-      .map(([name, value]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd></div>`)}
+      .map(
+        ([name, value]) => html`
+          <div key=${name}>
+            <dt>${name}</dt>
+            <dd>${value}</dd>
+          </div>
+        `,
+      )}
   </dl>
 `;
 
 export const Figure = ({ label, icon, tone = "idle", value, to, children }) => html`
   <${to ? "a" : "div"} class="card tile" href=${to}>
-    <span class="state ${tone}"><${Icon} name=${icon} />${label}</span>
+    <span class="state ${tone}">
+      <${Icon} name=${icon} />
+      ${label}
+    </span>
     <strong>${value}</strong>
     <span class="muted">${children}</span>
   <//>
@@ -98,10 +130,16 @@ export const Figure = ({ label, icon, tone = "idle", value, to, children }) => h
 
 export const when = (at) =>
   at ? html`<span class="time" title="${dateTime(at)} ${zone.value}">${time(at)}</span>` : NOTHING;
-export const tags = (words) => words.length > 0 && words.map((word) => html`<span class="tag">${word}</span>`);
-export const hostLink = (name) => (name ? html`<a href=${href(path`/hosts/${name}`)}>${name}</a>` : NOTHING);
+export const tags = (words) => words.length > 0 &&
+  words.map((word) => html`<span class="tag">${word}</span>`);
+export const hostLink = (name) =>
+  name ? html`<a href=${href(path`/hosts/${name}`)}>${name}</a>` : NOTHING;
 export const taskLink = (id) => html`<a href=${href(`/tasks/${id}`)}>${id}</a>`;
-export const jobLink = (id, name) =>
-  html`<a class="job" href=${href(`/jobs/${id}`)}><span class="id">${id}</span> <bdi>${name}</bdi></a>`;
-export const momentLink = (at) =>
-  html`<a class="time" href=${href("/time", { at: Math.ceil(at) })} title="Rewind to this moment">${time(at)}</a>`;
+export const jobLink = (id, name) => html`
+  <a class="job" href=${href(`/jobs/${id}`)}>
+    <span class="id">${id}</span> <bdi>${name}</bdi>
+  </a>
+`;
+export const momentLink = (at) => html`
+  <a class="time" href=${href("/time", { at: Math.ceil(at) })} title="Rewind to this moment">${time(at)}</a>
+`;

@@ -73,14 +73,38 @@ export function StateMap({ label, states, describe, open, hint }) {
     point(Math.max(0, Math.min(states.length - 1, at + step)));
   };
   return html`
-    <div class="map" ref=${box} role="slider" tabindex="0" aria-label="${label}. Enter opens one."
-      aria-valuemin="0" aria-valuemax=${states.length - 1} aria-valuenow=${at ?? 0} aria-valuetext=${describe(at ?? 0)}
-      onKeyDown=${press} onFocus=${() => point(at ?? 0)} onBlur=${() => point(null)}>
-      <svg viewBox="0 0 ${columns * UNIT} ${Math.ceil(states.length / columns) * UNIT}" aria-hidden="true"
-        onPointerMove=${(event) => point(under(event))} onPointerLeave=${() => point(null)}
-        onClick=${(event) => under(event) in states && open(under(event))}>
+    <div
+      class="map"
+      ref=${box}
+      role="slider"
+      tabindex="0"
+      aria-label="${label}. Enter opens one."
+      aria-valuemin="0"
+      aria-valuemax=${states.length - 1}
+      aria-valuenow=${at ?? 0}
+      aria-valuetext=${describe(at ?? 0)}
+      onKeyDown=${press}
+      onFocus=${() => point(at ?? 0)}
+      onBlur=${() => point(null)}
+    >
+      <svg
+        viewBox="0 0 ${columns * UNIT} ${Math.ceil(states.length / columns) * UNIT}"
+        aria-hidden="true"
+        onPointerMove=${(event) => point(under(event))}
+        onPointerLeave=${() => point(null)}
+        onClick=${(event) => under(event) in states && open(under(event))}
+      >
         ${drawn}
-        ${at != null && html`<rect x=${(at % columns) * UNIT + 1} y=${Math.floor(at / columns) * UNIT + 1} width="14" height="14" rx="2" />`}
+        ${at != null &&
+        html`
+          <rect
+            x=${(at % columns) * UNIT + 1}
+            y=${Math.floor(at / columns) * UNIT + 1}
+            width="14"
+            height="14"
+            rx="2"
+          />
+        `}
       </svg>
       <p class="note">${at == null ? hint : describe(at)}</p>
     </div>

@@ -23,9 +23,18 @@ export function lookOf({ kind }) {
 }
 
 export function Marks({ marks }) {
-  if (!marks.length) return html`<${Empty}>Nothing is recorded.<//>`;
+  if (!marks.length)
+    return html`<${Empty}>Nothing is recorded.<//>`;
   const line = (mark) => html`
-    <li class=${lookOf(mark).tone}><${Icon} name=${lookOf(mark).icon} /><p class="clamp">${mark.text}</p>${momentLink(mark.at)}</li>
+    <li class=${lookOf(mark).tone}>
+      <${Icon} name=${lookOf(mark).icon} />
+      <p class="clamp">${mark.text}</p>
+      ${momentLink(mark.at)}
+    </li>
   `;
-  return html`<ol class="events">${marks.map(line)}</ol>`;
+  return html`
+    <ol class="events">
+      ${marks.map(line)}
+    </ol>
+  `;
 }

@@ -13,5 +13,10 @@ export function MomentField({ label, name, resets }) {
     if (document.activeElement !== input.current) input.current.value = text;
   }, [text]);
   const change = ({ target }) => setQuery({ ...resets, [name]: Math.max(0, parseDateTime(target.value)) || null });
-  return html`<label class="row moment"><span>${label}</span><input ref=${input} type="datetime-local" step="1" onInput=${change} /></label>`;
+  return html`
+    <label class="row moment">
+      <span>${label}</span>
+      <input ref=${input} type="datetime-local" step="1" onInput=${change} />
+    </label>
+  `;
 }

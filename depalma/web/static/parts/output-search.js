@@ -12,10 +12,12 @@ const ENOUGH_HITS = 100;
 export function drawPieces(pieces, wanted) {
   const pattern = wanted && new RegExp(`(${wanted.replace(/[^\w\s]/g, "\\$&")})`, "i");
   // In stretches, since one long text would be cut.
-  const draw = (part, index) => (index % 2 ? html`<mark>${part}</mark>` : part.match(/.{1,4000}/gsu));
+  const draw = (part, index) =>
+    index % 2 ? html`<mark>${part}</mark>` : part.match(/.{1,4000}/gsu);
   return pieces.map(
-    ({ text, classes }) =>
-      html`<span class=${classes || null}>${(pattern ? text.split(pattern) : [text]).map(draw)}</span>`,
+    ({ text, classes }) => html`
+      <span class=${classes || null}>${(pattern ? text.split(pattern) : [text]).map(draw)}</span>
+    `,
   );
 }
 
@@ -29,14 +31,17 @@ export function Hits({ route, source, wanted, open }) {
       (error) => setFound({ hits, error }),
     );
   }, [searching, next]);
-  const hit = ([offset, text]) =>
-    html`<button class="plain" data-hit onClick=${() => open(offset)}>${drawPieces(parseLine(text).pieces, wanted)}</button>`;
+  const hit = ([offset, text]) => html`
+    <button class="plain" data-hit onClick=${() => open(offset)}>${drawPieces(parseLine(text).pieces, wanted)}</button>
+  `;
   return html`
     <div class="row">
       <p class="note" role="status">
-        ${count(hits.length, "line")} found${next != null && `, ${percent((100 * next) / (size_bytes || 1))} searched`}${searching && "…"}
+        ${count(hits.length, "line")} found
+        ${next != null && `, ${percent((100 * next) / (size_bytes || 1))} searched`}${searching && "…"}
       </p>
-      ${next != null && !searching && html`<button onClick=${() => setFound({ hits: [], next, size_bytes })}>Search on</button>`}
+      ${next != null && !searching &&
+      html`<button onClick=${() => setFound({ hits: [], next, size_bytes })}>Search on</button>`}
     </div>
     ${hits.length > 0 && html`<div class="output hits">${hits.map(hit)}</div>`}
     <${Problem} error=${error} />

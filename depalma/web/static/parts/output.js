@@ -9,7 +9,7 @@ import { setQuery, withQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { perform } from "./actions.js";
 import { Icon } from "./icon.js";
-import { Card, Command, Empty, loaded, Notes } from "./layout.js";
+import { Card, Empty, loaded, Notes } from "./layout.js";
 import { drawPieces, Hits } from "./output-search.js";
 import { Choice, useSettled } from "./table.js";
 
@@ -31,7 +31,9 @@ function drawLines(lines, wanted, found) {
   let parsed = {};
   return lines.map(([offset, text]) => {
     parsed = parseLine(text, parsed.style);
-    return html`<div key=${offset} class=${String(offset) === found ? "found" : null}>${drawPieces(parsed.pieces, wanted)}</div>`;
+    return html`
+      <div key=${offset} class=${String(offset) === found ? "found" : null}>${drawPieces(parsed.pieces, wanted)}</div>
+    `;
   });
 }
 
@@ -57,13 +59,18 @@ function Window({ latest, context, query, following }) {
     go({});
     box.current?.scrollTo(0, box.current.scrollHeight);
   };
-  const button = (text, possible, click) =>
-    html`<button aria-disabled=${!possible} onClick=${possible ? click : null}>${text}</button>`;
+  const button = (text, possible, click) => html`
+    <button aria-disabled=${!possible} onClick=${possible ? click : null}>${text}</button>
+  `;
   const [earlier, later] = [part.offset > part.first, part.end < latest.size_bytes];
   if (!latest.size_bytes)
-    return html`<${Empty}>${latest.note || (latest.ended ? "Nothing was written here." : "Nothing is written yet.")}<//>`;
+    return html`
+      <${Empty}>${latest.note || (latest.ended ? "Nothing was written here." : "Nothing is written yet.")}<//>
+    `;
   return html`
-    <div class="output" ref=${box} data-output role="group" aria-label="Output" tabindex="0" onScroll=${scrolled}>${drawn}</div>
+    <div class="output" ref=${box} data-output role="group" aria-label="Output" tabindex="0" onScroll=${scrolled}>
+      ${drawn}
+    </div>
     <${Notes} notes=${part.note ? [part.note] : []} />
     <div class="pager">
       <span>
@@ -72,8 +79,7 @@ function Window({ latest, context, query, following }) {
       </span>
       ${button("Start", earlier, () => go({ from: part.first }))}
       ${button("Earlier", earlier, () => go({ before: part.offset }))}
-      ${button("Later", later, () => go({ from: part.end }))}
-      ${button("End", !following || held, toEnd)}
+      ${button("Later", later, () => go({ from: part.end }))} ${button("End", !following || held, toEnd)}
     </div>
   `;
 }
@@ -95,7 +101,12 @@ function Download({ task, source }) {
     saveFile(`${task}.${source.stream}.txt`, parts);
   }
   const click = () => bytes == null && perform(download).then(() => setBytes(null));
-  return html`<button onClick=${click}><${Icon} name="download" />${bytes == null ? "Download" : `${size(bytes)}…`}</button>`;
+  return html`
+    <button onClick=${click}>
+      <${Icon} name="download" />
+      ${bytes == null ? "Download" : `${size(bytes)}…`}
+    </button>
+  `;
 }
 
 export function Output({ task, query }) {
@@ -107,23 +118,53 @@ export function Output({ task, query }) {
   const wanted = useSettled(query.find, 200);
   const options = flags({ stderr: source.stream === "stderr", attempt: query.attempt });
   const key = `${source.stream} ${source.attempt}`;
-  const streams = html`<${Choice} name="stream" label="Stream" fallback="stdout" resets=${Object.keys(NOWHERE)} options=${[
-    ["stdout", "stdout"],
-    ["stderr", "stderr"],
-  ]} />`;
+  const streams = html`
+    <${Choice}
+      name="stream"
+      label="Stream"
+      fallback="stdout"
+      resets=${Object.keys(NOWHERE)}
+      options=${[
+        ["stdout", "stdout"],
+        ["stderr", "stderr"],
+      ]}
+    />
+  `;
   const command = wanted
     ? ctl("grep", options, wanted.startsWith("-") ? "--" : [], wanted, task.id)
     : ctl("logs", task.id, options);
   return html`
-    <${Card} title=${task.attempt > 1 ? `Output of attempt ${source.attempt}` : "Output"} tools=${html`<${Command} text=${command} />`}>
+    <${Card} title=${task.attempt > 1 ? `Output of attempt ${source.attempt}` : "Output"} command=${command}>
       <div class="row">
         ${streams}
-        <input type="search" class="wide" data-output-search aria-label="Search the whole output" placeholder="Search the whole output"
-          maxlength="200" value=${query.find ?? ""} onInput=${(event) => setQuery({ find: event.target.value })} />
+        <input
+          type="search"
+          class="wide"
+          data-output-search
+          aria-label="Search the whole output"
+          placeholder="Search the whole output"
+          maxlength="200"
+          value=${query.find ?? ""}
+          onInput=${(event) => setQuery({ find: event.target.value })}
+        />
         <${Download} task=${task.id} source=${source} />
       </div>
-      ${wanted && html`<${Hits} key="${key} ${wanted}" route=${route} source=${source} wanted=${wanted} open=${(line) => go({ line })} />`}
-      ${loaded(view, (latest) => html`<${Window} key=${key} latest=${latest} context=${context.data} query=${query} following=${following} />`)}
+      ${wanted &&
+      html`
+        <${Hits}
+          key="${key} ${wanted}"
+          route=${route}
+          source=${source}
+          wanted=${wanted}
+          open=${(line) => go({ line })}
+        />
+      `}
+      ${loaded(
+        view,
+        (latest) => html`
+          <${Window} key=${key} latest=${latest} context=${context.data} query=${query} following=${following} />
+        `,
+      )}
     <//>
   `;
 }

@@ -44,8 +44,12 @@ export const toneOf = (state) => look(state)[0];
 export const iconOf = (state) => look(state)[1];
 export const wordOf = (state) => (state === "owner" ? "owner present" : state.replaceAll("_", " "));
 
-export const State = ({ state, children }) =>
-  html`<span class="state ${toneOf(state)}"><${Icon} name=${iconOf(state)} />${children ?? capital(wordOf(state))}</span>`;
+export const State = ({ state, children }) => html`
+  <span class="state ${toneOf(state)}">
+    <${Icon} name=${iconOf(state)} />
+    ${children ?? capital(wordOf(state))}
+  </span>
+`;
 
 /** Counts by state, in words: the legend of a bar or a map. */
 export const Counts = ({ counts, states = Object.keys(counts) }) => html`
@@ -73,7 +77,9 @@ export function Meter({ value, of = 100, tone = "busy", children }) {
   const share = of ? Math.min(100, (100 * value) / of) : 0;
   return html`
     <span class="gauge">
-      <span class="bar">${share > 0 && html`<i class=${tone} style=${{ width: `${share}%` }} />`}</span>
+      <span class="bar">
+        ${share > 0 && html`<i class=${tone} style=${{ width: `${share}%` }} />`}
+      </span>
       <span>${children ?? percent(share)}</span>
     </span>
   `;

@@ -9,7 +9,8 @@ import { Empty } from "./layout.js";
 export const PAGE_ROWS = 50;
 
 function Heading({ column, sort }) {
-  if (!column.sort || !sort) return html`<th scope="col" class=${column.class}>${column.title}</th>`;
+  if (!column.sort || !sort)
+    return html`<th scope="col" class=${column.class}>${column.title}</th>`;
   const order = { [column.sort]: "ascending", [`-${column.sort}`]: "descending" }[sort];
   const turn = () => setQuery({ sort: order === "ascending" ? `-${column.sort}` : column.sort, offset: null });
   return html`
@@ -26,7 +27,8 @@ function Heading({ column, sort }) {
  * right, `fill` takes the room that is left, `prose` wraps, `minor` is not shown on a phone.
  */
 export function Table({ label, columns, rows, rowKey, sort, empty = "None." }) {
-  if (!rows.length) return html`<${Empty}>${empty}<//>`;
+  if (!rows.length)
+    return html`<${Empty}>${empty}<//>`;
   const shown = columns.filter(Boolean);
   const line = (row, index) => html`
     <tr key=${rowKey ? row[rowKey] : index}>
@@ -36,7 +38,11 @@ export function Table({ label, columns, rows, rowKey, sort, empty = "None." }) {
   return html`
     <div class="table" role="group" aria-label=${label} tabindex="0">
       <table aria-label=${label}>
-        <thead><tr>${shown.map((column) => html`<${Heading} column=${column} sort=${sort} />`)}</tr></thead>
+        <thead>
+          <tr>
+            ${shown.map((column) => html`<${Heading} column=${column} sort=${sort} />`)}
+          </tr>
+        </thead>
         <tbody>${rows.map(line)}</tbody>
       </table>
     </div>
@@ -98,8 +104,9 @@ export const Filter = ({ name, label, wide }) => html`
 export function Choice({ name, label, options, fallback = "", resets = ["offset"] }) {
   const chosen = address.value.query[name] ?? fallback;
   const choose = (value) => setQuery({ ...Object.fromEntries(resets.map((other) => [other, null])), [name]: value });
-  const option = ([value, text]) =>
-    html`<button aria-pressed=${String(value) === chosen} onClick=${() => choose(value)}>${text}</button>`;
+  const option = ([value, text]) => html`
+    <button aria-pressed=${String(value) === chosen} onClick=${() => choose(value)}>${text}</button>
+  `;
   return html`<div class="choice" role="group" aria-label=${label}>${options.map(option)}</div>`;
 }
 

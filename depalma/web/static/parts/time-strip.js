@@ -16,9 +16,15 @@ function bands({ leaders, marks }, share) {
   // Of marks that would cover each other, the one that matters most is drawn.
   const byWeight = [...marks].sort((one, other) => lookOf(other).rank - lookOf(one).rank);
   const placed = new Map(byWeight.map((mark) => [Math.round(share(mark.at) * MARK_PLACES), mark]));
-  const sign = (mark) =>
-    html`<span class="state ${lookOf(mark).tone}" style=${{ left: `${100 * share(mark.at)}%` }} title=${mark.text}><${Icon} name=${lookOf(mark).icon} /></span>`;
-  return html`<div class="band">${leaders.map(term)}</div><div class="band">${[...placed.values()].map(sign)}</div>`;
+  const sign = (mark) => html`
+    <span class="state ${lookOf(mark).tone}" style=${{ left: `${100 * share(mark.at)}%` }} title=${mark.text}>
+      <${Icon} name=${lookOf(mark).icon} />
+    </span>
+  `;
+  return html`
+    <div class="band">${leaders.map(term)}</div>
+    <div class="band">${[...placed.values()].map(sign)}</div>
+  `;
 }
 
 /** Returns the stretch of a history from its first recorded value to `latest`: a young cluster fills the strip too. */
@@ -73,10 +79,23 @@ export function TimeStrip({ history, at, latest, choose }) {
   };
   return html`
     <div class="chart">
-      <div class="plot strip" data-strip role="slider" tabindex="0" aria-label="Moment"
-        aria-valuemin=${Math.floor(since)} aria-valuemax=${Math.ceil(until)} aria-valuenow=${at} aria-valuetext=${dateTime(at)}
-        onPointerDown=${grab} onPointerMove=${dragged == null ? null : move} onLostPointerCapture=${() => drag(null)} onKeyDown=${press}>
-        ${drawn}<${Cursor} share=${dragged ?? share(at)} />
+      <div
+        class="plot strip"
+        data-strip
+        role="slider"
+        tabindex="0"
+        aria-label="Moment"
+        aria-valuemin=${Math.floor(since)}
+        aria-valuemax=${Math.ceil(until)}
+        aria-valuenow=${at}
+        aria-valuetext=${dateTime(at)}
+        onPointerDown=${grab}
+        onPointerMove=${dragged == null ? null : move}
+        onLostPointerCapture=${() => drag(null)}
+        onKeyDown=${press}
+      >
+        ${drawn}
+        <${Cursor} share=${dragged ?? share(at)} />
       </div>
       <${Axis} since=${since} until=${until}>Drag, click, or use the arrow keys<//>
       <${AsTable} lanes=${lanes} since=${since} step=${step} />

@@ -34,9 +34,14 @@ function FileChange({ file, first }) {
       .map((line) => html`<div class=${LINE_TONES[line[0]]}>${line}</div>`);
   return html`
     <details open=${open} onToggle=${(event) => setOpen(event.target.open)}>
-      <summary><b><bdi>${file.path}</bdi></b> · ${file.change} · +${file.added} −${file.removed}</summary>
+      <summary>
+        <b><bdi>${file.path}</bdi></b> · ${file.change} · +${file.added} −${file.removed}
+      </summary>
       ${file.note && html`<p class="note">${file.note}</p>`}
-      ${open && file.diff && html`<div class="output" role="group" aria-label="Changes of ${file.path}" tabindex="0">${lines()}</div>`}
+      ${open && file.diff &&
+      html`
+        <div class="output" role="group" aria-label="Changes of ${file.path}" tabindex="0">${lines()}</div>
+      `}
     </details>
   `;
 }
@@ -44,16 +49,27 @@ function FileChange({ file, first }) {
 function Changes({ index, from }) {
   const show = ({ files, more }) => html`
     ${!files.length && html`<${Empty}>No file differs.<//>`}
-    ${files.map((file, place) => html`<${FileChange} key="${file.name} ${file.path}" file=${file} first=${place < OPEN_FILES} />`)}
+    ${files.map(
+      (file, place) => html`<${FileChange} key="${file.name} ${file.path}" file=${file} first=${place < OPEN_FILES} />`,
+    )}
     ${more && html`<p class="note">More files differ than are shown.</p>`}
   `;
   const against = html`
     <label class="row">
       Compared with entry
-      <input class="narrow" type="number" min="0" placeholder=${index - 1} value=${from ?? ""} onInput=${(event) => setQuery({ from: event.target.value })} />
+      <input
+        class="narrow"
+        type="number"
+        min="0"
+        placeholder=${index - 1}
+        value=${from ?? ""}
+        onInput=${(event) => setQuery({ from: event.target.value })}
+      />
     </label>
   `;
-  return html`<${Card} title="Changes" tools=${against}>${loaded(useFetched(`/v1/code/${index}/diff`, { from }), show)}<//>`;
+  return html`
+    <${Card} title="Changes" tools=${against}>${loaded(useFetched(`/v1/code/${index}/diff`, { from }), show)}<//>
+  `;
 }
 
 function Holders({ entry }) {
@@ -70,12 +86,17 @@ function Holders({ entry }) {
     {
       title: "State",
       class: "prose",
-      cell: ({ state, words, reason }) =>
-        html`<${State} state=${state}>${words}<//><p class="note clamp">${reason}</p>`,
+      cell: ({ state, words, reason }) => html`
+        <${State} state=${state}>${words}<//>
+        <p class="note clamp">${reason}</p>
+      `,
     },
   ];
   return html`
-    <${Card} title="Who has it" tools=${html`<span class="muted">${entry.acknowledged.length} of ${count(rows.length, "host")}</span>`}>
+    <${Card}
+      title="Who has it"
+      tools=${html`<span class="muted">${entry.acknowledged.length} of ${count(rows.length, "host")}</span>`}
+    >
       <${PagedTable} label="Who has it" pageRows=${10} columns=${columns} rows=${rows} empty="There are no hosts." />
     <//>
   `;
@@ -94,13 +115,22 @@ export function CodeEntry({ id, query, me }) {
   const view = useView(`/v1/code/${id}`);
   const show = (entry) => html`
     <div class="columns">
-      ${me.submits ? html`<${Changes} index=${entry.index} from=${query.from} />` : html`<${Card} title="Changes"><${Empty}>A viewer may not read code.<//><//>`}
-      <div class="stack"><${Card} title="Details"><${Facts} facts=${factsOf(entry)} /><//><${Holders} entry=${entry} /></div>
+      ${me.submits
+        ? html`<${Changes} index=${entry.index} from=${query.from} />`
+        : html`<${Card} title="Changes"><${Empty}>A viewer may not read code.<//><//>`}
+      <div class="stack">
+        <${Card} title="Details"><${Facts} facts=${factsOf(entry)} /><//>
+        <${Holders} entry=${entry} />
+      </div>
     </div>
   `;
   return html`
-    <${Page} title="Entry ${id}${view.data ? ` · ${view.data.name}` : ""}" above=${[["Code", "/code"]]} command=${ctl("code", "diff", id, flags({ from: query.from }))}
-      actions=${me.admin && view.data && html`<${ActionButton} action=${rollBack(Number(id))}>Roll back to this<//>`}>
+    <${Page}
+      title="Entry ${id}${view.data ? ` · ${view.data.name}` : ""}"
+      above=${[["Code", "/code"]]}
+      command=${ctl("code", "diff", id, flags({ from: query.from }))}
+      actions=${me.admin && view.data && html`<${ActionButton} action=${rollBack(Number(id))}>Roll back to this<//>`}
+    >
       ${loaded(view, show)}
     <//>
   `;

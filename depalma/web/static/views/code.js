@@ -12,14 +12,18 @@ const COLUMNS = [
   {
     title: "Entry",
     class: "fill",
-    cell: ({ index, name }) =>
-      html`<a class="job" href=${href(`/code/${index}`)}><span class="id">${index}</span> <bdi>${name}</bdi></a>`,
+    cell: ({ index, name }) => html`
+      <a class="job" href=${href(`/code/${index}`)}>
+        <span class="id">${index}</span> <bdi>${name}</bdi>
+      </a>
+    `,
   },
   { title: "Kind", class: "muted", cell: (entry) => (entry.rollback_of ? `back to ${entry.rollback_of}` : entry.kind) },
   {
     title: "Hosts that have it",
-    cell: ({ hosts, missing }) =>
-      html`<${Meter} tone="good" value=${hosts} of=${hosts + missing}>${number(hosts)}/${number(hosts + missing)}<//>`,
+    cell: ({ hosts, missing }) => html`
+      <${Meter} tone="good" value=${hosts} of=${hosts + missing}>${number(hosts)}/${number(hosts + missing)}<//>
+    `,
   },
   { title: "Size", class: "figure minor muted", cell: (entry) => size(entry.size_bytes) },
   { title: "By", class: "minor muted", cell: (entry) => entry.added_by },
@@ -27,9 +31,14 @@ const COLUMNS = [
 ];
 
 export function Code() {
-  const empty = html`No code has been added yet.<${Command} text="depalmactl code add helpers.py" />`;
-  const show = ({ entries, total }) =>
-    html`<${Table} label="Code log" columns=${COLUMNS} rows=${entries} rowKey="index" empty=${empty} /><${Pager} total=${total} />`;
+  const empty = html`
+    No code has been added yet.
+    <${Command} text="depalmactl code add helpers.py" />
+  `;
+  const show = ({ entries, total }) => html`
+    <${Table} label="Code log" columns=${COLUMNS} rows=${entries} rowKey="index" empty=${empty} />
+    <${Pager} total=${total} />
+  `;
   return html`
     <${Page} title="Code" about="What every host installs, entry by entry." command="depalmactl code ls">
       <${Card}>${loaded(useView("/v1/code-log", { offset: offsetOf() }), show)}<//>

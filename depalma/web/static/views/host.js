@@ -43,7 +43,9 @@ function Figures({ host: { load, ...host } }) {
     <div class="tiles">
       <${Figure} label="Tasks" icon="play" tone="busy" value=${number(host.running)}>in ${count(host.slots, "slot")}<//>
       <${Figure} label="CPU" icon="cpu" value=${known(percent(load.cpu_percent))}>of ${count(host.cpus, "CPU")}<//>
-      <${Figure} label="Memory" icon="memory" value=${known(size(load.memory_used_bytes))}>of ${size(host.memory_bytes)}<//>
+      <${Figure} label="Memory" icon="memory" value=${known(size(load.memory_used_bytes))}>
+        of ${size(host.memory_bytes)}
+      <//>
       <${Figure} label="Free disk" icon="masters" value=${known(size(load.folder_free_bytes))}>for tasks<//>
     </div>
   `;
@@ -73,25 +75,39 @@ export function Host({ id, query, me }) {
   const show = () => html`
     <${Figures} host=${host} />
     <div class="columns">
-      <div class="stack"><${HostLoad} host=${host} history=${query.history} /><${HostTasks} name=${id} title="Tasks" /></div>
+      <div class="stack">
+        <${HostLoad} host=${host} history=${query.history} />
+        <${HostTasks} name=${id} title="Tasks" />
+      </div>
       <div class="stack">
         <${Card} title="Details"><${Facts} facts=${factsOf(host)} /><//>
-        <${Card} title="History" tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}>
-          ${loaded(history, ({ marks }) => html`<${Marks} marks=${marks} />`)}
+        <${Card}
+          title="History"
+          tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}
+        >
+          ${loaded(
+            history,
+            ({ marks }) => html`<${Marks} marks=${marks} />`,
+          )}
         <//>
       </div>
     </div>
   `;
   const actions =
-    host &&
-    me.mayManage(host) &&
+    host && me.mayManage(host) &&
     html`
-    <a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>
-    <${ActionButton} action=${host.state.startsWith("drain") ? undrain(id) : drain(id)} />
-  `;
+      <a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>
+      <${ActionButton} action=${host.state.startsWith("drain") ? undrain(id) : drain(id)} />
+    `;
   return html`
-    <${Page} title=${id} above=${[["Hosts", "/hosts"]]} badge=${host && html`<${State} state=${host.state} />`}
-      about=${host && capital(host.reason)} command=${ctl("host", "show", id)} actions=${actions}>
+    <${Page}
+      title=${id}
+      above=${[["Hosts", "/hosts"]]}
+      badge=${host && html`<${State} state=${host.state} />`}
+      about=${host && capital(host.reason)}
+      command=${ctl("host", "show", id)}
+      actions=${actions}
+    >
       ${loaded(view, show)}
     <//>
   `;

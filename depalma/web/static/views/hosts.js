@@ -39,7 +39,9 @@ function List({ query: { q, state, group, person, sort = "name" } }) {
   return html`
     <${Card}>
       <div class="row" role="search">
-        <${Filter} name="q" label="Search hosts" wide /><${Filter} name="group" label="Group" /><${Filter} name="person" label="Person" />
+        <${Filter} name="q" label="Search hosts" wide />
+        <${Filter} name="group" label="Group" />
+        <${Filter} name="person" label="Person" />
         <${Choice} name="state" label="State" options=${[["", "All"], ...states]} />
       </div>
       ${loaded(view, show)}
@@ -48,7 +50,9 @@ function List({ query: { q, state, group, person, sort = "name" } }) {
 }
 
 export function Hosts({ query }) {
-  const show = (map) =>
-    html`<${Card}><${HostMap} hosts=${mappedHosts(map)} /><//>${map.names.length > 0 && html`<${List} query=${query} />`}`;
+  const show = (map) => html`
+    <${Card}><${HostMap} hosts=${mappedHosts(map)} /><//>
+    ${map.names.length > 0 && html`<${List} query=${query} />`}
+  `;
   return html`<${Page} title="Hosts" command="depalmactl host ls">${loaded(useView("/v1/host-map"), show)}<//>`;
 }

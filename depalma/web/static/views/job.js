@@ -10,12 +10,10 @@ import { Chart, perSecond } from "../parts/chart.js";
 import { editJob, STEERING, steerJobs } from "../parts/job-actions.js";
 import { elapsed, jobTitle } from "../parts/job-columns.js";
 import { TaskList, TaskMap } from "../parts/job-tasks.js";
-import { Card, Command, Facts, hostLink, loaded, momentLink, Notice, Page, tags, taskLink } from "../parts/layout.js";
+import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, tags, taskLink } from "../parts/layout.js";
 import { Output } from "../parts/output.js";
 import { FINAL, State, wordOf } from "../parts/state.js";
 import { Onward, Table } from "../parts/table.js";
-
-const report = (what, job) => html`<${Command} text=${ctl("report", what, job.id)} />`;
 
 const EXAMPLES = [
   { title: "Task", cell: ({ task }) => taskLink(task) },
@@ -23,25 +21,37 @@ const EXAMPLES = [
   { title: "Host", cell: ({ host }) => hostLink(host) },
 ];
 
+const countsByHost = (hosts) => Object.entries(hosts).map(([name, tasks]) => `${name} (${number(tasks)})`).join(", ");
+
 function Failures({ job }) {
   const group = ({ id, message, state, count: tasks, hosts, error, examples }) => html`
     <li key=${id}>
-      <div class="row apart"><code class="clamp"><b>${message}</b></code><${State} state=${state}>${number(tasks)} ${wordOf(state)}<//></div>
-      ${
-        tasks > examples.length &&
-        html`<p class="note">On ${Object.entries(hosts)
-          .map(([name, some]) => `${name} (${number(some)})`)
-          .join(", ")}. For example:</p>`
-      }
+      <div class="row apart">
+        <code class="clamp"><b>${message}</b></code>
+        <${State} state=${state}>${number(tasks)} ${wordOf(state)}<//>
+      </div>
+      ${tasks > examples.length && html`<p class="note">On ${countsByHost(hosts)}. For example:</p>`}
       <${Table} label="Tasks that failed so" columns=${EXAMPLES} rows=${examples} />
-      ${error && error !== message && html`<details><summary>The whole error</summary><pre>${error}</pre></details>`}
+      ${error && error !== message &&
+      html`
+        <details>
+          <summary>The whole error</summary>
+          <pre>${error}</pre>
+        </details>
+      `}
     </li>
   `;
   const show = ({ groups, other }) => html`
-    <ul class="list">${groups.map(group)}</ul>
+    <ul class="list">
+      ${groups.map(group)}
+    </ul>
     ${other > 0 && html`<p class="note">And ${count(other, "task")} with other messages.</p>`}
   `;
-  return html`<${Card} title="Failures" tools=${report("failures", job)}>${loaded(useView(`/v1/jobs/${job.id}/failures`), show)}<//>`;
+  return html`
+    <${Card} title="Failures" command=${ctl("report", "failures", job.id)}>
+      ${loaded(useView(`/v1/jobs/${job.id}/failures`), show)}
+    <//>
+  `;
 }
 
 function Timeline({ job }) {
@@ -55,7 +65,11 @@ function Timeline({ job }) {
     const telling = job.tasks.total === 1 ? [lanes[0], lanes[2]] : lanes.slice(0, failed.some(Boolean) ? 4 : 3);
     return html`<${Chart} lanes=${telling} since=${since} step=${step} />`;
   };
-  return html`<${Card} title="Timeline" tools=${report("timeline", job)}>${loaded(useView(`/v1/jobs/${job.id}/timeline`, { bins: 120 }), show)}<//>`;
+  return html`
+    <${Card} title="Timeline" command=${ctl("report", "timeline", job.id)}>
+      ${loaded(useView(`/v1/jobs/${job.id}/timeline`, { bins: 120 }), show)}
+    <//>
+  `;
 }
 
 const USE = [
@@ -81,9 +95,20 @@ function Usage({ job }) {
         asked: usage.memory_bytes && size(usage.memory_bytes),
       },
     ];
-    return html`<${Table} label="Measured use" columns=${USE} rows=${rows.filter((row) => row.count)} empty="Known when a task has ended." />`;
+    return html`
+      <${Table}
+        label="Measured use"
+        columns=${USE}
+        rows=${rows.filter((row) => row.count)}
+        empty="Known when a task has ended."
+      />
+    `;
   };
-  return html`<${Card} title="Measured use" tools=${report("usage", job)}>${loaded(useView(`/v1/jobs/${job.id}/usage`), show)}<//>`;
+  return html`
+    <${Card} title="Measured use" command=${ctl("report", "usage", job.id)}>
+      ${loaded(useView(`/v1/jobs/${job.id}/usage`), show)}
+    <//>
+  `;
 }
 
 function Files({ job, query }) {
@@ -94,7 +119,7 @@ function Files({ job, query }) {
     { title: "Packed size", class: "figure", cell: (row) => size(row.size_bytes) },
   ];
   return html`
-    <${Card} title="Result files" tools=${html`<${Command} text=${ctl("result", job.id, "--output", "results")} />`}>
+    <${Card} title="Result files" command=${ctl("result", job.id, "--output", "results")}>
       <${Table} label="Result files" columns=${columns} rows=${data.tasks} />
       <${Onward} name="files" next=${data.more ? data.tasks.at(-1)?.index : null} />
     <//>
@@ -116,19 +141,25 @@ function Details({ job }) {
     Code: job.code_index > 0 && html`<a href=${href(`/code/${job.code_index}`)}>Entry ${job.code_index}</a>`,
     Open: job.open && "Tasks may be added",
   };
-  return html`<${Card} title="Details" tools=${html`<${Command} text=${ctl("show", job.id)} />`}><${Facts} facts=${facts} /><//>`;
+  return html`<${Card} title="Details" command=${ctl("show", job.id)}><${Facts} facts=${facts} /><//>`;
 }
 
 function OnlyOutput({ job, query }) {
   const task = useView(`/v1/jobs/${job.id}/tasks`, { limit: 10 }).data?.tasks[0];
-  return task?.attempt > 0 && html`<${Output} task=${task} query=${query} />`;
+  return (
+    task?.attempt > 0 && html`<${Output} task=${task} query=${query} />`
+  );
 }
 
 function actionsOf(job, me) {
   const verbs = Object.keys(STEERING).filter((verb) => me.maySteer(job) && STEERING[verb].fits(job));
   return [
     job.tasks.queued > 0 &&
-      html`<a class="button ${job.tasks.running ? "" : "primary"}" href=${href(`/jobs/${job.id}/why`)}>Why does it wait?</a>`,
+      html`
+        <a class="button ${job.tasks.running ? "" : "primary"}" href=${href(`/jobs/${job.id}/why`)}>
+          Why does it wait?
+        </a>
+      `,
     me.maySteer(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
     verbs.map((verb) => html`<${ActionButton} key=${verb} action=${steerJobs(verb, [job.id])}>${capital(verb)}<//>`),
   ];
@@ -137,15 +168,26 @@ function actionsOf(job, me) {
 function Body({ job, query, me }) {
   const kept = me.mayRead(job) && !job.archived;
   return html`
-    ${job.archived && html`<${Notice} tone="idle" icon="record">This job is from the archive: its output and results are no longer kept.<//>`}
-    ${job.tasks.total > 1 ? html`<${TaskMap} job=${job} query=${query} />` : kept && html`<${OnlyOutput} job=${job} query=${query} />`}
+    ${job.archived &&
+    html`
+      <${Notice} tone="idle" icon="record">
+        This job is from the archive: its output and results are no longer kept.
+      <//>
+    `}
+    ${job.tasks.total > 1
+      ? html`<${TaskMap} job=${job} query=${query} />`
+      : kept && html`<${OnlyOutput} job=${job} query=${query} />`}
     <div class="columns">
       <div class="stack">
         ${me.mayRead(job) && job.tasks.failed + job.tasks.lost > 0 && html`<${Failures} job=${job} />`}
         <${Timeline} job=${job} />
         <${TaskList} job=${job} query=${query} />
       </div>
-      <div class="stack"><${Details} job=${job} /><${Usage} job=${job} />${kept && html`<${Files} job=${job} query=${query} />`}</div>
+      <div class="stack">
+        <${Details} job=${job} />
+        <${Usage} job=${job} />
+        ${kept && html`<${Files} job=${job} query=${query} />`}
+      </div>
     </div>
   `;
 }
@@ -161,7 +203,10 @@ export function Job({ id, query, me }) {
   };
   return html`
     <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>
-      ${loaded(view, () => html`<${Body} job=${job} query=${query} me=${me} />`)}
+      ${loaded(
+        view,
+        () => html`<${Body} job=${job} query=${query} me=${me} />`,
+      )}
     <//>
   `;
 }

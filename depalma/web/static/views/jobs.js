@@ -32,7 +32,10 @@ function Filters({ query, states = {} }) {
     </div>
     <div class="row apart">
       <${Choice} name="state" label="State" options=${[["", "All"], ...Object.entries(GROUPS).map(option)]} />
-      <label class="row"><input type="checkbox" checked=${Boolean(query.archive)} onChange=${archive} />Include the archive</label>
+      <label class="row">
+        <input type="checkbox" checked=${Boolean(query.archive)} onChange=${archive} />
+        Include the archive
+      </label>
     </div>
   `;
 }
@@ -45,10 +48,15 @@ function Selection({ selection: { ids, found }, select, all }) {
     <div class="selection row apart" role="group" aria-label="Selected jobs">
       <div class="row">
         <b>${count(found?.total ?? ids.length, "job")} selected</b>
-        ${!found && all.total > ids.length && html`<button onClick=${() => select({ ids: [], found: all })}>Select all ${number(all.total)}</button>`}
+        ${!found && all.total > ids.length &&
+        html`
+          <button onClick=${() => select({ ids: [], found: all })}>Select all ${number(all.total)}</button>
+        `}
         <button onClick=${clear}>Clear</button>
       </div>
-      <div class="row">${Object.keys(STEERING).map((verb) => html`<${ActionButton} action=${action(verb)}>${capital(verb)}<//>`)}</div>
+      <div class="row">
+        ${Object.keys(STEERING).map((verb) => html`<${ActionButton} action=${action(verb)}>${capital(verb)}<//>`)}
+      </div>
     </div>
   `;
 }
@@ -58,10 +66,20 @@ function tickColumn(selectable, { ids, found }, select) {
   const box = (label, these) => {
     const others = ticked.filter((id) => !these.includes(id));
     const change = (event) => select({ ids: event.target.checked ? [...others, ...these] : others });
-    return html`<input type="checkbox" aria-label=${label} checked=${these.every((id) => ticked.includes(id))} onChange=${change} />`;
+    return html`
+      <input
+        type="checkbox"
+        aria-label=${label}
+        checked=${these.every((id) => ticked.includes(id))}
+        onChange=${change}
+      />
+    `;
   };
   return {
-    title: [html`<span class="spoken">Selected</span>`, box("Select this page", selectable)],
+    title: [
+      html`<span class="spoken">Selected</span>`,
+      box("Select this page", selectable),
+    ],
     cell: ({ id }) => selectable.includes(id) && box(`Select job ${id}`, [id]),
   };
 }
@@ -73,7 +91,10 @@ export function Jobs({ query, me }) {
   const [selection, select] = useState(NONE);
   useLayoutEffect(() => select(NONE), [JSON.stringify(search)]);
   const empty = Object.values(search).some(Boolean)
-    ? html`No job matches.<a href=${href("/jobs")}>Clear the filters</a>`
+    ? html`
+        No job matches.
+        <a href=${href("/jobs")}>Clear the filters</a>
+      `
     : "No jobs yet.";
   const show = ({ jobs, total, notes }) => {
     const selectable = jobs.filter((job) => me.maySteer(job) && !job.archived).map((job) => job.id);
@@ -97,8 +118,15 @@ export function Jobs({ query, me }) {
   };
   return html`
     <${Page} title="Jobs" command=${searchCommand(listed)}>
-      <${Selection} selection=${selection} select=${select} all=${{ search, total: view.data?.total, newest: view.data?.newest }} />
-      <${Card}><${Filters} query=${query} states=${view.data?.states} />${loaded(view, show)}<//>
+      <${Selection}
+        selection=${selection}
+        select=${select}
+        all=${{ search, total: view.data?.total, newest: view.data?.newest }}
+      />
+      <${Card}>
+        <${Filters} query=${query} states=${view.data?.states} />
+        ${loaded(view, show)}
+      <//>
     <//>
   `;
 }

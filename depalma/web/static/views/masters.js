@@ -8,7 +8,7 @@ import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { elapsed } from "../parts/job-columns.js";
-import { Card, Command, loaded, momentLink, Notice, Page } from "../parts/layout.js";
+import { Card, loaded, momentLink, Notice, Page } from "../parts/layout.js";
 import { Marks } from "../parts/marks.js";
 import { State } from "../parts/state.js";
 import { PagedTable, Table } from "../parts/table.js";
@@ -25,9 +25,15 @@ function Majority({ masters }) {
   const reached = masters.filter(({ role }) => role !== "unreachable").length;
   const spare = reached - (Math.floor(masters.length / 2) + 1);
   const reach = `Reachable: ${reached} of ${count(masters.length, "master")}.`;
-  if (spare < 0) return html`<${Notice} tone="bad">${reach} Nothing can change until a majority is back.<//>`;
-  if (spare === 0) return html`<${Notice}>${reach} If one fails now, the cluster stops until it is back.<//>`;
-  return html`<${Notice} tone="good" icon="check">${reach} The cluster goes on if ${spare === 1 ? "one fails" : `${spare} fail`}.<//>`;
+  if (spare < 0)
+    return html`<${Notice} tone="bad">${reach} Nothing can change until a majority is back.<//>`;
+  if (spare === 0)
+    return html`<${Notice}>${reach} If one fails now, the cluster stops until it is back.<//>`;
+  return html`
+    <${Notice} tone="good" icon="check">
+      ${reach} The cluster goes on if ${spare === 1 ? "one fails" : `${spare} fail`}.
+    <//>
+  `;
 }
 
 function Members({ masters, me }) {
@@ -52,7 +58,10 @@ function Members({ masters, me }) {
         cell: (master) => master.role === "follower" && html`<${ActionButton} action=${transfer(master)} />`,
       },
   ];
-  return html`<${Majority} masters=${masters} /><${Card}><${Table} label="Masters" columns=${columns} rows=${masters} rowKey="id" /><//>`;
+  return html`
+    <${Majority} masters=${masters} />
+    <${Card}><${Table} label="Masters" columns=${columns} rows=${masters} rowKey="id" /><//>
+  `;
 }
 
 const TERMS = [
@@ -66,7 +75,7 @@ const TERMS = [
 export function Masters({ me }) {
   const past = ({ terms, snapshots }) => html`
     <div class="columns">
-      <${Card} title="Terms and fail-overs" tools=${html`<${Command} text="depalmactl history --kind leader." />`}>
+      <${Card} title="Terms and fail-overs" command="depalmactl history --kind leader.">
         <${PagedTable} label="Terms" pageRows=${20} columns=${TERMS} rows=${terms} />
       <//>
       <${Card} title="Snapshots"><${Marks} marks=${snapshots} /><//>
@@ -74,7 +83,10 @@ export function Masters({ me }) {
   `;
   return html`
     <${Page} title="Masters" command="depalmactl master ls">
-      ${loaded(useView("/v1/masters"), ({ masters }) => html`<${Members} masters=${masters} me=${me} />`)}
+      ${loaded(
+        useView("/v1/masters"),
+        ({ masters }) => html`<${Members} masters=${masters} me=${me} />`,
+      )}
       ${loaded(useView("/v1/history/masters"), past)}
     <//>
   `;

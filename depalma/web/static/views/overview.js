@@ -25,7 +25,13 @@ function Figures({ summary: { tasks, jobs, hosts, slots, used_slots } }) {
       <${Figure} label="Waiting tasks" icon="clock" value=${number(tasks.queued)} to=${href("/queue")}>
         ${`${count(total(jobs, WAITING), "job")} waiting`}
       <//>
-      <${Figure} label="Failed jobs" icon="cross" tone=${failed ? "bad" : "idle"} value=${number(failed)} to=${jobsIn(FAILED)}>
+      <${Figure}
+        label="Failed jobs"
+        icon="cross"
+        tone=${failed ? "bad" : "idle"}
+        value=${number(failed)}
+        to=${jobsIn(FAILED)}
+      >
         ${`${number(jobs.succeeded ?? 0)} succeeded`}
       <//>
       <${Figure} label="Hosts up" icon="host" tone="good" value=${number(hosts.up ?? 0)} to=${href("/hosts")}>
@@ -37,11 +43,27 @@ function Figures({ summary: { tasks, jobs, hosts, slots, used_slots } }) {
 
 function JobLists({ summary }) {
   if (!sum(Object.values(summary.jobs))) {
-    return html`<${Card} title="Jobs"><${Empty}>No jobs yet. Run one, and it appears here.<${Command} text="depalmactl run -- uname -a" /><//><//>`;
+    return html`
+      <${Card} title="Jobs">
+        <${Empty}>
+          No jobs yet. Run one, and it appears here.
+          <${Command} text="depalmactl run -- uname -a" />
+        <//>
+      <//>
+    `;
   }
   const list = (title, states, rows, columns, empty) => html`
-    <${Card} title=${title} tools=${rows.length > 0 && html`<a href=${jobsIn(states)}>All ${title.toLowerCase()}</a>`}>
-      <${Table} label="${title} jobs" rows=${rows} rowKey="id" columns=${[JOB.name, JOB.user, ...columns]} empty=${empty} />
+    <${Card}
+      title=${title}
+      tools=${rows.length > 0 && html`<a href=${jobsIn(states)}>All ${title.toLowerCase()}</a>`}
+    >
+      <${Table}
+        label="${title} jobs"
+        rows=${rows}
+        rowKey="id"
+        columns=${[JOB.name, JOB.user, ...columns]}
+        empty=${empty}
+      />
     <//>
   `;
   return [
@@ -51,7 +73,11 @@ function JobLists({ summary }) {
   ];
 }
 
-const AllHosts = () => loaded(useView("/v1/host-map"), (map) => html`<${HostMap} hosts=${mappedHosts(map)} />`);
+const AllHosts = () =>
+  loaded(
+    useView("/v1/host-map"),
+    (map) => html`<${HostMap} hosts=${mappedHosts(map)} />`,
+  );
 
 const TROUBLED = [
   { title: "Host", cell: (host) => hostLink(host.name) },
@@ -73,7 +99,10 @@ const Activity = () =>
   });
 
 const Lately = () =>
-  loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
+  loaded(
+    useView("/v1/history/marks", { limit: 5 }),
+    ({ marks }) => html`<${Marks} marks=${marks} />`,
+  );
 
 export function Overview() {
   const view = useView("/v1/summary");
@@ -82,15 +111,27 @@ export function Overview() {
     <div class="columns">
       <div class="stack"><${JobLists} summary=${summary} /></div>
       <div class="stack">
-        <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}>
+        <${Card}
+          title="Hosts"
+          tools=${html`<a href=${href("/hosts")}>All hosts</a>`}
+        >
           <${AllHosts} />
-          ${summary.troubled.length > 0 && html`<${Table} label="Hosts that take no work" columns=${TROUBLED} rows=${summary.troubled} rowKey="name" />`}
+          ${summary.troubled.length > 0 &&
+          html`
+            <${Table} label="Hosts that take no work" columns=${TROUBLED} rows=${summary.troubled} rowKey="name" />
+          `}
         <//>
-        <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Rewind</a>`}><${Activity} /><//>
+        <${Card}
+          title="Activity"
+          tools=${html`<a href=${href("/time")}>Rewind</a>`}
+        >
+          <${Activity} />
+        <//>
         <${Card} title="Lately"><${Lately} /><//>
       </div>
     </div>
   `;
-  const cluster = view.data && html`<span class="tag">${view.data.cluster}</span>`;
+  const cluster =
+    view.data && html`<span class="tag">${view.data.cluster}</span>`;
   return html`<${Page} title="Overview" badge=${cluster} command="depalmactl top">${loaded(view, show)}<//>`;
 }

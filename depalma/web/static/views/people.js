@@ -73,7 +73,8 @@ const remove = ({ name }) => ({
 
 const token = ({ id, expires_at: end, used_at: used }) => html`
   <div>
-    <code>${id}</code> ${end < now() ? html`<${State} state="timed_out">Expired<//>` : `until ${dateTime(end).slice(0, 10)}`}
+    <code>${id}</code>${" "}
+    ${end < now() ? html`<${State} state="timed_out">Expired<//>` : `until ${dateTime(end).slice(0, 10)}`}
     <p class="note">${used ? `last used ${time(used)}` : "never used"}</p>
   </div>
 `;
@@ -83,8 +84,9 @@ export function People({ me }) {
   const columns = [
     {
       title: "Name",
-      cell: ({ name }) =>
-        html`<a href=${me.admin ? href("/record", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>`,
+      cell: ({ name }) => html`
+        <a href=${me.admin ? href("/record", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>
+      `,
     },
     {
       title: "Role",
@@ -98,15 +100,23 @@ export function People({ me }) {
     { title: "Tokens", cell: ({ tokens }) => (tokens.length ? tokens.map(token) : "None") },
     {
       title: "Actions",
-      cell: (person) =>
-        html`<div class="row">${actions.map((make) => html`<${ActionButton} action=${make(person)} />`)}</div>`,
+      cell: (person) => html`
+        <div class="row">
+          ${actions.map((make) => html`<${ActionButton} action=${make(person)} />`)}
+        </div>
+      `,
     },
   ];
   const empty = "Everybody uses the shared token, and is an administrator. Add people to give them names and roles.";
-  const show = ({ users }) =>
-    html`<${PagedTable} label="People" columns=${columns} rows=${users} rowKey="name" empty=${empty} />`;
+  const show = ({ users }) => html`
+    <${PagedTable} label="People" columns=${columns} rows=${users} rowKey="name" empty=${empty} />
+  `;
   return html`
-    <${Page} title="People" command="depalmactl user ls" actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a person<//>`}>
+    <${Page}
+      title="People"
+      command="depalmactl user ls"
+      actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a person<//>`}
+    >
       <${Card}>${loaded(useView("/v1/users"), show)}<//>
     <//>
   `;

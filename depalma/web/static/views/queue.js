@@ -8,7 +8,7 @@ import { href, path } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { JOB } from "../parts/job-columns.js";
-import { Card, Command, loaded, Page } from "../parts/layout.js";
+import { Card, loaded, Page } from "../parts/layout.js";
 import { Meter } from "../parts/state.js";
 import { offsetOf, PagedTable, Pager, Table } from "../parts/table.js";
 
@@ -57,9 +57,17 @@ function Shares({ order, me }) {
     { title: "Weight", class: "figure", cell: weight },
   ];
   return html`
-    <${Card} title="Fair shares" tools=${html`<${Command} text="depalmactl order users" />`}>
-      <p class="note">At equal priority, whoever has used least for their weight goes first. Use counts half after ${duration(order.half_life_s)}.</p>
-      <${PagedTable} label="Fair shares" name="users" columns=${columns} rows=${order.users} empty="Nobody has run anything yet." />
+    <${Card} title="Fair shares" command="depalmactl order users">
+      <p class="note">
+        At equal priority, who has used least goes first. Use counts half after ${duration(order.half_life_s)}.
+      </p>
+      <${PagedTable}
+        label="Fair shares"
+        name="users"
+        columns=${columns}
+        rows=${order.users}
+        empty="Nobody has run anything yet."
+      />
     <//>
   `;
 }
@@ -81,8 +89,17 @@ function Limits({ order, me }) {
     { title: "In use", cell: use },
   ];
   return html`
-    <${Card} title="Limits and quotas" tools=${me.admin && html`<${ActionButton} action=${SET_LIMIT}>Set a limit<//>`}>
-      <${PagedTable} label="Limits and quotas" name="limits" columns=${columns} rows=${rows} empty="Nothing is limited." />
+    <${Card}
+      title="Limits and quotas"
+      tools=${me.admin && html`<${ActionButton} action=${SET_LIMIT}>Set a limit<//>`}
+    >
+      <${PagedTable}
+        label="Limits and quotas"
+        name="limits"
+        columns=${columns}
+        rows=${rows}
+        empty="Nothing is limited."
+      />
     <//>
   `;
 }
@@ -91,17 +108,30 @@ function readyJobs({ jobs, total, offset }) {
   const turn = { title: "Turn", class: "figure muted", cell: (job) => number(offset + jobs.indexOf(job) + 1) };
   const waiting = { title: "Waiting tasks", class: "figure", cell: (job) => number(job.tasks.queued) };
   return html`
-    <${Table} label="Ready jobs" columns=${[turn, JOB.name, JOB.user, JOB.priority, waiting, JOB.submitted, JOB.why]} rows=${jobs} rowKey="id" empty="No job waits for a host." />
+    <${Table}
+      label="Ready jobs"
+      columns=${[turn, JOB.name, JOB.user, JOB.priority, waiting, JOB.submitted, JOB.why]}
+      rows=${jobs}
+      rowKey="id"
+      empty="No job waits for a host."
+    />
     <${Pager} total=${total} />
   `;
 }
 
 export function Queue({ me }) {
-  const rules = (order) =>
-    html`<div class="columns even"><${Shares} order=${order} me=${me} /><${Limits} order=${order} me=${me} /></div>`;
+  const rules = (order) => html`
+    <div class="columns even">
+      <${Shares} order=${order} me=${me} />
+      <${Limits} order=${order} me=${me} />
+    </div>
+  `;
   return html`
     <${Page} title="Queue" command="depalmactl queue">
-      <${Card} title="Ready, in the order of their turn" tools=${html`<a href=${href("/jobs", { state: "held,blocked" })}>Held and blocked jobs</a>`}>
+      <${Card}
+        title="Ready, in the order of their turn"
+        tools=${html`<a href=${href("/jobs", { state: "held,blocked" })}>Held and blocked jobs</a>`}
+      >
         ${loaded(useView("/v1/queue", { offset: offsetOf() }), readyJobs)}
       <//>
       ${loaded(useView("/v1/order"), rules)}

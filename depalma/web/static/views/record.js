@@ -12,8 +12,9 @@ const COLUMNS = [
   { title: "Time", cell: ({ at }) => momentLink(at) },
   {
     title: "Person",
-    cell: ({ person, proven }) =>
-      html`<bdi>${person || "–"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}`,
+    cell: ({ person, proven }) => html`
+      <bdi>${person || "–"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}
+    `,
   },
   { title: "Action", cell: ({ action }) => action },
   { title: "Target", cell: ({ target }) => target },
@@ -26,15 +27,25 @@ export function Record({ query: { person, action, since: chosen, offset: after }
   const since = useMemo(() => chosen ?? Math.floor(now()) - 86400, [chosen]);
   const view = useView("/v1/audit", useSettled({ person, action, since, after, limit: 100 }));
   const show = ({ entries, next, notes }) => html`
-    <${Table} label="Record" columns=${COLUMNS} rows=${entries} empty=${next ? "Nothing matches so far; there is more to look through." : "Nothing matches."} />
+    <${Table}
+      label="Record"
+      columns=${COLUMNS}
+      rows=${entries}
+      empty=${next ? "Nothing matches so far; there is more to look through." : "Nothing matches."}
+    />
     <${Notes} notes=${notes} />
     <${Onward} name="offset" next=${next} />
   `;
   return html`
-    <${Page} title="Record" about="Every change${chosen ? "" : " of the last day"}, oldest first." command=${ctl("audit", flags({ since: isoTime(chosen) ?? "1d", person, action }))}>
+    <${Page}
+      title="Record"
+      about="Every change${chosen ? "" : " of the last day"}, oldest first."
+      command=${ctl("audit", flags({ since: isoTime(chosen) ?? "1d", person, action }))}
+    >
       <${Card}>
         <div class="row" role="search">
-          <${Filter} name="action" label="Action, such as job.cancel" wide /><${Filter} name="person" label="Person" />
+          <${Filter} name="action" label="Action, such as job.cancel" wide />
+          <${Filter} name="person" label="Person" />
           <${MomentField} label="Since" name="since" resets=${{ offset: null }} />
         </div>
         ${loaded(view, show)}

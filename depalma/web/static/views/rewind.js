@@ -50,26 +50,47 @@ const TASKS = [
 
 function Moment({ moment: { leader, term, running, queued, hosts, jobs, tasks, marks, notes }, host }) {
   const up = hosts.filter(({ state }) => state === "up").length;
-  const everywhere = host && html`<button onClick=${() => setQuery({ host: null })}>All hosts</button>`;
+  const everywhere =
+    host && html`<button onClick=${() => setQuery({ host: null })}>All hosts</button>`;
   return html`
     <div class="tiles">
-      <${Figure} label="Leader" icon="crown" tone=${leader ? "busy" : "bad"} value=${leader || "None"}>${leader ? `term ${term}` : "or not recorded"}<//>
-      <${Figure} label="Running tasks" icon="play" tone="busy" value=${number(running)}>${host ? `on ${host}` : "on all hosts"}<//>
+      <${Figure} label="Leader" icon="crown" tone=${leader ? "busy" : "bad"} value=${leader || "None"}>
+        ${leader ? `term ${term}` : "or not recorded"}
+      <//>
+      <${Figure} label="Running tasks" icon="play" tone="busy" value=${number(running)}>
+        ${host ? `on ${host}` : "on all hosts"}
+      <//>
       <${Figure} label="Waiting tasks" icon="clock" value=${number(queued)}>in the queue<//>
       <${Figure} label="Hosts up" icon="host" tone="good" value=${number(up)}>of ${count(hosts.length, "host")}<//>
     </div>
     <${Notes} notes=${notes} />
     <div class="columns">
       <div class="stack">
-        <${Card} title="Jobs that ran"><${PagedTable} label="Jobs that ran" name="jobs" pageRows=${10} columns=${JOBS} rows=${jobs} empty="Nothing ran." /><//>
+        <${Card} title="Jobs that ran">
+          <${PagedTable}
+            label="Jobs that ran"
+            name="jobs"
+            pageRows=${10}
+            columns=${JOBS}
+            rows=${jobs}
+            empty="Nothing ran."
+          />
+        <//>
         <${Card} title=${host ? `What ran on ${host}` : "What ran where"} tools=${everywhere}>
           <${PagedTable} label="Tasks that ran" pageRows=${10} columns=${TASKS} rows=${tasks} empty="Nothing ran." />
-          ${!host && running > tasks.length && html`<p class="note">${tasks.length} of ${number(running)}. Click a host for its tasks.</p>`}
+          ${!host && running > tasks.length &&
+          html`<p class="note">${tasks.length} of ${number(running)}. Click a host for its tasks.</p>`}
         <//>
       </div>
       <div class="stack">
         <${Card} title="Hosts then">
-          ${hosts.length ? html`<${HostMap} hosts=${hosts} open=${(name) => setQuery({ host: name, offset: null })} />` : html`<${Empty}>None is recorded.<//>`}
+          ${hosts.length
+            ? html`
+                <${HostMap} hosts=${hosts} open=${(name) => setQuery({ host: name, offset: null })} />
+              `
+            : html`
+                <${Empty}>None is recorded.<//>
+              `}
         <//>
         <${Card} title="Just before"><${Marks} marks=${marks} /><//>
       </div>
@@ -91,7 +112,11 @@ export function Rewind({ query }) {
   const at = chosen ?? Math.floor(now());
   const moment = useFetched("/v1/history/moment", { at, host });
   const shown = useMemo(
-    () => loaded(moment, (data) => html`<${Moment} moment=${data} host=${host} />`),
+    () =>
+      loaded(
+        moment,
+        (data) => html`<${Moment} moment=${data} host=${host} />`,
+      ),
     [moment.data, moment.error, query.offset, query.jobs, zone.value],
   );
   const choose = (wanted) => {
@@ -101,7 +126,12 @@ export function Rewind({ query }) {
   const shift = (by) => setQuery({ at: at + by < now() ? at + by : null, until: null });
   const link = html`<${CopyButton} text=${location.origin + href("/time", { ...query, at })}>Link to this second<//>`;
   return html`
-    <${Page} title="Rewind" about="The cluster at ${dateTime(at)} ${zone.value}" command=${ctl("rewind", `@${at}`, flags({ host }))} actions=${link}>
+    <${Page}
+      title="Rewind"
+      about="The cluster at ${dateTime(at)} ${zone.value}"
+      command=${ctl("rewind", `@${at}`, flags({ host }))}
+      actions=${link}
+    >
       <${Card}>
         <div class="row apart">
           <${Choice} name="span" label="Time span" fallback="3600" options=${SPANS} resets=${["until"]} />
@@ -112,7 +142,13 @@ export function Rewind({ query }) {
             <button aria-disabled=${!chosen} onClick=${() => shift(Infinity)}>Now</button>
           </div>
         </div>
-        ${loaded(history, (data) => html`<${TimeStrip} history=${data} at=${at} latest=${now()} choose=${choose} /><${Notes} notes=${data.notes} />`)}
+        ${loaded(
+          history,
+          (data) => html`
+            <${TimeStrip} history=${data} at=${at} latest=${now()} choose=${choose} />
+            <${Notes} notes=${data.notes} />
+          `,
+        )}
       <//>
       ${shown}
     <//>

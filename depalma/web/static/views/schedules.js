@@ -44,7 +44,12 @@ const remove = ({ name }) => ({
 export function Schedules({ me }) {
   const columns = [
     { title: "Name", cell: (one) => html`<b>${one.name}</b>` },
-    { title: "When", cell: (one) => html`<code>${one.cron}</code> <span class="tag">${one.zone}</span>` },
+    {
+      title: "When",
+      cell: (one) => html`
+        <code>${one.cron}</code> <span class="tag">${one.zone}</span>
+      `,
+    },
     { title: "Command", class: "fill muted", cell: (one) => html`<code>${one.command}</code>` },
     { title: "User", class: "minor muted", cell: (one) => one.spec.user },
     { title: "Next", cell: (one) => when(one.next_at) },
@@ -56,15 +61,20 @@ export function Schedules({ me }) {
     },
     me.submits && {
       title: "Actions",
-      cell: (one) =>
-        me.owns({ user: one.spec.user, submitted_by: one.by }) && html`<${ActionButton} action=${remove(one)} />`,
+      cell: (one) => me.owns({ user: one.spec.user, submitted_by: one.by }) &&
+        html`<${ActionButton} action=${remove(one)} />`,
     },
   ];
-  const show = ({ schedules }) =>
-    html`<${PagedTable} label="Schedules" columns=${columns} rows=${schedules} rowKey="name" empty="No schedules yet." />`;
+  const show = ({ schedules }) => html`
+    <${PagedTable} label="Schedules" columns=${columns} rows=${schedules} rowKey="name" empty="No schedules yet." />
+  `;
   return html`
-    <${Page} title="Schedules" about="Jobs that are submitted at set times, once each." command="depalmactl cron ls"
-      actions=${me.submits && html`<${ActionButton} primary action=${add()}>Add a schedule<//>`}>
+    <${Page}
+      title="Schedules"
+      about="Jobs that are submitted at set times, once each."
+      command="depalmactl cron ls"
+      actions=${me.submits && html`<${ActionButton} primary action=${add()}>Add a schedule<//>`}
+    >
       <${Card}>${loaded(useView("/v1/schedules"), show)}<//>
     <//>
   `;

@@ -9,7 +9,7 @@ import { ctl } from "../core/text.js";
 import { perform } from "../parts/actions.js";
 import { Icon } from "../parts/icon.js";
 import { elapsed } from "../parts/job-columns.js";
-import { Card, Command, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
+import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
 import { Output } from "../parts/output.js";
 import { State, WAITING } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
@@ -25,7 +25,11 @@ function Attempts({ task }) {
     { title: "Run time", class: "figure minor", cell: (one) => elapsed(one.started_at, one.finished_at) },
     { title: "Reason", class: "prose muted", cell: ({ reason }) => html`<span class="clamp">${reason}</span>` },
   ];
-  return html`<${Card} title="Attempts"><${PagedTable} label="Attempts" columns=${columns} rows=${task.attempts} empty="No attempt yet." /><//>`;
+  return html`
+    <${Card} title="Attempts">
+      <${PagedTable} label="Attempts" columns=${columns} rows=${task.attempts} empty="No attempt yet." />
+    <//>
+  `;
 }
 
 function Files({ task }) {
@@ -39,15 +43,20 @@ function Files({ task }) {
     { title: "Size", class: "figure", cell: (file) => size(file.size_bytes) },
     {
       title: "Get",
-      cell: ({ name }) =>
-        html`<button aria-label="Download ${name}" onClick=${() => perform(() => save(name))}><${Icon} name="download" /></button>`,
+      cell: ({ name }) => html`
+        <button aria-label="Download ${name}" onClick=${() => perform(() => save(name))}>
+          <${Icon} name="download" />
+        </button>
+      `,
     },
   ];
   const show = ({ files, more }) => html`
     <${PagedTable} label="Result files" name="files" columns=${columns} rows=${files} />
     ${more && html`<p class="note">There are more: the command gets them all.</p>`}
   `;
-  return html`<${Card} title="Result files" tools=${html`<${Command} text=${ctl("result", task.id, "--output", "results")} />`}>${loaded(view, show)}<//>`;
+  return html`
+    <${Card} title="Result files" command=${ctl("result", task.id, "--output", "results")}>${loaded(view, show)}<//>
+  `;
 }
 
 function Details({ task, readable }) {
@@ -74,11 +83,19 @@ export function Task({ id, query, me }) {
   const readable = job && me.mayRead(job);
   const show = (task) => html`
     ${task.error && html`<${Notice} tone="bad"><pre>${task.error}</pre><//>`}
-    ${WAITING.includes(task.state) && html`<${Notice} tone="idle" icon="clock">This task waits. <a href=${href(`/jobs/${jobId}/why`)}>Why?</a><//>`}
+    ${WAITING.includes(task.state) &&
+    html`
+      <${Notice} tone="idle" icon="clock">
+        This task waits. <a href=${href(`/jobs/${jobId}/why`)}>Why?</a>
+      <//>
+    `}
     ${job && !readable && html`<${Notice} tone="idle" icon="lock">You may not read the output of this job.<//>`}
     ${readable && task.attempt > 0 && html`<${Output} task=${task} query=${query} />`}
     <div class="columns">
-      <div class="stack"><${Attempts} task=${task} />${readable && task.outputs && html`<${Files} task=${task} />`}</div>
+      <div class="stack">
+        <${Attempts} task=${task} />
+        ${readable && task.outputs && html`<${Files} task=${task} />`}
+      </div>
       <${Details} task=${task} readable=${readable} />
     </div>
   `;
@@ -87,7 +104,12 @@ export function Task({ id, query, me }) {
     [`${jobId} ${job?.name ?? ""}`, `/jobs/${jobId}`],
   ];
   return html`
-    <${Page} title="Task ${id}" above=${above} badge=${view.data && html`<${State} state=${view.data.state} />`} command=${ctl("explain", id)}>
+    <${Page}
+      title="Task ${id}"
+      above=${above}
+      badge=${view.data && html`<${State} state=${view.data.state} />`}
+      command=${ctl("explain", id)}
+    >
       ${loaded(view, show)}
     <//>
   `;

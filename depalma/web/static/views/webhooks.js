@@ -67,7 +67,11 @@ const actionsOf = ({ name, oldest, last }) => [
 
 function Webhook({ hook }) {
   const facts = {
-    State: html`<${State} state=${hook.error ? "failed" : "up"}>${hook.error ? `Failing since ${time(hook.failing_since)}` : "No errors"}<//>`,
+    State: html`
+      <${State} state=${hook.error ? "failed" : "up"}>
+        ${hook.error ? `Failing since ${time(hook.failing_since)}` : "No errors"}
+      <//>
+    `,
     URL: html`<code>${hook.url}</code>`,
     Events: tags(hook.kinds),
     "Only jobs": hook.jobs.join(", "),
@@ -78,7 +82,10 @@ function Webhook({ hook }) {
   };
   const buttons = actionsOf(hook).map((action) => html`<${ActionButton} action=${action} />`);
   return html`
-    <${Card} title=${hook.name} tools=${html`<div class="row">${buttons}</div>`}>
+    <${Card}
+      title=${hook.name}
+      tools=${html`<div class="row">${buttons}</div>`}
+    >
       <${Facts} facts=${facts} />
       ${hook.error && html`<${Notice} tone="bad">${hook.error}<//>`}
     <//>
@@ -88,11 +95,19 @@ function Webhook({ hook }) {
 export function Webhooks({ me }) {
   const show = ({ webhooks }) =>
     webhooks.length
-      ? html`<div class="columns even">${webhooks.map((hook) => html`<${Webhook} key=${hook.name} hook=${hook} />`)}</div>`
+      ? html`
+          <div class="columns even">
+            ${webhooks.map((hook) => html`<${Webhook} key=${hook.name} hook=${hook} />`)}
+          </div>
+        `
       : html`<${Card}><${Empty}>No webhooks yet.<//><//>`;
   return html`
-    <${Page} title="Webhooks" about="Addresses that are told what happens, in order." command="depalmactl webhook ls"
-      actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a webhook<//>`}>
+    <${Page}
+      title="Webhooks"
+      about="Addresses that are told what happens, in order."
+      command="depalmactl webhook ls"
+      actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a webhook<//>`}
+    >
       ${loaded(useView("/v1/webhooks"), show)}
     <//>
   `;

@@ -69,44 +69,83 @@ function Obstacles({ why }) {
   ];
   const line = ({ id, text, count: many, hosts }) => html`
     <li key=${id}>
-      <div class="row apart"><b>${capital(text)}</b><span class="figure">${count(many, "host")}</span></div>
+      <div class="row apart">
+        <b>${capital(text)}</b>
+        <span class="figure">${count(many, "host")}</span>
+      </div>
       <${Meter} value=${many} of=${total} tone=${TONES[id] ?? "bad"} />
       <details>
-        <summary>${hosts
-          .slice(0, 4)
-          .map(({ name }) => name)
-          .join(", ")}${many > 4 && ` and ${number(many - 4)} more`}</summary>
+        <summary>
+          ${hosts
+            .slice(0, 4)
+            .map(({ name }) => name)
+            .join(", ")}${many > 4 && ` and ${number(many - 4)} more`}
+        </summary>
         <${Table} label=${text} columns=${columns} rows=${hosts} />
         ${many > hosts.length && html`<p class="note">These are the first ${hosts.length}.</p>`}
       </details>
     </li>
   `;
   return html`
-    <${Card} title="${count(total, "host")}, by the first obstacle" tools=${why.what_if && html`<span class="tag">with your changes</span>`}>
-      ${total ? html`<ul class="list">${why.obstacles.map(line)}</ul>` : html`<${Empty}>The cluster has no hosts.<//>`}
+    <${Card}
+      title="${count(total, "host")}, by the first obstacle"
+      tools=${why.what_if && html`<span class="tag">with your changes</span>`}
+    >
+      ${total
+        ? html`
+            <ul class="list">
+              ${why.obstacles.map(line)}
+            </ul>
+          `
+        : html`<${Empty}>The cluster has no hosts.<//>`}
     <//>
   `;
 }
 
 const Ahead = ({ why }) => html`
-  <${Card} title="Before it in the queue" tools=${html`<a href=${href("/queue")}>${count(why.ahead_total, "job")}</a>`}>
+  <${Card}
+    title="Before it in the queue"
+    tools=${html`<a href=${href("/queue")}>${count(why.ahead_total, "job")}</a>`}
+  >
     <${Notes} notes=${why.position} />
-    <${Table} label="Jobs before it" columns=${[JOB.name, JOB.user, JOB.priority, JOB.tasks]} rows=${why.ahead} rowKey="id" empty="No job stands before it." />
+    <${Table}
+      label="Jobs before it"
+      columns=${[JOB.name, JOB.user, JOB.priority, JOB.tasks]}
+      rows=${why.ahead}
+      rowKey="id"
+      empty="No job stands before it."
+    />
   <//>
 `;
 
 function WhatIf({ why, query, trial, error }) {
-  const field = ([name, { label, key, show = String }]) =>
-    html`<${Field} label=${label} placeholder=${show(why.asked[key])} maxlength="100" value=${query[name] ?? ""} onValue=${(text) => setQuery({ [name]: text })} />`;
+  const field = ([name, { label, key, show = String }]) => html`
+    <${Field}
+      label=${label}
+      placeholder=${show(why.asked[key])}
+      maxlength="100"
+      value=${query[name] ?? ""}
+      onValue=${(text) => setQuery({ [name]: text })}
+    />
+  `;
   const look = trial?.starting ? { tone: "good", icon: "check" } : { tone: "warn", icon: "clock" };
   return html`
-    <${Card} title="What if" tools=${Object.keys(query).length > 0 && html`<a href=${href(`/jobs/${why.job}/why`)}>Reset</a>`}>
+    <${Card}
+      title="What if"
+      tools=${Object.keys(query).length > 0 && html`<a href=${href(`/jobs/${why.job}/why`)}>Reset</a>`}
+    >
       <p class="muted">Try other wishes against the cluster as it is now. Nothing is submitted or changed.</p>
       <div class="fields">${Object.entries(TRIALS).map(field)}</div>
       <${MomentField} label="Start no earlier than" name="at" />
       <${Problem} error=${error} />
       <div role="status">
-        ${trial && html`<${Notice} ...${look}><b>${startOf(trial)}</b>${!trial.starting && html`<p>${capital(trial.reason)}</p>`}<//>`}
+        ${trial &&
+        html`
+          <${Notice} ...${look}>
+            <b>${startOf(trial)}</b>
+            ${!trial.starting && html`<p>${capital(trial.reason)}</p>`}
+          <//>
+        `}
       </div>
     <//>
   `;
@@ -123,20 +162,34 @@ export function Why({ id, query }) {
   };
   const show = (why) => html`
     <${Card}>
-      <p class="lead">${why.waiting ? capital(why.reason || `${count(why.waiting, "task")} wait for room on a host`) : "No task of this job waits."}</p>
-      ${why.waiting > 0 && html`<${Facts} facts=${{ Waiting: count(why.waiting, "task"), "Each needs": why.needs, Start: why.starts_about && startOf(why), Forecast: capital(why.forecast) }} />`}
+      <p class="lead">
+        ${why.waiting ? capital(why.reason || `${count(why.waiting, "task")} wait for room on a host`) : "No task of this job waits."}
+      </p>
+      ${why.waiting > 0 &&
+      html`
+        <${Facts}
+          facts=${{ Waiting: count(why.waiting, "task"), "Each needs": why.needs, Start: why.starts_about && startOf(why), Forecast: capital(why.forecast) }}
+        />
+      `}
     <//>
     <div class="columns">
-      <div class="stack"><${Obstacles} why=${trial.data ?? why} /><${Ahead} why=${trial.data ?? why} /></div>
+      <div class="stack">
+        <${Obstacles} why=${trial.data ?? why} />
+        <${Ahead} why=${trial.data ?? why} />
+      </div>
       <${WhatIf} why=${why} query=${query} trial=${trial.data} error=${error ?? trial.error} />
     </div>
   `;
   return html`
-    <${Page} title="Why job ${id} waits" above=${[
-      ["Jobs", "/jobs"],
-      [`Job ${id}`, `/jobs/${id}`],
-    ]}
-      badge=${view.data && html`<${State} state=${view.data.state} />`} command=${ctl("why", id, flags(options))}>
+    <${Page}
+      title="Why job ${id} waits"
+      above=${[
+        ["Jobs", "/jobs"],
+        [`Job ${id}`, `/jobs/${id}`],
+      ]}
+      badge=${view.data && html`<${State} state=${view.data.state} />`}
+      command=${ctl("why", id, flags(options))}
+    >
       ${loaded(view, show)}
     <//>
   `;

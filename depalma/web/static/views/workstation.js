@@ -36,7 +36,10 @@ function Switch({ host: { name, pause } }) {
   return html`
     <div class="row apart">
       <div class="row">
-        <button class="primary large" onClick=${pause ? goOn : notNow}><${Icon} name=${pause ? "play" : "pause"} />${pause ? "Let it compute" : "Not now"}</button>
+        <button class="primary large" onClick=${pause ? goOn : notNow}>
+          <${Icon} name=${pause ? "play" : "pause"} />
+          ${pause ? "Let it compute" : "Not now"}
+        </button>
         ${!pause && lengths}
       </div>
       <${Command} text=${pause ? ctl("host", "unpause", name) : ctl("host", "pause", name, flags({ for: length }))} />
@@ -95,7 +98,10 @@ function Rules({ host, mine }) {
     "Move away": after(policy.requeue_s),
   };
   return html`
-    <${Card} title="When it may compute" tools=${mine && html`<${ActionButton} action=${editRules(host)}>Change<//>`}>
+    <${Card}
+      title="When it may compute"
+      tools=${mine && html`<${ActionButton} action=${editRules(host)}>Change<//>`}
+    >
       <${Facts} facts=${conditions} />
       <h3>When I need it, tasks</h3>
       <${Facts} facts=${steps} />
@@ -124,13 +130,24 @@ function Body({ host, query, me }) {
       ${me.mayManage(host) && html`<${Switch} host=${host} />`}
     <//>
     <div class="tiles">
-      <${Figure} label="Tasks here" icon="play" tone="busy" value=${host.running}>${host.owner_step || `in ${count(host.slots, "slot")}`}<//>
-      <${Figure} label="CPU they take" icon="cpu" value=${percent(host.load.tasks_cpu_percent)}>of ${count(host.cpus, "CPU")}<//>
-      <${Figure} label=${measured ? "Memory they take" : "Memory asked for"} icon="memory" value=${size(memory)}>of ${size(host.memory_bytes)}<//>
-      <${Figure} label="Left for me" icon="person" tone="owner" value=${size(host.load.memory_available_bytes)}>of memory<//>
+      <${Figure} label="Tasks here" icon="play" tone="busy" value=${host.running}>
+        ${host.owner_step || `in ${count(host.slots, "slot")}`}
+      <//>
+      <${Figure} label="CPU they take" icon="cpu" value=${percent(host.load.tasks_cpu_percent)}>
+        of ${count(host.cpus, "CPU")}
+      <//>
+      <${Figure} label=${measured ? "Memory they take" : "Memory asked for"} icon="memory" value=${size(memory)}>
+        of ${size(host.memory_bytes)}
+      <//>
+      <${Figure} label="Left for me" icon="person" tone="owner" value=${size(host.load.memory_available_bytes)}>
+        of memory
+      <//>
     </div>
     <div class="columns">
-      <div class="stack"><${HostTasks} name=${host.name} title="Who computes here" /><${HostLoad} host=${host} history=${query.history} /></div>
+      <div class="stack">
+        <${HostTasks} name=${host.name} title="Who computes here" />
+        <${HostLoad} host=${host} history=${query.history} />
+      </div>
       <${Rules} host=${host} mine=${me.mayManage(host)} />
     </div>
   `;
@@ -141,19 +158,32 @@ export function Workstation({ query, me }) {
   const view = useView(name && path`/v1/hosts/${name}`);
   const host = view.data;
   const none = html`
-    <${Card}><${Empty}>
-      <p>No workstation is yours yet. With a personal token, you see here who computes on yours, and can say “not now”.</p>
-      <p>An administrator gives a host to a person:</p>
-      <${Command} text=${ctl("host", "set", "HOST", "--person", me.name || "NAME")} />
-    <//><//>
+    <${Card}>
+      <${Empty}>
+        <p>
+          No workstation is yours yet. With a personal token, you see here who computes on yours, and can say “not now”.
+        </p>
+        <p>An administrator gives a host to a person:</p>
+        <${Command} text=${ctl("host", "set", "HOST", "--person", me.name || "NAME")} />
+      <//>
+    <//>
   `;
   const mine =
     me.hosts.length > 1 &&
     html`<${Choice} name="host" label="Workstation" fallback=${name} options=${me.hosts.map((one) => [one, one])} />`;
   return html`
-    <${Page} title=${!name || me.hosts.includes(name) ? "My workstation" : `Workstation ${name}`} actions=${mine}
-      badge=${host && html`<${State} state=${host.state} />`} about=${host && capital(host.reason)}>
-      ${name ? loaded(view, () => html`<${Body} host=${host} query=${query} me=${me} />`) : none}
+    <${Page}
+      title=${!name || me.hosts.includes(name) ? "My workstation" : `Workstation ${name}`}
+      actions=${mine}
+      badge=${host && html`<${State} state=${host.state} />`}
+      about=${host && capital(host.reason)}
+    >
+      ${name
+        ? loaded(
+            view,
+            () => html`<${Body} host=${host} query=${query} me=${me} />`,
+          )
+        : none}
     <//>
   `;
 }
