@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import csv
-import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import date
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from depalma.ctl.command import command
+from depalma.ctl.csv_output import CSV_FORMATS, time_cell, write_csv
 from depalma.ctl.output import Column, print_json, show_rows
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.text_format import clean, duration, moment
@@ -56,6 +55,7 @@ _OF_JOB = (
     examples=(
         "depalmactl accounting --since 2026-11-01 --until 2026-12-01 --group-by user",
         "depalmactl accounting --since 30d -o csv > november.csv",
+        "depalmactl accounting --since 30d -o csv-de > november.csv   # for a German spreadsheet",
         "depalmactl accounting --since 1d --tag exp1 -o jsonl | jq .slot_s",
         "depalmactl accounting --group-by day --user ann",
     ),
@@ -70,8 +70,9 @@ _OF_JOB = (
     "--group-by", type=click.Choice(_GROUPS), default="job", show_default=True, help="Sum up by user, tag, host or day."
 )
 @click.option(
-    "-o", "--output", "output_format", type=click.Choice((*FORMATS, "csv")), metavar="FORMAT",
-    allow_from_autoenv=False, help=f"How to print data: {', '.join(FORMATS)}, csv.",
+    "-o", "--output", "output_format", type=click.Choice((*FORMATS, *CSV_FORMATS)), metavar="FORMAT",
+    allow_from_autoenv=False,
+    help=f"How to print data: {', '.join(FORMATS)}, csv; for spreadsheets csv-us, csv-de.",
 )  # fmt: skip
 @click.pass_obj
 def accounting(session: CliSession, /, group_by: str, output_format: str | None, **filters: Any) -> None:
@@ -110,8 +111,8 @@ def _pages(session: CliSession, filters: Mapping[str, Any], notes: list[str]) ->
 def _print_jobs(session: CliSession, pages: Iterable[list[JobUse]]) -> None:
     import msgspec
 
-    if session.output == "csv":
-        _write_csv(JOB_COLUMNS, ([_csv_row(row) for row in page] for page in pages))
+    if session.output in CSV_FORMATS:
+        write_csv(session.output, JOB_COLUMNS, ([_csv_row(row) for row in page] for page in pages))
         return
     rows = (msgspec.to_builtins(_plain(row)) for page in pages for row in page)
     if session.output == "jsonl":
@@ -130,8 +131,11 @@ def _print_groups(session: CliSession, pages: Iterable[list[JobUse]], by: Any) -
     for group in grouped((row for page in pages for row in page), by):
         values = msgspec.to_builtins(group)
         rows.append({by: values.pop("key")} | {name: _rounded(value) for name, value in values.items()})
-    if session.output == "csv":
-        _write_csv((by, "jobs", *_NUMBERS), [[[row[name] for name in (by, "jobs", *_NUMBERS)] for row in rows]])
+    if session.output in CSV_FORMATS:
+        if by == "day":
+            rows = [row | {"day": date.fromisoformat(row["day"]) if row["day"] else None} for row in rows]
+        names = (by, "jobs", *_NUMBERS)
+        write_csv(session.output, names, [[[row[name] for name in names] for row in rows]])
         return
     columns = (
         Column(by.upper(), lambda row: row[by] or "(none)"),
@@ -154,24 +158,9 @@ def _hosts(row: JobUse) -> list[str]:
 def _csv_row(row: JobUse) -> list[object]:
     values: dict[str, Any] = _plain(row) | {"tags": ";".join(row.tags), "hosts": ";".join(_hosts(row))}
     for name in ("submitted_at", "started_at", "finished_at"):
-        values[name] = _iso(values[name])
+        values[name] = time_cell(values[name])
     return list(values.values())
-
-
-def _iso(at: float | None) -> str:
-    return (
-        "" if at is None else datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    )
 
 
 def _rounded(value: Any) -> Any:
     return round(value, 3) if isinstance(value, float) else value
-
-
-def _write_csv(columns: Sequence[str], pages: Iterable[Sequence[Sequence[object]]]) -> None:
-    writer = csv.writer(sys.stdout, lineterminator="\n")
-    for number, page in enumerate(pages):
-        if number == 0:
-            writer.writerow(columns)
-        writer.writerows(page)
-        sys.stdout.flush()
