@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
@@ -15,7 +16,7 @@ from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_spec
 from depalma.leader.timers import zone_of
 from depalma.model import JobSpec, ScheduleView
-from depalma.model.cron import BadCron, parse
+from depalma.model.cron import BadCron, parse, portable
 from depalma.state.commands import AddSchedule, RemoveSchedule
 from depalma.state.handlers.schedules import bad_schedule
 from depalma.state.queries.views import command_of
@@ -44,6 +45,7 @@ _ADD = BodyDecoder(ScheduleToAdd)
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a schedule."""
     wanted: ScheduleToAdd = _ADD.decode(request, await api.body(request))
+    wanted = replace(wanted, cron=portable(wanted.cron))
     at = now()
     command = AddSchedule(
         idempotency_key(request), wanted.name, wanted.job, wanted.cron, wanted.zone, at, at, wanted.catch_up,

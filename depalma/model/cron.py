@@ -1,13 +1,19 @@
 """Schedules in cron notation: `MINUTE HOUR DAY MONTH WEEKDAY`. [pure]
 
-Day and weekday are alternatives when both are given, as in every cron. A time that a change of the clocks skips does
-not occur on that day; one that occurs twice is taken once, the first time.
+Day and weekday are alternatives when both are given, as in every cron. When the clocks change, intervals follow the
+clock as it reads, also through an hour that comes twice. Fixed times come once: the first time, or at the jump that
+leaves them out.
+
+Only a leader computes ticks, and the log holds them. But the state calls `parse`: what that accepts and how it refuses
+must be the same in every release. Further notations go into `portable`.
 """
 
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta, tzinfo
+from bisect import bisect_left
+from collections.abc import Iterator
+from datetime import datetime, timedelta, tzinfo
 
 from msgspec import Struct
 
@@ -49,30 +55,49 @@ class Cron(Struct, frozen=True):
     weekdays: frozenset[int]  #: 0 = Sunday
     either: bool  #: day or weekday, not both
     text: str = ""  #: as it was given
+    is_interval: bool = False  #: every so many minutes or hours, not at fixed times
 
     def next_after(self, after: float, zone: tzinfo) -> float:
         """Returns the first time later than `after`, in seconds since the epoch. Errors: BadCron if there is none."""
         start = datetime.fromtimestamp(after, zone)
-        day = start.replace(hour=0, minute=0, second=0, microsecond=0, tzinfo=None)
+        day = start.replace(hour=0, minute=0, second=0, microsecond=0, tzinfo=None, fold=0)
         for _ in range(_SEARCH_DAYS):
             if self._has(day):
-                for hour in self.hours:
-                    for minute in self.minutes:
-                        local = day.replace(hour=hour, minute=minute, tzinfo=zone)
-                        found = local.astimezone(UTC)
-                        # A time that does not exist comes back as another one.
-                        if found.timestamp() > after and found.astimezone(zone).replace(tzinfo=None, fold=0) == (
-                            local.replace(tzinfo=None)
-                        ):
-                            return found.timestamp()
+                later = (at for at in self._ticks(day, zone) if at > after)
+                # On a day on which the clocks change, a later reading may be an earlier time.
+                steady = zone.utcoffset(day) == zone.utcoffset(day.replace(hour=23, minute=59, fold=1))
+                found = next(later, None) if steady else min(later, default=None)
+                if found is not None:
+                    return found
             day += timedelta(days=1)
         raise BadCron(f"cron: {self.text[:80]!r} given; allowed: a day that some time comes")
+
+    def _ticks(self, day: datetime, zone: tzinfo) -> Iterator[float]:
+        for hour in self.hours:
+            for minute in self.minutes:
+                local = day.replace(hour=hour, minute=minute, tzinfo=zone)
+                first, second = local.timestamp(), local.replace(fold=1).timestamp()
+                if first <= second:
+                    yield from (first, second) if self.is_interval else (first,)
+                elif not self.is_interval:  # the clock never reads so
+                    yield _jump_between(second, first, zone)
 
     def _has(self, day: datetime) -> bool:
         if day.month not in self.months:
             return False
         in_days, in_week = day.day in self.days, (day.weekday() + 1) % 7 in self.weekdays
         return in_days or in_week if self.either else in_days and in_week
+
+
+def _jump_between(earlier: float, later: float, zone: tzinfo) -> float:
+    offset = datetime.fromtimestamp(later, zone).utcoffset()
+    seconds = range(int(earlier), int(later) + 1)
+    return earlier + bisect_left(seconds, True, key=lambda at: datetime.fromtimestamp(at, zone).utcoffset() == offset)
+
+
+def portable(text: str) -> str:
+    """Returns the schedule as `parse` takes it: a Sunday that ends a range, as in `fri-sun`, is day 7."""
+    return re.sub(r"(?i)\b([1-6]|mon|tue|wed|thu|fri|sat)-(?:sun|0)\b(?=\S{0,200}\s*$)", r"\1-7", text)
 
 
 def parse(text: str) -> Cron:
@@ -91,6 +116,7 @@ def parse(text: str) -> Cron:
         frozenset(day % 7 for day in weekdays),
         either,
         text,
+        is_interval="*" in words[0] + words[1] or "/" in words[0] or len(hours) == 24,
     )
 
 

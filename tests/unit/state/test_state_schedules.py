@@ -161,7 +161,7 @@ def test_times(text, when, found):
 def test_clocks_that_change():
     """In Berlin 02:30 is left out on 29 March 2026 and comes twice on 25 October."""
     berlin = "Europe/Berlin"
-    assert following("30 2 * * *", "2026-03-28T12:00", berlin) == "2026-03-30T02:30:00+02:00"
+    assert following("30 2 * * *", "2026-03-28T12:00", berlin) == "2026-03-29T03:00:00+02:00"
     assert following("30 2 * * *", "2026-10-24T12:00", berlin) == "2026-10-25T02:30:00+02:00"
     assert following("30 2 * * *", "2026-10-25T02:30", berlin) == "2026-10-26T02:30:00+01:00"
 
