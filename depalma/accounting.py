@@ -12,6 +12,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+from depalma.model.names import normalised
+
 GroupBy = Literal["user", "tag", "host", "day"]
 GROUPS: tuple[str, ...] = ("user", "tag", "host", "day")
 
@@ -104,7 +106,7 @@ def grouped(rows: Iterable[JobUse], by: GroupBy) -> list[GroupUse]:
         if by == "host":
             _add_hosts(sums, row)
             continue
-        for key in _keys(row, by):
+        for key in map(normalised, _keys(row, by)):
             group = sums.setdefault(key, GroupUse(key=key))
             group.jobs += 1
             for name in _SUMMED:

@@ -11,6 +11,7 @@ import gzip
 import io
 import os
 import shutil
+import sys
 import tarfile
 import tempfile
 import unicodedata
@@ -22,6 +23,7 @@ from pathlib import Path, PurePosixPath
 from msgspec import Struct
 
 from depalma.errors import DepalmaError
+from depalma.model import saved_text
 from depalma.model.ignore_rules import IgnoreRules
 
 MODULE_MEMBER = "module"
@@ -29,6 +31,8 @@ IGNORE_FILE = ".depalmaignore"
 _CHUNK_BYTES = 64 * 1024
 _HEADER_BYTES = 1024 * 1024
 _PATH_BYTES = 2048
+#: Code comes first on the path of workers, which need these themselves.
+_TAKEN_MODULES = sys.stdlib_module_names | {"depalma", "cloudpickle", "msgspec"}
 
 
 class ArchiveError(DepalmaError):
@@ -66,7 +70,7 @@ def pack(path: Path, name: str | None = None) -> tuple[str, str, bytes]:
         return _pack_wheel(path, name)
     if not is_folder and path.suffix != ".py":
         raise ArchiveError(f"{path}: a module is a file that ends in .py, a wheel one that ends in .whl")
-    resolved = name or path.resolve().name
+    resolved = name or Path(os.path.abspath(path)).name  # of a link, its own name
     if not is_folder and not resolved.endswith(".py"):
         resolved += ".py"
     if is_folder and resolved.endswith(".py"):
@@ -74,6 +78,9 @@ def pack(path: Path, name: str | None = None) -> tuple[str, str, bytes]:
     problem = name_problem(resolved, 1)
     if problem:
         raise ArchiveError(f"{resolved}: {problem}")
+    module = resolved.removesuffix(".py")
+    if module in _TAKEN_MODULES and (not is_folder or (path / "__init__.py").exists()):
+        raise ArchiveError(f"{path}: it would hide the module {module} from everybody's tasks; give it another name")
     members = list(_folder_members(path)) if is_folder else [(MODULE_MEMBER, path)]
     return resolved, "folder" if is_folder else "module", _pack_members(members)
 
@@ -103,9 +110,11 @@ def _folder_members(root: Path) -> Iterator[tuple[str, Path]]:
 
 def _ignored(root: Path) -> list[str]:
     try:
-        return (root / IGNORE_FILE).read_text(encoding="utf-8").splitlines()
+        return saved_text.lines(saved_text.decode((root / IGNORE_FILE).read_bytes(), root / IGNORE_FILE))
     except FileNotFoundError:
         return []
+    except saved_text.BadText as error:
+        raise ArchiveError(str(error)) from error
 
 
 def _pack_wheel(path: Path, name: str | None) -> tuple[str, str, bytes]:
@@ -152,7 +161,19 @@ def _wheel_members(wheel: zipfile.ZipFile, folder: Path) -> Iterator[tuple[str, 
         yield name, target
 
 
+def check_names(members: list[tuple[str, Path]], depth: int) -> None:
+    """Refuses here, by name, what every host would refuse to unpack. Errors: ArchiveError."""
+    seen: dict[str, str] = {}
+    for name, _ in members:
+        if problem := name_problem(name, depth):
+            raise ArchiveError(f"{name[:200]!r}: {problem}; rename it or leave it out")
+        other = seen.setdefault(unicodedata.normalize("NFC", name).casefold(), name)
+        if other != name:
+            raise ArchiveError(f"{other!a} and {name!a} are one name on some file systems; rename one of them")
+
+
 def _pack_members(members: list[tuple[str, Path]]) -> bytes:
+    check_names(members, DEFAULT_LIMITS.depth)
     plain = io.BytesIO()
     with tarfile.open(fileobj=plain, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for name, path in sorted(members):
@@ -256,7 +277,7 @@ def _write(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     content = tar.extractfile(member)
     mode = 0o755 if member.mode & 0o100 else 0o644
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, mode)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), mode)  # follows no link
     with os.fdopen(fd, "wb") as file:
         left = member.size
         while left and content is not None:

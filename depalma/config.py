@@ -14,8 +14,10 @@ from msgspec import Struct
 
 from depalma import yaml_files
 from depalma.errors import ConfigError
-from depalma.model import MasterAddress
+from depalma.model import MasterAddress, saved_text
+from depalma.model.hosts import host_and_port
 from depalma.model.lease import LeaseTimes, lease_times
+from depalma.model.names import with_normalised_names
 from depalma.model.owner_policy import BadOwnerPolicy, OwnerPolicy, check
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_WANTS_TLS, member_file
 
@@ -114,7 +116,7 @@ class ClusterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
     def url(self, master: MasterConfig | MasterAddress) -> str:
         """Returns the base URL of a master's API."""
-        return f"{self.scheme}://{master.host}:{master.port}"
+        return f"{self.scheme}://{host_and_port(master.host, master.port)}"
 
     def master(self, master_id: str) -> MasterConfig:
         """Returns the master with an id. Errors: ConfigError, which lists the existing ones."""
@@ -158,7 +160,7 @@ def _names(names: Iterable[str]) -> str:
 def load(path: Path) -> ClusterConfig:
     """Reads and checks a cluster file, and resolves `api_tls: auto`. Errors: ConfigError."""
     try:
-        return resolved(_checked(yaml_files.load(path), str(path)), path)
+        return resolved(_checked(yaml_files.load(path, ClusterConfig), str(path)), path)
     except FileNotFoundError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
 
@@ -182,12 +184,12 @@ def _start_of(file: Path) -> bytes:
 
 def parse(text: str, *, where: str = "cluster file") -> ClusterConfig:
     """Parses and checks the text of a cluster file. Errors: ConfigError, whose message begins with `where`."""
-    return _checked(yaml_files.parse(text, where=where), where)
+    return _checked(yaml_files.parse(text, ClusterConfig, where=where), where)
 
 
 def _checked(raw: object, where: str) -> ClusterConfig:
     try:
-        config = msgspec.convert(raw, ClusterConfig)
+        config = with_normalised_names(msgspec.convert(raw, ClusterConfig))
     except msgspec.ValidationError as error:
         raise ConfigError(f"{where}: {error}") from error
     problem = _problem(config)
@@ -213,6 +215,8 @@ def _problem(config: ClusterConfig) -> str:
     for master in config.masters:
         if problem := _address_problem(master.host, master.ssh, required=True):
             return f"masters[{master.id}].{problem}"
+        if master.host.count(":") == 1 or "[" in master.host:
+            return f"masters[{master.id}].host: {master.host!r} given; allowed: a name or an address, no port or [ ]"
         if not master.dir:
             return f"masters[{master.id}].dir: '' given; allowed: the folder of its state"
     for host in config.hosts:
@@ -351,7 +355,7 @@ def _read_secret(path: Path) -> str:
     try:
         if path.stat().st_mode & 0o077:
             raise ConfigError(f"{path}: others may read it; run: chmod 600 {path}")
-        value = path.read_text().strip()
+        value = saved_text.secret_of(path.read_bytes(), path)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
     if len(value) < 32:
@@ -363,6 +367,6 @@ def read_agent_token(folder: Path) -> str:
     """Returns the agents' token, the only secret that an agent needs."""
     path = folder / "agent.token"
     try:
-        return path.read_text().strip()
+        return saved_text.secret_of(path.read_bytes(), path)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error

@@ -49,7 +49,7 @@ def _trust(folder: Path, *, speaks_tls: bool) -> Trust | None:
 
 def _join(args: argparse.Namespace) -> tuple[Path, str]:
     """Joins the cluster. Returns cluster file and name of the host. Errors: ConfigError, JoinFailed."""
-    invitation = JoinString.read(sys.stdin.readline() if args.join == "-" else args.join)
+    invitation = JoinString.read_from(sys.stdin.buffer) if args.join == "-" else JoinString.read(args.join)
     folder = args.config or joining.folder_of(invitation)
     return asyncio.run(joining.join(invitation, folder, patience_s=args.join_wait)), invitation.host
 

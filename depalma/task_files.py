@@ -18,6 +18,7 @@ from typing import IO, Any
 
 from depalma import archive
 from depalma.archive import ArchiveError, Limits
+from depalma.model.names import normalised
 
 #: What the files of one task may be, unpacked. Data compresses better than code: only the size is limited.
 LIMITS = Limits(size_bytes=4 * 1024**3, members=100_000, ratio=2000)
@@ -118,17 +119,18 @@ def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
     found: dict[str, Path] = {}
     for entry in entries:
         text = os.fspath(entry)
-        path, name = Path(text).expanduser(), ""
+        path, name = Path(os.path.expanduser(text)), ""
         if not path.exists() and "=" in text:
             before, _, name = text.rpartition("=")
-            path = Path(before).expanduser()
+            path = Path(os.path.expanduser(before))
         if not path.exists():
             raise ArchiveError(f"{text}: no such file or folder")
-        name = name.strip("/") or path.resolve().name
+        name = name.strip("/") or Path(os.path.abspath(path)).name  # of a link, its own name
         for member, inside in _below(name, path.resolve()):
             if member in found:
                 raise ArchiveError(f"{text}: {member!r} is given twice")
             found[member] = inside
+    archive.check_names(list(found.items()), LIMITS.depth)
     return sorted(found.items())
 
 
@@ -151,7 +153,7 @@ def output_members(folder: Path, globs: Sequence[str]) -> list[Member]:
 
     Errors: ArchiveError: a name without wildcards that is not there, a link or device that matches.
     """
-    parts = [tuple(glob.split("/")) for glob in globs]
+    parts = [tuple(normalised(glob).split("/")) for glob in globs]
     found: dict[str, Path] = {}
     used: set[int] = set()
     _look(folder, (), parts, found, used)
@@ -196,7 +198,7 @@ def _matches(path: tuple[str, ...], glob: tuple[str, ...]) -> bool:
         if part == "**":
             ends = set(range(min(ends), len(path) + 1)) if ends else ends
         else:
-            ends = {end + 1 for end in ends if end < len(path) and fnmatch.fnmatchcase(path[end], part)}
+            ends = {end + 1 for end in ends if end < len(path) and fnmatch.fnmatchcase(normalised(path[end]), part)}
     return len(path) in ends
 
 

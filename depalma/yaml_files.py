@@ -1,46 +1,150 @@
-"""YAML files that people write: read whole and strictly, or refused in one message that names the file."""
+"""YAML files that people write: read whole and strictly, or refused in one message that names the file.
+
+YAML guesses a type from how a value looks: `1.10` is 1.1, `no` is false, `18:30` is 1110. Here the type that the caller
+expects at a place, its *shape*, decides. What does not fit the shape is left to YAML, for the caller's check to refuse.
+"""
 
 from __future__ import annotations
 
+import re
+import time
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from functools import cache
 from pathlib import Path
-from typing import Any
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 import yaml
 
 from depalma.errors import ConfigError
+from depalma.model import saved_text
+from depalma.model.quantities import Ambiguous, parse_duration, parse_size
+from depalma.model.times import parse_moment
 
-_MERGE = "tag:yaml.org,2002:merge"
-
-
-class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """Refuses a key that stands twice in a mapping: the first value would be lost without a word."""
-
-    def construct_mapping(self, node: Any, deep: bool = False) -> Any:
-        seen = set()
-        for key, _ in node.value:
-            if isinstance(key, yaml.ScalarNode) and key.tag != _MERGE:
-                if (key.tag, key.value) in seen:
-                    raise yaml.constructor.ConstructorError(None, None, f"{key.value!r} is given twice", key.start_mark)
-                seen.add((key.tag, key.value))
-        return super().construct_mapping(node, deep)
+_TAG = "tag:yaml.org,2002:"
+#: What YAML makes of values without a tag of their own.
+_GUESSES = frozenset(_TAG + name for name in ("str", "int", "float", "bool", "null", "timestamp", "value", "merge"))
+_DAY_S = 86_400.0
+_Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
-def load(path: Path) -> Any:
-    """Returns what stands in the file. Errors: FileNotFoundError, ConfigError."""
+def load(path: Path, shape: object) -> Any:
+    """Returns what stands in the file, as mappings, lists and values. Errors: FileNotFoundError, ConfigError."""
     try:
-        text = path.read_text(encoding="utf-8")
+        data = path.read_bytes()
     except FileNotFoundError:
         raise
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise ConfigError(f"{path}: not UTF-8: byte {error.object[error.start]:#x} at {error.start}") from error
-    return parse(text, where=str(path))
+    return parse(saved_text.decode(data, path), shape, where=str(path))
 
 
-def parse(text: str, *, where: str) -> Any:
-    """Returns what the text says. Errors: ConfigError whose message begins with `where`."""
+def parse(text: str, shape: object, *, where: str) -> Any:
+    """Returns what the text says. Errors: ConfigError whose message begins with `where`.
+
+    `shape` is a type made of structs, typed dictionaries, collections and unions.
+    """
     try:
-        return yaml.load(text, Loader=_Loader)
+        root = yaml.compose(text, Loader=_Loader)
+        return None if root is None else _value(root, shape, "")
+    except ConfigError as error:
+        raise ConfigError(f"{where}: {error}") from error
     except (yaml.YAMLError, ValueError, RecursionError) as error:  # ValueError: a date that there is not
-        raise ConfigError(f"{where}: not YAML: {error}") from error
+        raise ConfigError(f"{where}: not YAML: {_syntax_problem(error, text)}") from error
+
+
+def _syntax_problem(error: Exception, text: str) -> str:
+    if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
+        return " ".join(str(error).split())
+    number = error.problem_mark.line
+    if re.match(r" *[\t\xa0]", "".join(text.split("\n")[number : number + 1])):
+        return f"line {number + 1} is indented with a tab or a no-break space; use plain spaces"
+    context = f" ({error.context}, line {error.context_mark.line + 1})" if error.context_mark else ""
+    return f"line {number + 1}, column {error.problem_mark.column + 1}: {error.problem}{context}"
+
+
+def _value(node: yaml.Node, shape: object, field: str) -> Any:
+    shapes = get_args(shape) if get_origin(shape) in (Union, UnionType) else (shape,)
+    if isinstance(node, yaml.ScalarNode) and node.tag in _GUESSES:
+        try:
+            return _scalar(node, shapes, field)
+        except ValueError as error:
+            raise ConfigError(f"line {node.start_mark.line + 1}: {field}: {error}") from error
+    for one in shapes:
+        if node.tag == _TAG + "seq" and get_origin(one) in (tuple, list, Sequence):
+            return [_value(item, get_args(one)[0], field) for item in node.value]
+        if node.tag != _TAG + "map":
+            continue
+        if get_origin(one) in (dict, Mapping):
+            return {key: _value(inner, get_args(one)[1], field) for key, inner in _entries(node).items()}
+        if is_typeddict(one) or hasattr(one, "__struct_fields__"):
+            return {
+                key: None if inner.tag == _TAG + "null" else _value(inner, _fields(one).get(key), key)
+                for key, inner in _entries(node).items()
+            }
+        if one is str and not node.value:
+            return "{}"  # as in `command: [gzip, {}]`
+    return _guess(node)
+
+
+@cache
+def _fields(shape: type) -> dict[str, Any]:
+    return get_type_hints(shape)
+
+
+def _entries(node: yaml.Node) -> dict[str, yaml.Node]:
+    """Returns the entries of a mapping, also those that `<<` brings. A key that stands twice is refused: its first
+    value would be lost without a word."""
+    if not isinstance(node, yaml.MappingNode):
+        raise yaml.MarkedYAMLError(problem="<< takes mappings", problem_mark=node.start_mark)
+    merged: dict[str, yaml.Node] = {}
+    own: dict[str, yaml.Node] = {}
+    for key, value in node.value:
+        if key.tag == _TAG + "merge":
+            for source in reversed(value.value) if isinstance(value, yaml.SequenceNode) else [value]:
+                merged |= _entries(source)
+        elif not isinstance(key, yaml.ScalarNode) or key.value.startswith("\xa0"):
+            raise yaml.MarkedYAMLError(problem="a key is a plain text", problem_mark=key.start_mark)
+        elif key.value in own:
+            raise yaml.MarkedYAMLError(problem=f"{key.value!r} is given twice", problem_mark=key.start_mark)
+        else:
+            own[key.value] = value
+    return merged | own
+
+
+def _scalar(node: yaml.ScalarNode, shapes: tuple[object, ...], field: str) -> Any:
+    text: str = node.value
+    truth = yaml.SafeLoader.bool_values.get(text.lower())
+    if bool in shapes and truth is not None:
+        return truth
+    if datetime in shapes:
+        return 0.0 if text == "0" else parse_moment(text, time.time())
+    if int in shapes and re.fullmatch(r"[-+]?[0-9][0-9_]*", text):
+        return int(text)
+    if str in shapes or Sequence[str] in shapes:  # options of jobs take one text for a list of them
+        return text
+    if int in shapes or float in shapes:
+        return _number(node, field, whole=float not in shapes)
+    return _guess(node)
+
+
+def _number(node: yaml.ScalarNode, field: str, *, whole: bool) -> Any:
+    """Returns a number; the end of the field's name says which units it may be written with."""
+    text: str = node.value
+    if whole and re.fullmatch(r"[1-9][0-9]{0,2}[.,][0-9]{3}", text):
+        raise Ambiguous(text, text[:-4] + text[-3:], text[:-4])
+    if re.fullmatch(r"[-+]?(?:[0-9][0-9_]*\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?", text):
+        number = float(text)
+        return int(number) if whole and number.is_integer() else number
+    if not text[:1].isdigit() or text.startswith(("0x", "0b")):
+        return _guess(node)
+    if field.endswith("_bytes"):
+        return parse_size(text)
+    if field.endswith(("_s", "_days")):
+        return parse_duration(text) / (_DAY_S if field.endswith("_days") else 1)
+    raise ValueError(f"{text!r} is not a {'whole number' if whole else 'number (such as 2 or 0.5)'}")
+
+
+def _guess(node: yaml.Node) -> Any:
+    return yaml.constructor.SafeConstructor().construct_document(node)

@@ -7,9 +7,11 @@ Each request searches a bounded number of jobs, so a page may be short or empty 
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from datetime import UTC
 from itertools import islice
 from typing import TypeVar, get_args
 
@@ -17,7 +19,7 @@ from aiohttp import web
 
 from depalma.accounting import AccountingPage, JobUse
 from depalma.api.context import Api, now
-from depalma.api.problems import bad_field
+from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer
 from depalma.api.route import READ_QUERY, Mode, Route
 from depalma.api.schemas import JobList
@@ -25,6 +27,8 @@ from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.search import JobQuery
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import TaskState
+from depalma.model.quantities import Ambiguous
+from depalma.model.times import is_compact_date, parse_past
 from depalma.state.jobs import Job
 from depalma.state.queries.views import job_view
 
@@ -141,11 +145,14 @@ def _moment(request: web.Request, field: str) -> float | None:
     if text is None:
         return None
     try:
-        at = float(text)
+        is_number = re.fullmatch(r"-?[0-9]*\.?[0-9]*(?:[eE][-+]?[0-9]+)?", text) and not is_compact_date(text)
+        at = float(text) if is_number else parse_past(text, now(), UTC)
+    except Ambiguous as error:
+        raise Problem("bad_field", f"{field}: {error}") from None
     except ValueError:
         at = -1.0
     if not 0 <= at <= 1e11:
-        raise bad_field(field, text, "seconds since the epoch")
+        raise bad_field(field, text, "seconds since the epoch, or a time such as 2026-11-27T03:00Z or 2d")
     return at
 
 

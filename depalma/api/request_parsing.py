@@ -12,6 +12,8 @@ import msgspec
 from aiohttp import web
 
 from depalma.api.problems import Problem, bad_field, shown
+from depalma.model.names import with_normalised_names
+from depalma.model.quantities import Ambiguous, parse_duration
 from depalma.state.request_dedup import with_seen
 
 T = TypeVar("T")
@@ -21,8 +23,6 @@ MAX_WAIT_S = 600.0
 MAX_KEY_CHARACTERS = 128
 _MOST_DIGITS = 18
 MAX_INTEGER = 2**53  # what every JSON reader keeps exact
-_DURATION = re.compile(r"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m|h)?")
-_UNIT_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, None: 1.0}
 _NUMBER = re.compile(r"-?\d{1,16}")
 
 
@@ -80,7 +80,7 @@ class BodyDecoder:
         """Returns the value. Errors: Problem bad_json, bad_field."""
         packed = request.headers.get("Content-Type") == "application/msgpack"
         try:
-            return (self._msgpack if packed else self._json).decode(data)
+            return with_normalised_names((self._msgpack if packed else self._json).decode(data))
         except msgspec.ValidationError as error:
             raise Problem("bad_field", _explain(str(error), _raw(data, packed), self._type)) from None
         except _UNREADABLE as error:
@@ -143,8 +143,12 @@ def _step_type(type_: Any, step: str) -> Any:
 
 def duration_s(text: str, field: str, *, most_s: float = MAX_WAIT_S) -> float:
     """Returns seconds of `30s`, `500ms`, `2m`, `5` or `0.5`. Errors: Problem bad_field."""
-    match = _DURATION.fullmatch(text)
-    seconds = float(match[1]) * _UNIT_S[match[2]] if match else -1.0
+    try:
+        seconds = parse_duration(text)
+    except Ambiguous as error:
+        raise Problem("bad_field", f"{field}: {error}") from None
+    except ValueError:
+        seconds = -1.0
     if not 0 <= seconds <= most_s:
         raise bad_field(field, text, f"a duration like 30s, 500ms, 2m or 5 (seconds), up to {most_s:g} s")
     return seconds

@@ -117,9 +117,9 @@ def packed_code(
 ) -> tuple[str, str, bytes, bytes]:
     """Returns name, kind, archive and requirements for `add_code`. Errors: ArchiveError, BadRequirements."""
     from depalma.archive import pack
-    from depalma.model.requirements import check
+    from depalma.model.requirements import as_sent, check
 
-    needs = b"" if requirements is None else Path(requirements).read_bytes()
+    needs = b"" if requirements is None else as_sent(Path(requirements).read_bytes(), str(requirements))
     if requirements is not None:
         check(needs, str(requirements))
     return *pack(Path(path), name), needs

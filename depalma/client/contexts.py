@@ -17,6 +17,8 @@ from msgspec import Struct
 
 from depalma.client.connections import NEEDS_AUTHORITY
 from depalma.errors import ConfigError
+from depalma.model import saved_text
+from depalma.model.names import normalised, with_normalised_names
 from depalma.security.trust import BadAuthority, Trust
 
 
@@ -52,6 +54,7 @@ class Contexts(Struct, frozen=True, forbid_unknown_fields=True):
 
     def get(self, name: str) -> Context:
         """Returns the context of that name. Errors: ConfigError that names those there are."""
+        name = normalised(name)
         if name not in self.contexts:
             raise ConfigError(f"no context {name!r}; there are: {', '.join(sorted(self.contexts)) or 'none'}")
         return self.contexts[name]
@@ -79,7 +82,7 @@ def load(file: Path | None = None) -> Contexts:
 
     file = file or path()
     try:
-        return msgspec.convert(yaml_files.load(file) or {}, Contexts)
+        return with_normalised_names(msgspec.convert(yaml_files.load(file, Contexts) or {}, Contexts))
     except FileNotFoundError:
         return Contexts()
     except msgspec.ValidationError as error:
@@ -182,17 +185,15 @@ def _urls(masters: Sequence[str] | str | None) -> tuple[str, ...]:
 
 def _token(token: str | None, token_file: str | os.PathLike[str] | None, environ: Mapping[str, str]) -> str:
     if token:
-        return token
+        return saved_text.pasted_secret(token) if isinstance(token, str) else token
     if token_file is None:
         if environ.get("DEPALMA_TOKEN"):
-            return environ["DEPALMA_TOKEN"]
+            return saved_text.pasted_secret(environ["DEPALMA_TOKEN"])
         token_file = environ.get("DEPALMA_TOKEN_FILE") or None
     if token_file is None:
         return ""
-    file = Path(token_file).expanduser()
+    file = Path(os.path.expanduser(token_file))
     try:
-        return file.read_text(encoding="utf-8").strip()
+        return saved_text.secret_of(file.read_bytes(), file)
     except OSError as error:
         raise ConfigError(f"{file}: cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError:
-        raise ConfigError(f"{file}: it is no token: not UTF-8") from None

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 import msgspec
 
@@ -13,6 +14,8 @@ from depalma.client.job import JobHandle
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
+from depalma.model.id_lists import parse_ids
+from depalma.model.names import normalised
 
 if TYPE_CHECKING:
     from depalma.client.aio import AsyncClient, AsyncJobHandle
@@ -100,6 +103,30 @@ class AsyncGraph(JobGraph):
         }
 
 
+class _AlternativeEntry(TypedDict, total=False):
+    cpus: float
+    memory: int | str
+    gpus: float
+    resources: dict[str, int]
+
+
+class _JobEntry(JobOptions, total=False):
+    command: str | list[str]
+    cwd: str
+    array: int | str
+    arguments: list[str]
+    # What a file can say of these, which take more in Python:
+    after: str | list[str]  # type: ignore[misc]
+    after_each: str | list[str]  # type: ignore[misc]
+    alternatives: list[_AlternativeEntry]  # type: ignore[misc]
+
+
+class GraphFile(TypedDict):
+    """The shape of a YAML file of jobs: where it has texts, and where numbers."""
+
+    jobs: dict[str, _JobEntry]
+
+
 def specs_of(document: object) -> dict[str, PreparedJob]:
     """Returns the jobs of a YAML document, by name: `jobs: {NAME: {command: …, after: …, OPTION: …}}`.
 
@@ -121,6 +148,9 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
             command = ["/bin/sh", "-c", command]
         if not isinstance(command, list) or not command or not all(isinstance(word, str) for word in command):
             raise GraphError(f"{name}: command: {command!r} given; allowed: a list of words, or a line for the shell")
+        for option in ("after", "after_each"):
+            if values.get(option) is not None:
+                values[option] = _with_id_lists(f"{name}: {option}", values[option], document["jobs"])
         dependencies, options = _split(name, values)
         array, arguments = options.pop("array", None), options.pop("arguments", None)
         cwd = options.pop("cwd", "")
@@ -138,6 +168,21 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
     return resolved(prepared_jobs)
 
 
+def _with_id_lists(where: str, given: object, names: Mapping[str, object]) -> list[object]:
+    """Returns what a job of a file waits for, lists of ids such as `3,4,7-9` written out. Errors: GraphError."""
+    found: list[object] = []
+    for one in given if isinstance(given, list) else [given]:
+        jobs, colon, when = str(one).partition(":")
+        if jobs.isdigit() and jobs in names:
+            raise GraphError(f"{where}: {jobs} may be the job with this id or the one of this name; rename the latter")
+        try:
+            is_list = jobs not in names and re.fullmatch(r"[0-9][0-9,;.\s–-]*", jobs)
+            found += [job + colon + when for job in parse_ids(jobs)] if is_list else [one]
+        except ValueError as error:
+            raise GraphError(f"{where}: {error}") from error
+    return found
+
+
 def _split(name: str, options: dict[str, Any]) -> tuple[list[tuple[str, str, bool]], dict[str, Any]]:
     """Returns the dependencies within the graph (name, when, each), and the options without them."""
     dependencies: list[tuple[str, str, bool]] = []
@@ -151,7 +196,7 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[tuple[str, str, boo
                     raise GraphError(
                         f"{name}: {option}: {one!r} given; allowed: a name, or NAME:ok, NAME:fail, NAME:any"
                     )
-                dependencies.append((text, when, option == "after_each"))
+                dependencies.append((normalised(text), when, option == "after_each"))
             else:
                 others.append(one)
         if others:
@@ -162,7 +207,9 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[tuple[str, str, boo
 
 def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[tuple[str, str, bool]]]]) -> dict[str, PreparedJob]:
     """Returns the jobs with the names in their dependencies replaced by positions. Errors: GraphError."""
-    positions = {name: -1 - position for position, name in enumerate(prepared_jobs)}
+    positions = {normalised(name): -1 - position for position, name in enumerate(prepared_jobs)}
+    if len(positions) < len(prepared_jobs):
+        raise GraphError(f"two of the names {list(prepared_jobs)!a} are the same but for how their accents are coded")
     jobs = {}
     for name, (prepared, dependencies) in prepared_jobs.items():
         missing = next((other for other, _, _ in dependencies if other not in positions), None)

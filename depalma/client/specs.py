@@ -18,10 +18,10 @@ from depalma.client.alternatives import alternatives_of
 from depalma.client.functions import Function
 from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.function_names import name_of
+from depalma.model.id_lists import array_bounds
+from depalma.model.quantities import Ambiguous, parse_size
 
-_SIZE = re.compile(r"^(\d+(?:\.\d+)?)\s*([KMGT]?)(i?B?)$", re.IGNORECASE)
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
-_ARRAY = re.compile(r"^(\d+)-(\d+)(?:%(\d+))?$")
 
 
 class JobOptions(TypedDict, total=False):
@@ -235,10 +235,12 @@ def size_bytes(size: int | str, option: str = "memory") -> int:
     """Returns a size in bytes: `2G`, `512M`, `1.5g`, `1000`. Units are powers of 1024. Errors: ValueError."""
     if isinstance(size, int) and not isinstance(size, bool):
         return size
-    match = _SIZE.fullmatch(size.strip()) if isinstance(size, str) else None
-    if not match:
-        raise ValueError(f"{option}: {size!r} given; allowed: bytes, or a number with K, M, G or T")
-    return int(float(match[1]) * 1024 ** " KMGT".index(match[2].upper() or " "))
+    try:
+        return parse_size(size if isinstance(size, str) else "")
+    except Ambiguous as error:
+        raise ValueError(f"{option}: {error}") from None
+    except ValueError:
+        raise bad_option(option, size, "bytes, or a number with K, M, G or T") from None
 
 
 class Array(Struct, frozen=True):
@@ -261,11 +263,11 @@ def array(text: int | str | None) -> Array:
     if isinstance(text, int) and not isinstance(text, bool):
         made = Array(count=text)
     else:
-        match = _ARRAY.fullmatch(text) if isinstance(text, str) else None
-        if not match:
+        bounds = array_bounds(text) if isinstance(text, str) else None
+        if not bounds:
             raise ValueError(f"array: {text!r} given; allowed: a count, or like 0-99 or 0-99%10")
-        first, last, limit = int(match[1]), int(match[2]), int(match[3] or 0)
-        made = Array(first=first, count=last - first + 1, max_running=limit)
+        first, last, limit = bounds
+        made = Array(first=first, count=last - first + 1, max_running=limit or 0)
     if not 1 <= made.count <= MAX_TASKS:
         raise ValueError(f"array: {text!r} has {made.count} tasks; allowed: 1 to {MAX_TASKS}")
     return made

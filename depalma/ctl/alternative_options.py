@@ -8,7 +8,8 @@ from typing import Any
 
 import click
 
-from depalma.ctl.option_values import parse_gpus, parse_size
+from depalma.ctl.option_values import parse_gpus
+from depalma.model.quantities import parse_size
 
 ALLOWED = "NAME=VALUE with commas between: cpus, memory, gpus, or a resource of hosts"
 

@@ -11,7 +11,7 @@ import click
 
 from depalma.ctl.command import command
 from depalma.ctl.failures import FAILED
-from depalma.ctl.option_values import Number
+from depalma.ctl.option_values import Seconds
 from depalma.ctl.output import Column, Row, show_rows
 from depalma.ctl.session import CliSession
 from depalma.security.certificates import AUTHORITY_FILE
@@ -65,7 +65,7 @@ _COLUMNS = (
 @click.option("--offline", is_flag=True, help="Send all dependencies from here; no machine uses a package index.")
 @click.option("--python", default="", metavar="PATH", help="The Python to try first on the machines (3.11 or newer).")
 @click.option(
-    "--wait", "wait_s", type=Number(min=0), default=60.0, metavar="S", show_default=True,
+    "--wait", "wait_s", type=Seconds(min=0), default=60.0, metavar="S", show_default=True,
     help="Seconds to wait until the cluster sees what was started.",
 )  # fmt: skip
 @click.pass_obj
@@ -117,7 +117,7 @@ def up(
 @_FILE
 @_SSH_CONFIG
 @click.option(
-    "--patience", "patience_s", type=Number(min=0), default=30.0, metavar="S", show_default=True,
+    "--patience", "patience_s", type=Seconds(min=0), default=30.0, metavar="S", show_default=True,
     help="Seconds that each daemon has to stop by itself.",
 )  # fmt: skip
 @click.pass_obj

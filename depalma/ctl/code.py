@@ -107,13 +107,13 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     session = ctx.find_object(CliSession)
     assert session is not None
     from depalma.archive import ArchiveError, pack
-    from depalma.model.requirements import BadRequirements, check
+    from depalma.model.requirements import BadRequirements, as_sent, check
 
     needs, needs_digest = b"", ""
     try:
         packed_name, kind, archive = pack(path, name)
         if requirements is not None:
-            needs = requirements.read_bytes()
+            needs = as_sent(requirements.read_bytes(), str(requirements))
             needs_digest = check(needs, str(requirements))
     except (ArchiveError, BadRequirements) as error:
         raise click.UsageError(str(error), ctx) from error

@@ -11,6 +11,7 @@ from depalma.ctl.command import SubGroup
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import listed
+from depalma.model.names import normalised
 
 _COLUMNS = (
     Column("NAME", lambda row: row["name"]),
@@ -47,7 +48,7 @@ def context() -> None:
     "--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="The cluster's authority, for https."
 )
 @click.option("--use", is_flag=True, help="Make it the current context.")
-@click.argument("name", metavar="NAME")
+@click.argument("name", type=normalised, metavar="NAME")
 @click.argument("masters", metavar="URL,URL,…")
 @click.pass_obj
 def context_add(
@@ -67,7 +68,7 @@ def context_add(
 
 
 @context.command("use", examples=("depalmactl context use lab",))
-@click.argument("name", metavar="NAME")
+@click.argument("name", type=normalised, metavar="NAME")
 @click.pass_obj
 def context_use(session: CliSession, name: str) -> None:
     """Make a context the current one."""
@@ -78,7 +79,7 @@ def context_use(session: CliSession, name: str) -> None:
 
 
 @context.command("rm", examples=("depalmactl context rm lab",))
-@click.argument("name", metavar="NAME")
+@click.argument("name", type=normalised, metavar="NAME")
 @click.pass_obj
 def context_rm(session: CliSession, name: str) -> None:
     """Remove a context. The cluster itself and the token file stay as they are."""

@@ -15,17 +15,23 @@ _AFTER = re.compile(r"^(last|[1-9][0-9]{0,17})(?::(ok|fail|any))?$")
 
 
 class DependencyType(AnyType):
-    """`42`, `42:fail`, `last:any`: a job, and how it has to end."""
+    """`42`, `42:fail`, `last:any`: jobs, and how they have to end."""
 
     name = "after"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if not isinstance(value, str):
             return value
-        match = _AFTER.match(value)
-        if not match:
-            self.fail(f"{value!r} is not a job and its end (such as 42, 42:ok, 42:fail, last:any)", param, ctx)
-        return match.group(1), match.group(2) or "ok"
+        jobs, _, when = value.strip().rpartition(":")
+        if ":" in jobs or when not in ("ok", "fail", "any"):  # else the end is for all of the list: `3,4:any`
+            jobs, when = value, "ok"
+        found = []
+        for entry in ids.entries(jobs):
+            match = _AFTER.match(entry)
+            if not match:
+                self.fail(f"{value!r} is not a job and its end (such as 42, 42:ok, 42:fail, last:any)", param, ctx)
+            found.append((match[1], match[2] or when))
+        return found
 
 
 AFTER = DependencyType()
@@ -49,7 +55,7 @@ OPTIONS = (
 
 def put_after(session: CliSession, spec: dict[str, Any], options: dict[str, Any]) -> None:
     """Puts what the options say into the specification; `last` is asked of the cluster."""
-    named = [(job, when, False) for job, when in options.get("after") or ()]
-    named += [(job, when, True) for job, when in options.get("after_each") or ()]
+    named = [(job, when, False) for listed in options.get("after") or () for job, when in listed]
+    named += [(job, when, True) for listed in options.get("after_each") or () for job, when in listed]
     if named:
         spec["after"] = [{"job": ids.job_id(session, job), "when": when, "each": each} for job, when, each in named]

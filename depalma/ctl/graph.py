@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from depalma.client.calls import stored
-from depalma.client.graphs import GraphError, specs_of
+from depalma.client.graphs import GraphError, GraphFile, specs_of
 from depalma.client.specs import PreparedJob
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
@@ -47,7 +47,7 @@ def _read(ctx: click.Context, path: Path) -> dict[str, PreparedJob]:
     from depalma import yaml_files
 
     try:
-        return specs_of(yaml_files.load(path))
+        return specs_of(yaml_files.load(path, GraphFile))
     except GraphError as error:
         raise click.UsageError(f"{path}: {error}", ctx) from error
     except FileNotFoundError as error:

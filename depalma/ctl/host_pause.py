@@ -12,10 +12,11 @@ import click
 from depalma.ctl import failures
 from depalma.ctl.hosts import host
 from depalma.ctl.job_options import login_name
-from depalma.ctl.option_values import DURATION, parse_duration
+from depalma.ctl.option_values import DURATION
 from depalma.ctl.output import show_rows
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean, moment
+from depalma.model.quantities import parse_duration
 
 if TYPE_CHECKING:
     from depalma.host_pause import LocalAgent

@@ -1,4 +1,4 @@
-"""How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `last`."""
+"""How jobs and tasks are named on the command line: `42`, `42.7`, `40-45`, `3,4,5`, `last`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.ctl.option_values import AnyType
+from depalma.model.id_lists import parse_ids
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -17,8 +18,6 @@ if TYPE_CHECKING:
 
 _JOB = re.compile(r"^(?:last|[1-9][0-9]{0,17})$")
 _TASK = re.compile(r"^(last|[1-9][0-9]{0,17})\.([0-9]{1,9})$")
-_RANGE = re.compile(r"^([1-9][0-9]{0,17})-([1-9][0-9]{0,17})$")
-MAX_RANGE = 100_000
 _PAGE = 1000
 
 #: A job (`42` or `last`) and perhaps the index of one task.
@@ -31,6 +30,7 @@ class JobType(AnyType):
     name = "job"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        value = value.strip()
         if not _JOB.match(value):
             self.fail(f"{value!r} is not a job (such as 42, or last)", param, ctx)
         return str(value)
@@ -49,6 +49,7 @@ class TargetType(JobType):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if isinstance(value, tuple):
             return value
+        value = value.strip()
         if _JOB.match(value):
             return value, None
         match = _TASK.match(value)
@@ -58,28 +59,33 @@ class TargetType(JobType):
 
 
 class JobsType(JobType):
-    """One job or a range of jobs; `resolve` makes a flat list of several such arguments."""
+    """A list of jobs and ranges; `resolve` makes a flat list of several such arguments."""
 
     name = "job"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if not isinstance(value, str):
             return value
-        if _JOB.match(value):
-            return [value]
-        match = _RANGE.match(value)
-        if not match:
-            what = "a task; this takes whole jobs" if _TASK.match(value) else "a job (such as 42, 40-45, or last)"
-            self.fail(f"{value!r} is {'' if _TASK.match(value) else 'not '}{what}", param, ctx)
-        first, last = int(match.group(1)), int(match.group(2))
-        if not first <= last < first + MAX_RANGE:
-            self.fail(f"{value!r}: a range rises, by at most {MAX_RANGE:,} jobs", param, ctx)
-        return [str(number) for number in range(first, last + 1)]
+        names = entries(value)
+        for name in names:
+            if _TASK.match(name):
+                self.fail(f"{name!r} is a task; this takes whole jobs", param, ctx)
+            if not _JOB.match(name):
+                self.fail(f"{name!r} is not a job (such as 42, 40-45, 3,4,5 or last)", param, ctx)
+        return names
 
 
 JOB = JobType()
 TARGET = TargetType()
 JOBS = JobsType()
+
+
+def entries(text: str) -> list[str]:
+    """Returns the entries of a list of ids. Errors: click.BadParameter."""
+    try:
+        return parse_ids(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from error
 
 
 def resolve(session: CliSession, arguments: tuple[list[str], ...]) -> list[int]:

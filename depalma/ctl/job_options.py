@@ -317,5 +317,5 @@ def login_name() -> str:
     """Returns the name of the user of this process, or its number where it has no name."""
     try:
         return getpass.getuser()
-    except (KeyError, OSError):
-        return str(os.getuid())
+    except (KeyError, OSError, ImportError):  # ImportError: Windows has no list of users to fall back on
+        return str(os.getuid()) if hasattr(os, "getuid") else "unknown"

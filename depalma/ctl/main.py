@@ -13,7 +13,7 @@ import click
 
 from depalma import __version__
 from depalma.ctl.command import LazyGroup, Root
-from depalma.ctl.option_values import Number
+from depalma.ctl.option_values import Seconds
 from depalma.ctl.session import FORMATS, CliSession
 
 #: Section → command → (where it is, its line in the overview). The line is also the command's short help.
@@ -93,7 +93,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
 @click.option("--no-color", is_flag=True, help="No colours (NO_COLOR in the environment does the same).")
 @click.option(
     "--timeout",
-    type=Number(min=0.05),
+    type=Seconds(min=0.05),
     default=10.0,
     show_default=True,
     metavar="SECONDS",

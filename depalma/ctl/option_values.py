@@ -11,16 +11,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from depalma.model import gpu_fractions
+from depalma.model.id_lists import array_bounds
+from depalma.model.quantities import parse_duration, parse_size
 
-_SIZE = re.compile(r"^(\d+(?:\.\d+)?)\s*([KMGTP]?)(?:I?B)?$", re.IGNORECASE)
-_FACTORS = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40, "P": 1 << 50}
-_CLOCK = re.compile(r"^(?:(\d+)-)?(?:(\d+):)?(\d{1,2}):(\d{1,2})$")
-_PARTS = re.compile(r"^(?:(\d+(?:\.\d+)?)d)?(?:(\d+(?:\.\d+)?)h)?(?:(\d+(?:\.\d+)?)m)?(?:(\d+(?:\.\d+)?)s?)?$")
-_ARRAY = re.compile(r"^(\d{1,18})-(\d{1,18})(?:%(\d{1,18}))?$")
 _ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
 MAX_TASKS = 10_000_000
 ALL = "all"
-MAX_DURATION_S = 1_000_000_000  #: what the cluster takes as well: 31 years
 
 if TYPE_CHECKING:
     AnyType = click.ParamType[Any]
@@ -39,6 +35,15 @@ class Number(click.FloatRange):
         if not isfinite(number):
             self.fail(f"{str(value)!r} is not a number{_range(self)}", param, ctx)
         return number
+
+
+class Seconds(Number):
+    """A number of seconds in a range, or any other form of a duration."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and re.match(r"[0-9.]+[^0-9.eE]", value):
+            value = DURATION.convert(value, param, ctx)
+        return super().convert(value, param, ctx)
 
 
 class Whole(click.IntRange):
@@ -72,34 +77,6 @@ class TaskRange(NamedTuple):
         return self.last - self.first + 1
 
 
-def parse_size(text: str) -> int:
-    """Returns bytes. Errors: ValueError."""
-    match = _SIZE.match(text.strip())
-    if not match or len(text) > 100:
-        raise ValueError(f"{text!r} is not a size (such as 500M or 1.5G)")
-    return int(float(match.group(1)) * _FACTORS[match.group(2).upper()])
-
-
-def parse_duration(text: str) -> float:
-    """Returns seconds. Errors: ValueError."""
-    seconds = _seconds(text.strip())
-    if seconds > MAX_DURATION_S:
-        raise ValueError(f"{text!r} is longer than {MAX_DURATION_S} s")
-    return seconds
-
-
-def _seconds(text: str) -> float:
-    clock = _CLOCK.match(text)
-    if clock:
-        days, hours, minutes, seconds = (int(part or 0) for part in clock.groups())
-        return float(((days * 24 + hours) * 60 + minutes) * 60 + seconds)
-    parts = _PARTS.match(text)
-    if not text or not parts:
-        raise ValueError(f"{text!r} is not a duration (such as 90, 15m, 1h30m or 01:30:00)")
-    days_f, hours_f, minutes_f, seconds_f = (float(part or 0) for part in parts.groups())
-    return ((days_f * 24 + hours_f) * 60 + minutes_f) * 60 + seconds_f
-
-
 def parse_gpus(text: str) -> float:
     """Returns a number of GPUs, or a part of one. Errors: ValueError."""
     try:
@@ -112,15 +89,16 @@ def parse_gpus(text: str) -> float:
 
 def parse_array(text: str) -> TaskRange:
     """Returns the tasks of `A-B` or `A-B%N`. Errors: ValueError."""
-    match = _ARRAY.match(text.strip())
-    if not match:
+    bounds = array_bounds(text)
+    if not bounds:
         raise ValueError(f"{text!r} is not an array (such as 0-99, or 0-99%10 for at most 10 at once)")
-    array = TaskRange(int(match.group(1)), int(match.group(2)), int(match.group(3) or 0))
+    first, last, limit = bounds
+    array = TaskRange(first, last, limit or 0)
     if array.last < array.first:
         raise ValueError(f"{text!r}: an array rises from its first index to its last")
     if array.tasks > MAX_TASKS:
         raise ValueError(f"{text!r} has {array.tasks:,} tasks; allowed: {MAX_TASKS:,}")
-    if match.group(3) and array.max_running < 1:
+    if limit == 0:
         raise ValueError(f"{text!r}: at least 1 task at once after the %")
     return array
 
@@ -161,7 +139,7 @@ def parse_counts(_ctx: click.Context, _parameter: click.Parameter, entries: Sequ
 
 
 class Parsed(AnyType):
-    """A click type made of one of the parsers above."""
+    """A click type made of a parser."""
 
     def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
         self.name = name

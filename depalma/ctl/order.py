@@ -8,10 +8,11 @@ from typing import Any
 import click
 
 from depalma.ctl.command import SubGroup
-from depalma.ctl.option_values import DURATION, Number, parse_size
+from depalma.ctl.option_values import DURATION, Number
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count, size
+from depalma.model.quantities import parse_size
 
 _KIND = click.argument("kind", metavar="tag|user|group", type=click.Choice(["tag", "user", "group"]))
 _NAME = click.argument("name", metavar="NAME")

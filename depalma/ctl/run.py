@@ -26,7 +26,7 @@ from depalma.errors import DepalmaError
 
 #: How often to check whether the reader of our output is gone.
 _SLICE_S = 1.0
-_BROKEN_PIPE = 128 + signal.SIGPIPE
+_BROKEN_PIPE = 128 + 13  # SIGPIPE, for which Windows has no name
 
 
 class Terminated(Exception):

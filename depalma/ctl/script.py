@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import PurePath
 from typing import NamedTuple
 
-from depalma.model import INLINE_LIMIT_BYTES
+from depalma.model import INLINE_LIMIT_BYTES, saved_text
+from depalma.model.quantities import Ambiguous, parse_duration
 
 #: Interpreters that take a script as an argument, and whether the word after it is `$0` (as for shells).
 _SHELLS = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
@@ -42,6 +43,7 @@ def directives(text: str) -> list[Directive]:
     """Returns what the script's directives ask for, as arguments of `submit`. Errors: ScriptError."""
     found = []
     for number, line in _leading_comments(text):
+        line = line.replace("\xa0", " ")  # as copied from a web page
         try:
             if line.startswith("#DEPALMA"):
                 words = shlex.split(line.removeprefix("#DEPALMA"), comments=True)
@@ -56,7 +58,7 @@ def directives(text: str) -> list[Directive]:
 
 def script_argv(text: str, name: str, arguments: Sequence[str]) -> list[str]:
     """Returns the command line that runs the script's text on any host. Errors: ScriptError."""
-    first = text.split("\n", 1)[0]
+    first = text.lstrip().split("\n", 1)[0]
     interpreter = shlex.split(first[2:]) if first.startswith("#!") else ["/bin/sh"]
     if not interpreter:
         raise ScriptError("line 1: no interpreter after #!")
@@ -81,8 +83,8 @@ def script_argv(text: str, name: str, arguments: Sequence[str]) -> list[str]:
 
 
 def _leading_comments(text: str) -> Iterator[tuple[int, str]]:
-    for number, line in enumerate(text.splitlines(), 1):
-        if line.strip() and not line.startswith("#"):
+    for number, line in enumerate(saved_text.lines(text), 1):
+        if line.strip() and not line.lstrip().startswith("#"):
             return
         yield number, line
 
@@ -96,19 +98,13 @@ def _with_slurm_names(text: str) -> str:
 
 
 def _minutes(text: str) -> str:
-    """Slurm's --time: MINUTES, MM:SS, HH:MM:SS, D-HH, D-HH:MM, D-HH:MM:SS; the answer is in seconds."""
-    days, dash, rest = text.rpartition("-")
+    """Returns the seconds of Slurm's --time, where a bare number counts minutes; 0 for no limit."""
+    if text.lower() in ("unlimited", "infinite", "-1"):
+        return "0"
     try:
-        parts = [int(part) for part in rest.split(":")]
-        if dash:
-            hours, minutes, seconds = (*parts, 0, 0)[:3]
-        elif len(parts) == 3:
-            hours, minutes, seconds = parts
-        else:
-            hours, (minutes, seconds) = 0, (*parts, 0)[:2]
-        if len(parts) > 3:
-            raise ValueError
-        return str(((int(days or 0) * 24 + hours) * 60 + minutes) * 60 + seconds)
+        return f"{parse_duration(text, unit_s=60):.12g}"
+    except Ambiguous:
+        raise
     except ValueError:
         raise ValueError(f"--time={text}: not a time of Slurm (such as 30, 01:30:00 or 1-12)") from None
 

@@ -19,6 +19,7 @@ from depalma.ctl.output import show_value
 from depalma.ctl.script import ScriptError, directives, script_argv
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count
+from depalma.model import saved_text
 
 PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
 #: What stands before arguments, and before names of files of arguments.
@@ -170,11 +171,11 @@ def _read_script(
     ctx: click.Context, path: Path, arguments: Sequence[str], options: dict[str, Any]
 ) -> tuple[list[str], dict[str, Any]]:
     try:
-        text = path.read_text(encoding="utf-8")
+        text = saved_text.decode(path.read_bytes(), path)
         argv = script_argv(text, path.name, arguments)
         return argv, _merged(ctx, path, text, options)
-    except UnicodeDecodeError as error:
-        raise click.UsageError(f"{path}: not a text file (programs go after --)", ctx) from error
+    except saved_text.BadText as error:
+        raise click.UsageError(f"{error} (programs go after --)", ctx) from error
     except ScriptError as error:
         raise click.UsageError(f"{path}: {error}", ctx) from error
 

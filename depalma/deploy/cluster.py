@@ -33,6 +33,7 @@ from depalma.deploy.plan import Machine
 from depalma.deploy.release_upload import RemotePython, Uploads
 from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh
 from depalma.errors import DepalmaError, Rejected
+from depalma.model import saved_text
 from depalma.security.certificates import AUTHORITY_FILE
 
 AT_ONCE = 16
@@ -239,7 +240,7 @@ class Deployment:
 
     def client(self) -> Client:
         """Returns a client of the cluster, with the administrator's token."""
-        token = (self.secrets / "token").read_text().strip()
+        token = saved_text.secret_of((self.secrets / "token").read_bytes(), self.secrets / "token")
         urls = [self.config.url(master) for master in self.config.masters]
         return Client(urls, token=token, ca=self.secrets / AUTHORITY_FILE, deadline_s=self._options.wait_s)
 

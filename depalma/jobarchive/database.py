@@ -15,7 +15,8 @@ from msgspec import Struct
 
 from depalma.errors import DepalmaError
 from depalma.jobarchive.record import Record
-from depalma.jobarchive.search import JobQuery, conditions
+from depalma.jobarchive.search import JobQuery, any_spelling, conditions
+from depalma.model.names import spellings
 
 #: `PRAGMA user_version`; increased when older releases cannot read what this one writes.
 FORMAT = 1
@@ -240,7 +241,7 @@ class Database:
         """Returns the SQL query, its values, and the lowest id that it covers."""
         checks = conditions(wanted)
         few = next((check for check in checks if check.index and self._is_few(check.sql, check.values)), None)
-        by_tag = wanted.tag is not None and few is None
+        by_tag = wanted.tag is not None and len(spellings(wanted.tag)) == 1 and few is None
         if few is not None:
             source, low = f"jobs INDEXED BY {few.index}", 0
         elif by_tag:
@@ -252,8 +253,9 @@ class Database:
         where = [f"{job} < ?", f"{job} >= ?"]
         values: list[object] = [before, low]
         if wanted.tag is not None:
-            where.append("tag = ?" if by_tag else "EXISTS (SELECT 1 FROM tags WHERE tag = ? AND job = jobs.id)")
-            values.append(wanted.tag)
+            tag = any_spelling("tag", wanted.tag)
+            where.append(tag.sql if by_tag else f"EXISTS (SELECT 1 FROM tags WHERE {tag.sql} AND job = jobs.id)")
+            values.extend(tag.values)
         for check in checks:
             where.append(check.sql)
             values += check.values

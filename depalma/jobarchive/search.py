@@ -8,6 +8,7 @@ from fnmatch import translate
 
 from msgspec import Struct
 
+from depalma.model.names import spellings
 from depalma.state.jobs import Job
 
 _WILD = re.compile(r"[*?\[]")
@@ -26,16 +27,19 @@ class JobQuery(Struct, frozen=True, kw_only=True):
 
     def predicate(self) -> Callable[[Job], bool]:
         """Returns the test for live jobs."""
-        states, tag, user, name = self.states, self.tag, self.user, self.name
+        states = self.states
+        tags = None if self.tag is None else frozenset(spellings(self.tag))
+        users = None if self.user is None else spellings(self.user)
+        names = None if self.name is None else spellings(self.name)
         since, submitted, before = self.ended_since, self.submitted_before, self.ended_before
-        pattern = re.compile(translate(name)) if name is not None and _WILD.search(name) else None
+        pattern = re.compile("|".join(map(translate, names))) if names and _WILD.search(names[0]) else None
 
         def fits(job: Job) -> bool:
             spec, ended = job.spec, job.finished_at
             return (
-                (tag is None or tag in spec.tags)
-                and (user is None or user == spec.user)
-                and (name is None or name == spec.name or (pattern is not None and bool(pattern.match(spec.name))))
+                (tags is None or not tags.isdisjoint(spec.tags))
+                and (users is None or spec.user in users)
+                and (names is None or spec.name in names or (pattern is not None and bool(pattern.match(spec.name))))
                 and (since is None or ended is None or ended >= since)
                 and (submitted is None or job.submitted_at < submitted)
                 and (before is None or (ended is not None and ended < before))
@@ -57,9 +61,11 @@ def conditions(wanted: JobQuery) -> list[SqlCondition]:
     """Returns the query as SQL conditions, without the tag, which has its own table."""
     found = []
     if wanted.user is not None:
-        found.append(SqlCondition("user = ?", (wanted.user,), "jobs_user"))
+        found.append(any_spelling("user", wanted.user, "jobs_user"))
     if wanted.name is not None:
-        found.append(_name(wanted.name))
+        names = [_name(name) for name in spellings(wanted.name)]
+        either = SqlCondition(f"({' OR '.join(one.sql for one in names)})", sum((one.values for one in names), ()))
+        found.append(names[0] if len(names) == 1 else either)
     if wanted.states:
         marks = ", ".join("?" * len(wanted.states))
         found.append(SqlCondition(f"state IN ({marks})", tuple(sorted(wanted.states)), "jobs_state"))
@@ -70,6 +76,12 @@ def conditions(wanted: JobQuery) -> list[SqlCondition]:
     if wanted.submitted_before is not None:
         found.append(SqlCondition("submitted < ?", (wanted.submitted_before,)))
     return found
+
+
+def any_spelling(column: str, name: str, index: str = "") -> SqlCondition:
+    """Returns the condition that a column has this name."""
+    forms = spellings(name)
+    return SqlCondition(f"{column} IN ({', '.join('?' * len(forms))})", forms, index)
 
 
 def _name(name: str) -> SqlCondition:

@@ -108,4 +108,9 @@ class MasterAddress(Struct, frozen=True, array_like=True, gc=False):
     @property
     def url(self) -> str:
         """Returns the base URL of its API."""
-        return f"http://{self.host}:{self.port}"
+        return f"http://{host_and_port(self.host, self.port)}"
+
+
+def host_and_port(host: str, port: int) -> str:
+    """Returns an address as URLs have it: one of IPv6 in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

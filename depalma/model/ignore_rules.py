@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from depalma.model.names import normalised
+
 #: Left out always, unless the file takes it back.
 JUNK = ("__pycache__/", "*.pyc", "*.pyo", "*.egg-info", ".*")
 
@@ -23,7 +25,7 @@ class IgnoreRules:
 
     def leaves_out(self, path: str, *, is_folder: bool) -> bool:
         """Returns whether the path, relative to the folder, is left out."""
-        left_out = False
+        path, left_out = normalised(path), False
         for pattern, only_folders, leaves_out in self._rules:
             if (is_folder or not only_folders) and pattern.fullmatch(path):
                 left_out = leaves_out
@@ -31,7 +33,7 @@ class IgnoreRules:
 
 
 def _rule(line: str) -> tuple[re.Pattern[str], bool, bool] | None:
-    line = line.strip()
+    line = normalised(line.strip())
     if not line or line.startswith("#"):
         return None
     leaves_out = not line.startswith("!")

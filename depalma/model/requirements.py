@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from depalma.errors import DepalmaError
+from depalma.model import saved_text
 
 _MAX_BYTES = 1024 * 1024
 _LOCAL_OPTIONS = ("-r", "--requirement", "-c", "--constraint", "-e", "--editable")
@@ -14,14 +15,19 @@ class BadRequirements(DepalmaError):
     """The file names something that only this machine has; the message says the line."""
 
 
+def as_sent(data: bytes, where: str) -> bytes:
+    """Returns a requirements file in plain UTF-8, which every installer reads. Errors: BadRequirements."""
+    try:
+        return saved_text.decode(data, where).encode()
+    except saved_text.BadText as error:
+        raise BadRequirements(str(error)) from error
+
+
 def check(data: bytes, where: str) -> str:
     """Returns the digest of a requirements file. Errors: BadRequirements."""
     if len(data) > _MAX_BYTES:
         raise BadRequirements(f"{where}: {len(data)} bytes given; allowed: at most {_MAX_BYTES}")
-    try:
-        text = data.decode("utf-8")
-    except UnicodeDecodeError as error:
-        raise BadRequirements(f"{where}: not UTF-8: {error}") from error
+    text = as_sent(data, where).decode()
     if not any(line.strip() and not line.strip().startswith("#") for line in text.splitlines()):
         raise BadRequirements(f"{where}: names no requirement")
     for number, line in enumerate(text.splitlines(), 1):

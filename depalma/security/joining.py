@@ -9,16 +9,19 @@ from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import hashlib
 import hmac
 import re
 import ssl
+from typing import BinaryIO
 
 import msgspec
 from msgspec import Struct
 
 from depalma.config import Secrets
 from depalma.errors import ConfigError, DepalmaError
+from depalma.model import saved_text
 from depalma.model.code_tree import sign
 from depalma.security.certificates import member_of
 from depalma.security.trust import MastersOnly
@@ -48,7 +51,7 @@ class JoinString(Struct, frozen=True, array_like=True):
     @classmethod
     def read(cls, text: str) -> JoinString:
         """Parses a join string. Errors: ConfigError, which does not quote it."""
-        text = text.strip()
+        text = saved_text.pasted_secret("\n".join(text.split())).rstrip(".")
         if not text.startswith(_PREFIX):
             raise ConfigError(f"--join: not a join string; those begin with {_PREFIX}")
         data = text.removeprefix(_PREFIX)
@@ -60,6 +63,16 @@ class JoinString(Struct, frozen=True, array_like=True):
         if not (_NAME.fullmatch(found.host) and found.masters):  # the host's name becomes the name of a folder
             raise ConfigError("--join: the string names no host, or no masters")
         return found
+
+    @classmethod
+    def read_from(cls, stream: BinaryIO) -> JoinString:
+        """Reads lines until they make a join string, which a mail may have wrapped. Errors: ConfigError."""
+        data = b""
+        while (line := stream.readline()) and (line.strip() or not stream.isatty()):
+            data += line
+            with contextlib.suppress(ConfigError):
+                return cls.read(saved_text.decode(data, "--join"))
+        return cls.read(saved_text.decode(data, "--join"))
 
     def __repr__(self) -> str:
         """Leaves the secret out."""

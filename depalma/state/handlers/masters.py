@@ -29,5 +29,6 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Com
 
 
 def _detail(master: MasterAddress, by: str) -> Detail:
-    detail = {"master": master.id, "url": master.url, "raft": f"{master.host}:{master.raft_port}"}
+    url = f"http://{master.host}:{master.port}"  # not master.url: every release must make the same event
+    detail = {"master": master.id, "url": url, "raft": f"{master.host}:{master.raft_port}"}
     return {**detail, "by": by} if by else detail

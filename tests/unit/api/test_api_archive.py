@@ -165,7 +165,7 @@ async def test_since_and_until(bench: Bench) -> None:
     assert await ids(f"since={ended_at}") == [live, job]
     assert await ids(f"since={ended_at + 0.001}") == [live]
     assert await ids(f"all=1&until={submitted_at}") == [job]
-    for bad in ("since=yesterday", "since=-1", "until=nan"):
+    for bad in ("since=lately", "since=-1", "until=nan"):
         problem = await bench.get(f"/v1/jobs?{bad}", 400)
         assert "allowed: seconds since the epoch" in problem["detail"]
 

@@ -87,7 +87,7 @@ def test_a_home_folder_is_expanded() -> None:
         (with_host("resources: {cpus: 1}"), ["hosts[h1].resources: 'cpus'", "not cpus"]),
         (with_host("resources: {tape: -1}"), ["hosts[h1].resources.tape: -1", "0 to"]),
         (with_host(f"labels: {{a: {'x' * 1000}}}"), ["hosts[h1].labels", "1000 characters"]),
-        (with_host("labels: {a: 1}"), ["labels", "str", "int"]),
+        (with_host("labels: {a: [1]}"), ["labels", "str", "array"]),
         *(
             (with_settings(f"{field}: {value}"), [f"settings.{field}: ", "given; allowed: "])
             for field in (
@@ -98,7 +98,7 @@ def test_a_home_folder_is_expanded() -> None:
             for value in (("-1", ".nan", ".inf") if isinstance(getattr(config.Settings(), field), float) else ("-1",))
         ),
         (with_settings("lease_s: 1") + "\nsettings: {}", ["not YAML", "'settings' is given twice"]),
-        ("cluster: 2024-13-45", ["not YAML", "month"]),
+        ("masters: {a: 2024-13-45}", ["not YAML", "month"]),
         ("[" * 5000, ["not YAML", "nesting"]),
         ("masters: [", ["not YAML"]),
         ("", ["object"]),

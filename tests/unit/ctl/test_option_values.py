@@ -10,9 +10,10 @@ import pytest
 
 from depalma.ctl.alternative_options import parse_alternatives
 from depalma.ctl.job_options import build_spec
-from depalma.ctl.option_values import TaskRange, parse_array, parse_duration, parse_env, parse_gpus, parse_size
+from depalma.ctl.option_values import TaskRange, parse_array, parse_env, parse_gpus
 from depalma.ctl.submit import submit
-from depalma.ctl.time_options import parse_moment, parse_past
+from depalma.model.quantities import parse_duration, parse_size
+from depalma.model.times import parse_moment, parse_past
 
 
 @pytest.mark.parametrize(

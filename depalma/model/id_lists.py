@@ -1,0 +1,35 @@
+"""The parser of lists of ids, and of the indices of an array (docs/values.md). [pure]"""
+
+from __future__ import annotations
+
+import re
+
+MAX_RANGE = 100_000
+#: Word processors make dashes of hyphens.
+_RANGE = r"([0-9]{1,18})(?:[-–]|\.\.)([0-9]{1,18})"
+
+
+def parse_ids(text: str) -> list[str]:
+    """Returns the entries of a list such as `3,4 7-9 last`, with ranges written out.
+
+    What else an entry may be (`last`, `42.7`, `42:fail`) is for the caller to check. Errors: ValueError.
+    """
+    found: list[str] = []
+    for entry in re.findall(r"[^\s,;\ufeff]+", text):
+        match = re.fullmatch(_RANGE, entry)
+        if not match:
+            found.append(entry)
+            continue
+        first, last = int(match[1]), int(match[2])
+        if not first <= last < first + MAX_RANGE - len(found):
+            raise ValueError(f"{text!r}: a range rises, by at most {MAX_RANGE:,} jobs")
+        found += map(str, range(first, last + 1))
+    if not found:
+        raise ValueError(f"{text!r} names no job")
+    return found
+
+
+def array_bounds(text: str) -> tuple[int, int, int | None] | None:
+    """Returns first index, last index and limit of `A-B` or `A-B%N`; None for any other text."""
+    match = re.fullmatch(_RANGE + r"(?:%([0-9]{1,18}))?", text.strip())
+    return (int(match[1]), int(match[2]), int(match[3]) if match[3] else None) if match else None

@@ -1,0 +1,27 @@
+"""Names, times and schedules over HTTP, as people write them."""
+
+from __future__ import annotations
+
+JOB = {"kind": "command", "argv": ["cat", "gru\u0308n"]}
+
+
+async def test_a_name_is_the_same_however_its_accents_are_coded(bench):
+    names = {"name": "gru\u0308n", "user": "gru\u0308n", "tags": ("gru\u0308n",)}
+    stored_earlier = bench.submit(**names)
+    job = (await bench.post("/v1/jobs", JOB | names, 201))["id"]
+    spec = bench.master.state.jobs[job].spec
+    assert (spec.name, spec.user, spec.tags, spec.argv) == ("grün", "grün", ("grün",), ("cat", "gru\u0308n"))
+    for query in ("name=grün", "name=gru\u0308*", "user=grün", "tag=grün", "tag=gru\u0308n"):
+        assert [one["id"] for one in (await bench.get(f"/v1/jobs?all=1&{query}"))["jobs"]] == [job, stored_earlier]
+
+
+async def test_times_in_a_query(bench):
+    bench.submit()
+    for until, found in (("20991201", 1), ("2099-12-01T03:00Z", 1), ("2 days ago", 0), ("1000", 0)):
+        assert len((await bench.get(f"/v1/jobs?until={until}"))["jobs"]) == found, until
+    assert "1h30m or 1h30s" in (await bench.get("/v1/jobs?since=1h30", 400))["detail"]
+
+
+async def test_a_week_that_ends_on_sunday_enters_the_log_as_every_release_reads_it(bench):
+    made = await bench.post("/v1/schedules", {"name": "n", "cron": "0 3 * * fri-sun", "job": JOB}, 201)
+    assert made["cron"] == "0 3 * * fri-7"
