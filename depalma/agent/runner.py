@@ -45,6 +45,7 @@ from depalma.agent.workers.worker_handle import (
     task_variables,
 )
 from depalma.model import AttemptRef, JobSpec, Report
+from depalma.model.jobs import JOB_SLOT
 
 log = logging.getLogger(__name__)
 
@@ -71,6 +72,7 @@ class RunningCommand(NamedTuple):
     key: int  #: the monitor's name for it
     attempt: LocalAttempt
     slot: int
+    job_slot: int = 0  #: its JOB_SLOT, if it has one
 
 
 class Runner:
@@ -172,15 +174,23 @@ class Runner:
                 continue
             key = self._new_key(attempt.ref)
             queue.refs[attempt.ref] = None
-            self.commands[attempt.ref] = RunningCommand(key, attempt, slot)
+            job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
+            self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
             extra = task_variables(attempt, f"{self.root}/scratch/{slot}")
+            if job_slot:
+                extra[JOB_SLOT.encode()] = b"%d" % job_slot
             limits, stdin = encode(limits_of(job.spec)), stdin_of(job.spec, self.blob_path)
             inputs, keep_scratch = self.staging_paths(attempt)
             request = SpawnRequest(
                 key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin
             )
             self.link.send(("spawn", *request))
+
+    def _job_slot(self, job: LocalJob, slot: int) -> int:
+        """Returns the lowest number that the job has in no other slot; within one, commands run in turn."""
+        numbers = {command.slot: command.job_slot for ref, command in self.commands.items() if ref[0] == job.id}
+        return numbers.get(slot) or min(set(range(1, len(numbers) + 2)) - set(numbers.values()))
 
     def _command_environment(self, job: LocalJob) -> dict[str, str]:
         variables = self.job_environment(job)

@@ -11,6 +11,7 @@ from depalma.ctl.job_options import build_spec, login_name, spec_options, stage_
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import ago, clean, moment
+from depalma.ctl.unknown_places import warn_of_unknown_places
 
 _COLUMNS = (
     Column("NAME", lambda one: one["name"]),
@@ -78,6 +79,7 @@ def add(
     if options.get("after") or options.get("after_each"):
         raise click.UsageError("a schedule waits for no job: --after and --after-each are for single jobs")
     spec = build_spec(words, options, default_name=options.get("name") or schedule)
+    warn_of_unknown_places(session, [spec])
     stage_files(session, options, spec)
     view = session.post(
         "/v1/schedules",

@@ -71,7 +71,7 @@ def follow_task(
         if _past(view, attempt).get("state") == "returned":
             continue  # it never began, so it wrote nothing
         try:
-            yield from _follow_attempt(session, task, stream, attempt, warn)
+            yield from follow_attempt(session, task, stream, attempt, warn)
         except Failure as failure:
             warn(f"the rest is missing: {clean(str(failure))}")
 
@@ -94,11 +94,13 @@ def tell_missing(answer: Response, warn: Callable[[str], None]) -> None:
         warn(clean(answer.headers["depalma-note"]))
 
 
-def _follow_attempt(
-    session: CliSession, task: str, stream: str, attempt: int, warn: Callable[[str], None]
+def follow_attempt(
+    session: CliSession, task: str, stream: str, attempt: int, warn: Callable[[str], None], offset: int = 0
 ) -> Iterator[OutputChunk]:
-    """Errors: Failure when the host that has the output stays out of reach although the attempt is over."""
-    offset = 0
+    """Yields what one attempt writes, from an offset to its end.
+
+    Errors: Failure when the host that has the output stays out of reach although the attempt is over.
+    """
     given_up_at: float | None = None
     while True:
         answer = session.ask(

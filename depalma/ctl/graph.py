@@ -13,6 +13,7 @@ from depalma.client.specs import PreparedJob
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count
+from depalma.ctl.unknown_places import warn_of_unknown_places
 from depalma.errors import ConfigError
 
 
@@ -27,6 +28,7 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
     prepared_jobs = _read(ctx, Path(path))
     names = list(prepared_jobs)
     specs = [msgspec.to_builtins(session.run(stored(prepared))) for prepared in prepared_jobs.values()]
+    warn_of_unknown_places(session, specs)
     ids: list[int] = session.post("/v1/graphs", {"jobs": specs})["ids"]
     if not (wait and session.structured):
         jobs = [{"name": name, "id": job} for name, job in zip(names, ids, strict=True)]
@@ -40,7 +42,7 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
         session.be_patient()
         from depalma.ctl.wait import wait_and_exit
 
-        wait_and_exit(session, ids, print_jobs=True)
+        wait_and_exit(session, ids)
 
 
 def _read(ctx: click.Context, path: Path) -> dict[str, PreparedJob]:

@@ -104,14 +104,16 @@ def job_id(session: CliSession, name: str) -> int:
     return int(session.get("/v1/jobs/last")["id"])
 
 
-def tasks(session: CliSession, job: int, index: int | None) -> Iterator[dict[str, Any]]:
-    """Yields one task of a job, or all of them (no `index`) in order."""
+def tasks(
+    session: CliSession, job: int, index: int | None, *, state: str | None = None, page_size: int = _PAGE
+) -> Iterator[dict[str, Any]]:
+    """Yields one task of a job, or all of them (no `index`), or all in a state, in order."""
     if index is not None:
         yield session.get(f"/v1/tasks/{job}.{index}")
         return
     after = -1
     while True:
-        page = session.get(f"/v1/jobs/{job}/tasks", after=after, limit=_PAGE)
+        page = session.get(f"/v1/jobs/{job}/tasks", state=state, after=after, limit=min(page_size, _PAGE))
         yield from page["tasks"]
         if not page["more"] or not page["tasks"]:
             return

@@ -6,6 +6,7 @@ import base64
 import getpass
 import hashlib
 import os
+import posixpath
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Any, TypeVar
 
 import click
 
+from depalma import items
 from depalma.ctl import dependency_options
 from depalma.ctl.alternative_options import parse_alternatives
 from depalma.ctl.option_values import (
@@ -176,7 +178,7 @@ _GANG = click.option(
     help="Start N tasks together or none of them; without N: all tasks of the job.",
 )
 _MAX_RUNNING = click.option(
-    "-j", "--max-running", type=Whole(1), metavar="N", help="At most N tasks at once (no limit)."
+    "-j", "--max-running", "--jobs", type=Whole(0), metavar="N", help="At most N tasks at once (0: no limit)."
 )
 
 
@@ -234,7 +236,7 @@ def build_spec(argv: Sequence[str], options: dict[str, Any], *, default_name: st
         "max_output_bytes": options.get("max_output"),
         "scratch_bytes": options.get("scratch"),
         "outputs": [checked_output(glob) for glob in options.get("outputs") or ()],
-        "cwd": os.path.abspath(os.path.expanduser(cwd)) if cwd else None,
+        "cwd": _absolute(os.path.expanduser(cwd)) if cwd else None,
         "restartable": False if options.get("not_restartable") else None,
         "hold": options.get("hold") or None,
         "code_index": options.get("code_index"),
@@ -291,6 +293,11 @@ def stored(session: CliSession, data: bytes) -> dict[str, Any]:
     return {"digest": digest, "size_bytes": len(data)}
 
 
+def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
+    """Returns the packed arguments as the API takes them; many are uploaded first."""
+    return stored(session, items.pack([argument.encode("utf-8", "surrogateescape") for argument in arguments]))
+
+
 def _stage_inputs(session: CliSession, paths: Sequence[str], spec: dict[str, Any]) -> None:
     import io
 
@@ -310,7 +317,12 @@ def _file(name: str | None, cwd: str | None) -> str | None:
     """Returns the absolute name: on the host, the scratch folder it would be relative to is soon gone."""
     if not name:
         return None
-    return os.path.abspath(os.path.join(os.path.expanduser(cwd or "."), os.path.expanduser(name)))
+    return _absolute(posixpath.join(os.path.expanduser(cwd or "."), os.path.expanduser(name)))
+
+
+def _absolute(path: str) -> str:
+    """A path from `/` is the host's: Windows would put a drive before it."""
+    return posixpath.normpath(path) if path.startswith("/") else os.path.abspath(path)
 
 
 def login_name() -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 import click
@@ -104,15 +105,16 @@ _TASK_COLUMNS = (
     "--since", type=PAST, metavar="TIME", help="Jobs that ended then or later, or are not over: 2d, 03:00, 2026-11-27."
 )
 @click.option("--until", type=PAST, metavar="TIME", help="Jobs that were submitted before.")
-@click.option("--limit", type=Whole(1), default=100, show_default=True, metavar="N", help="At most N jobs.")
+@click.option("--limit", type=Whole(1), metavar="N", help="At most N jobs (100 in a table on a terminal, else all).")
 @click.pass_obj
-def jobs(session: CliSession, /, watch: bool, everything: bool, limit: int, **filters: Any) -> None:
+def jobs(session: CliSession, /, watch: bool, everything: bool, limit: int | None, **filters: Any) -> None:
     """List jobs, newest first: those that are not over, and those that ended in the last hour.
 
     With --all or --since also those that ended earlier, as long as they are kept; a message says which are no longer
     kept.
     """
     filters = {**filters, "all": "1" if everything else None}
+    limit = limit or (100 if _is_read_by_person(session) else sys.maxsize)
     if watch:
         for row in _changes(session, filters, limit):
             _print_change(session, row)
@@ -127,6 +129,11 @@ def jobs(session: CliSession, /, watch: bool, everything: bool, limit: int, **fi
         session.narrate(f"no{such} jobs{recent}")
     for note in notes:
         session.narrate(f"note: {clean(note)}")
+
+
+def _is_read_by_person(session: CliSession) -> bool:
+    """Returns whether a list may be cut short: a program would take the part for the whole."""
+    return session.output in ("table", "wide") and sys.stdout.isatty()
 
 
 def _fetch(session: CliSession, filters: Mapping[str, Any], limit: int) -> tuple[list[dict[str, Any]], bool, list[str]]:
@@ -149,7 +156,9 @@ def _changes(session: CliSession, filters: Mapping[str, Any], limit: int) -> Ite
         answer = session.ask("/v1/jobs", **filters, limit=min(limit, _PAGE), wait="5s" if index else None, index=index)
         session.be_patient()
         index = answer.headers.get("depalma-index")
-        for row in reversed(answer.json()["jobs"]):
+        page = answer.json()
+        rows = _fetch(session, filters, limit)[0] if page["more"] and limit > _PAGE else page["jobs"]
+        for row in reversed(rows):
             mark = (row["state"], row["tasks"])
             if seen.get(row["id"]) != mark:
                 seen[row["id"]] = mark
@@ -180,10 +189,10 @@ def _print_change(session: CliSession, row: dict[str, Any]) -> None:
     ),
 )
 @click.option("--tasks", "state", metavar="STATE", help="List only tasks in this state.", type=click.Choice(STATES))
-@click.option("--limit", type=Whole(1), default=20, show_default=True, metavar="N", help="At most N tasks.")
+@click.option("--limit", type=Whole(1), metavar="N", help="At most N tasks (20; with --tasks into a pipe, all).")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
-def show(session: CliSession, target: ids.Target, state: str | None, limit: int) -> None:
+def show(session: CliSession, target: ids.Target, state: str | None, limit: int | None) -> None:
     """Show a job and its first tasks, or one task and its attempts.
 
     For programs it is the job (or the task) alone; with --tasks, the list of tasks.
@@ -196,17 +205,16 @@ def show(session: CliSession, target: ids.Target, state: str | None, limit: int)
     if (session.structured and state is None) or session.output == "name":
         show_value(session, view, [], key="id")
         return
-    page = session.get(f"/v1/jobs/{view['id']}/tasks", state=state, limit=min(limit, _PAGE))
+    limit = limit or (20 if state is None or _is_read_by_person(session) else view["tasks"]["total"])
+    tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
     if not session.structured:
         show_value(session, view, _job_lines(view), key="id")
-    if page["tasks"]:
-        if not session.structured:
-            click.echo("")
-        show_rows(session, page["tasks"], _TASK_COLUMNS, key="id")
-    elif session.structured:
-        show_rows(session, [], _TASK_COLUMNS, key="id")
-    if page["more"]:
-        session.narrate(f"the first {len(page['tasks'])} tasks; see --limit and --tasks STATE")
+        if not tasks:
+            return
+        click.echo("")
+    show_rows(session, tasks[:limit], _TASK_COLUMNS, key="id")
+    if len(tasks) > limit:
+        session.narrate(f"the first {limit} tasks; see --limit and --tasks STATE")
 
 
 def _job_lines(job: Row) -> list[tuple[str, object]]:

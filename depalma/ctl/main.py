@@ -20,7 +20,7 @@ from depalma.ctl.session import FORMATS, CliSession
 COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
     "Run work": {
         "submit": ("depalma.ctl.submit:submit", "Submit a command or a script as a job"),
-        "map": ("depalma.ctl.submit:map_command", "Submit a job with one task an argument"),
+        "map": ("depalma.ctl.map.command:map_command", "Submit a job with one task an argument"),
         "cron": ("depalma.ctl.cron:cron", "Submit jobs on a schedule: add, ls, show, rm"),
         "run": ("depalma.ctl.run:run", "Submit a command, stream its output, exit with its code"),
     },

@@ -6,9 +6,10 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import CliCommand, command
+from depalma.ctl.job_options import payload_of
+from depalma.ctl.map.inputs import SEPARATORS, arguments_of, separator
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import SEPARATORS, arguments_of, payload_of, separator
 from depalma.ctl.text_format import count
 
 
@@ -28,11 +29,12 @@ class _Add(CliCommand):
         "find /data -name '*.png' | depalmactl add --close 42",
     ),
 )
+@click.option("-0", "--null", is_flag=True, help="Arguments of files and stdin end with NUL, as of find -print0.")
 @click.option("--close", "closes", is_flag=True, help="Close the job afterwards.")
 @click.argument("job", type=ids.JOB, metavar="JOB")
 @click.argument("words", nargs=-1, metavar="[::: A B C | :::: FILE…]", type=click.UNPROCESSED)
 @click.pass_context
-def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool) -> None:
+def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool, null: bool) -> None:
     """Add a task to an open job for each argument after `:::`, for each line of the files after `::::`, or of stdin.
 
     Prints the ids of the first and the last one. An open job is made by `map --open`.
@@ -41,7 +43,7 @@ def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool) -
     assert session is not None
     if words and words[0] not in SEPARATORS:
         raise click.UsageError("put ::: before the arguments: depalmactl add JOB ::: A B C", ctx)
-    arguments = arguments_of(ctx, words)
+    arguments = arguments_of(ctx, words, null=null)
     number = ids.job_id(session, job)
     body = {"arguments": payload_of(session, arguments), "count": len(arguments)}
     first = int(session.post(f"/v1/jobs/{number}/tasks", body)["first"])

@@ -8,7 +8,7 @@ from typing import Any
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-_OVER = ("succeeded", "failed", "cancelled", "lost")
+from depalma.ctl.eta import tasks_over, time_left
 
 
 def _bar(*, color: bool) -> Progress:
@@ -23,9 +23,10 @@ def _bar(*, color: bool) -> Progress:
 
 
 class JobProgress:
-    """Call it with each view of the job; the last one (the finished job) takes the bar away."""
+    """Call it with each view of the job; `stop` takes the bar away."""
 
-    def __init__(self, *, color: bool = True) -> None:
+    def __init__(self, *, color: bool = True, eta: bool = False) -> None:
+        self._eta = eta
         self._progress = _bar(color=color)
         self._bar = self._progress.add_task("", total=None)
         self._progress.start()
@@ -33,11 +34,13 @@ class JobProgress:
     def __call__(self, view: Mapping[str, Any]) -> None:
         tasks = view["tasks"]
         failed = f", {tasks['failed']} failed" if tasks["failed"] else ""
-        description = f"job {view['id']} {view['state']}{failed}"
-        done = sum(tasks[state] for state in _OVER)
+        description = f"job {view['id']} {view['state']}{failed}" + (f", {time_left(view)}" if self._eta else "")
+        done = tasks_over(view)
         self._progress.update(self._bar, description=description, completed=done, total=tasks["total"])
-        if view["finished_at"] is not None:
-            self._progress.stop()
+
+    def stop(self) -> None:
+        """Takes the bar away."""
+        self._progress.stop()
 
 
 class CodeProgress:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import io
-import signal
+import os
+import re
 import sys
 import threading
 from pathlib import Path
-from types import FrameType
 from typing import Any, BinaryIO
 
 import click
@@ -16,21 +16,17 @@ from depalma.ctl import failures
 from depalma.ctl.command import command
 from depalma.ctl.dependency_options import put_after
 from depalma.ctl.follow_output import follow_task
-from depalma.ctl.job_options import build_spec, login_name, spec_options, stage_files
+from depalma.ctl.interruptions import attending
+from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.submit import PASS_THROUGH, post_job
 from depalma.ctl.text_format import clean
-from depalma.ctl.wait import FINAL, cause, exit_code, wait_for
+from depalma.ctl.wait import FINAL, cause, exit_code
 from depalma.errors import DepalmaError
 
 #: How often to check whether the reader of our output is gone.
 _SLICE_S = 1.0
-_BROKEN_PIPE = 128 + 13  # SIGPIPE, for which Windows has no name
-
-
-class Terminated(Exception):
-    """SIGTERM came."""
 
 
 @command(
@@ -40,7 +36,7 @@ class Terminated(Exception):
         "depalmactl run -- echo hello",
         "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test; echo $?",
         "depalmactl run --on-host h1 -- hostname",
-        "depalmactl run -- sh -c 'ls | wc -l' > count.txt",
+        "depalmactl run 'ls | wc -l' > count.txt",
     ),
 )
 @spec_options()
@@ -49,26 +45,26 @@ class Terminated(Exception):
 def run(session: CliSession, /, words: tuple[str, ...], **options: Any) -> None:
     """Submit a command, stream its output, and exit with its exit code.
 
-    Ctrl-C cancels the job. The output continues across retries and leader changes. Exit codes: the job's own, 128+n for
-    signal n, 125 when Depalma itself failed.
+    Ctrl-C cancels the job; if the terminal closes, it goes on. The output continues across retries and leader changes.
+    Exit codes: the job's own, 128+n for signal n, 125 when Depalma itself failed.
     """
     failures.passes_job_code = True
     spec = build_spec(words, options, default_name=Path(words[0]).name)
+    if len(words) == 1 and _is_shell_line(words[0]):
+        spec |= {"argv": ["/bin/sh", "-c", words[0]], "name": options["name"] or Path(words[0].split()[0]).name[:200]}
     put_after(session, spec, options)
     stage_files(session, options, spec)
     job = post_job(session, spec)
-    session.narrate(f"job {job}")
-    previous = signal.signal(signal.SIGTERM, _terminate)
-    try:
+    with attending(session, job):
         sys.exit(_attend(session, job))
-    except KeyboardInterrupt:
-        _cancel(session, job)
-        sys.exit(failures.INTERRUPTED)
-    except Terminated:
-        _cancel(session, job)
-        sys.exit(128 + signal.SIGTERM)
-    finally:
-        signal.signal(signal.SIGTERM, previous)
+
+
+def _is_shell_line(word: str) -> bool:
+    """Returns whether a word is a line for the shell, and not the path of a program, which may have blanks."""
+    parts = word.split()
+    if not parts or os.path.exists(word):
+        return False
+    return bool(re.search(r"[|;<>]|&&", word)) or (len(parts) > 1 and ("/" not in parts[0] or os.path.isfile(parts[0])))
 
 
 def _attend(session: CliSession, job: int) -> int:
@@ -81,10 +77,8 @@ def _attend(session: CliSession, job: int) -> int:
         pump.start()
     while True:
         view = _slice(session, job)
-        for pump in pumps:
-            if pump.reader_gone:
-                _cancel(session, job)
-                return _BROKEN_PIPE
+        if any(pump.reader_gone for pump in pumps):
+            raise BrokenPipeError
         if view["state"] in FINAL:
             break
     for pump in pumps:
@@ -129,20 +123,3 @@ class _Pump(threading.Thread):
             self.reader_gone = True
         except (DepalmaError, OSError) as error:  # such as a full disk
             self.error = error
-
-
-def _cancel(session: CliSession, job: int) -> None:
-    """Asks for the end of the job and waits for it; another Ctrl-C leaves that to the cluster."""
-    session.narrate(f"cancelling job {job} (Ctrl-C again: do not wait for its end)")
-    taken = False
-    try:
-        session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})
-        taken = True
-        wait_for(session, job)
-    except (KeyboardInterrupt, Terminated):
-        how = "is being cancelled" if taken else "may go on: no master has said that it is cancelled"
-        session.narrate(f"job {job} {how}; see: depalmactl show {job}")
-
-
-def _terminate(_number: int, _frame: FrameType | None) -> None:
-    raise Terminated

@@ -1,35 +1,30 @@
-"""`submit` and `map`: submit jobs."""
+"""`submit`: submits a command or a script."""
 
 from __future__ import annotations
 
-import re
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-from depalma import items
 from depalma.ctl import failures
 from depalma.ctl.command import ARGUMENTS, command
 from depalma.ctl.dependency_options import put_after
-from depalma.ctl.job_options import build_spec, spec_options, stage_files, stored
+from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
 from depalma.ctl.script import ScriptError, directives, script_argv
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count
+from depalma.ctl.unknown_places import warn_of_unknown_places
 from depalma.model import saved_text
 
 PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
-#: What stands before arguments, and before names of files of arguments.
-SEPARATORS = (":::", "::::")
 #: Options whose values add up instead of replacing each other.
 _REPEATED = (
     "tags", "env", "inputs", "outputs", "labels", "prefer", "after", "after_each", "retry_exit_codes", "resources",
     "alternatives", "limits",
 )  # fmt: skip
-_SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
 
 
 @command(
@@ -89,53 +84,12 @@ def submit(
     if wait:
         from depalma.ctl.wait import wait_and_exit
 
-        wait_and_exit(session, [job], print_jobs=True)
-
-
-@command(
-    "map",
-    context_settings=PASS_THROUGH,
-    examples=(
-        "depalmactl map 'gzip -k {}' ::: /data/*.log",
-        "ls /data/*.png | depalmactl map --retries 2 'convert {} {}.jpg'",
-        "depalmactl map 'convert {} {}.jpg' :::: names.txt",
-        "depalmactl map -j 4 --wait -- ./fetch --url {} ::: http://a http://b",
-        "depalmactl map 'expr 2 \"*\" {}' ::: $(seq 100)",
-    ),
-)
-@spec_options(files=True, hold=True, max_running=True)
-@click.option("--open", "is_open", is_flag=True, help="Leave it open for further tasks: see add, close.")
-@click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
-@click.argument("words", nargs=-1, required=True, metavar="'CMD {}' [::: A B C | :::: FILE…]", type=click.UNPROCESSED)
-@click.pass_context
-def map_command(ctx: click.Context, /, words: tuple[str, ...], wait: bool, is_open: bool, **options: Any) -> None:
-    """Submit one job with a task for each argument after `:::`, for each line of the files after `::::`, or of stdin.
-
-    `{}` stands for the argument (default: at the end). One word with spaces in it is a shell command, in which the
-    argument is always one safely quoted word; several words run as given, without a shell.
-    """
-    session = ctx.find_object(CliSession)
-    assert session is not None
-    failures.passes_job_code = wait
-    if options["stdin"] == "-" and separator(words) == len(words):
-        raise click.UsageError("stdin has the arguments here, so --stdin - is of no use: give them after ':::'", ctx)
-    command_words, arguments = _split(ctx, words)
-    spec = build_spec(map_argv(command_words), options, default_name=command_words[0].split()[0])
-    if is_open:
-        spec["open"] = True
-    spec |= {"count": len(arguments), "arguments": payload_of(session, arguments)}
-    put_after(session, spec, options)
-    stage_files(session, options, spec)
-    job = post_job(session, spec)
-    announce(session, job, len(arguments), waits=wait)
-    if wait:
-        from depalma.ctl.wait import wait_and_exit
-
-        wait_and_exit(session, [job], print_jobs=True)
+        wait_and_exit(session, [job])
 
 
 def post_job(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits and returns the id."""
+    warn_of_unknown_places(session, [spec])
     job = int(session.post("/v1/jobs", spec)["id"])
     session.be_patient()
     return job
@@ -213,81 +167,3 @@ def _added(name: str, first: Any, then: Any) -> Any:
 def _given(ctx: click.Context, name: str) -> bool:
     source = ctx.get_parameter_source(name)
     return source in (click.core.ParameterSource.COMMANDLINE, click.core.ParameterSource.ENVIRONMENT)
-
-
-# ---------------------------------------------------------------- map
-
-
-def _split(ctx: click.Context, words: tuple[str, ...]) -> tuple[list[str], list[str]]:
-    at = separator(words)
-    if not at:
-        raise click.UsageError(f"no command before '{words[0]}'", ctx)
-    return list(words[:at]), arguments_of(ctx, words[at:])
-
-
-def separator(words: Sequence[str]) -> int:
-    """Returns where the arguments begin, with `:::` or `::::`; the number of words if they come on stdin."""
-    return next((at for at, word in enumerate(words) if word in SEPARATORS), len(words))
-
-
-def arguments_of(ctx: click.Context, words: Sequence[str]) -> list[str]:
-    """Returns the words after `:::`, the lines of the files after `::::`, or those of stdin.
-
-    Errors: click.UsageError when there are none.
-    """
-    if words and words[0] == SEPARATORS[0]:
-        arguments = list(words[1:])
-    elif words:
-        try:
-            arguments = [line for name in words[1:] for line in _lines(Path(name).read_bytes())]
-        except OSError as error:
-            raise click.UsageError(f"{error.filename}: {error.strerror}", ctx) from error
-    elif sys.stdin.isatty():
-        raise click.UsageError("no arguments: give them after ':::', or one a line on stdin", ctx)
-    else:
-        arguments = _lines(sys.stdin.buffer.read())
-    if not arguments:
-        raise click.UsageError("nothing to map over: no argument came, so nothing was submitted", ctx)
-    return arguments
-
-
-def _lines(data: bytes) -> list[str]:
-    """Returns the lines, whatever is in them: of all that ends a line somewhere, here only LF and CR LF do."""
-    lines = data.decode("utf-8", "surrogateescape").replace("\r\n", "\n").split("\n")
-    return lines if lines[-1] else lines[:-1]
-
-
-def map_argv(words: Sequence[str]) -> list[str]:
-    """Returns the command line in which each `{}` becomes a task's argument on the host."""
-    if len(words) == 1 and _SHELL_CHARACTERS.search(words[0]):
-        return ["/bin/sh", "-c", _shell_text(words[0]), "sh", "{}"]
-    return list(words) if any("{}" in word for word in words) else [*words, "{}"]
-
-
-def _shell_text(text: str) -> str:
-    """Returns the shell command with `$1`, quoted as its place needs, for each `{}`."""
-    parts: list[str] = []
-    quote = ""
-    position = 0
-    seen = False
-    while position < len(text):
-        character = text[position]
-        if text.startswith("{}", position):
-            parts.append({"": '"$1"', '"': "$1", "'": "'\"$1\"'"}[quote])
-            position += 2
-            seen = True
-            continue
-        if character == "\\" and quote != "'":
-            parts.append(text[position : position + 2])
-            position += 2
-            continue
-        if character in "'\"":
-            quote = "" if quote == character else quote or character
-        parts.append(character)
-        position += 1
-    return "".join(parts) + ("" if seen else ' "$1"')
-
-
-def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
-    """Returns the packed arguments as the API takes them; many are uploaded first."""
-    return stored(session, items.pack([argument.encode("utf-8", "surrogateescape") for argument in arguments]))

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, NoReturn
 
 import click
 
 from depalma.ctl import failures, ids
 from depalma.ctl.command import command
+from depalma.ctl.eta import EtaLines
+from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.output import print_document, print_json
 from depalma.ctl.session import CliSession
@@ -48,13 +52,18 @@ def wait(session: CliSession, jobs: tuple[list[str], ...], limit_s: float | None
 
 
 def wait_and_exit(
-    session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, print_jobs: bool = True
+    session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
 ) -> NoReturn:
     """Waits for the jobs, prints them for programs, and exits."""
     deadline = None if limit_s is None else time.monotonic() + limit_s
     views = []
+    unfinished = deque(jobs)
+    if sys.stderr.isatty() and len(jobs) == 1:  # said now, as nobody reads a terminal that is closed
+        session.narrate(f"job {jobs[0]} goes on if you leave; to get back: depalmactl wait {jobs[0]}")
     for job in jobs:
-        view = wait_for(session, job, deadline=deadline, watcher=_watcher(session))
+        with watching(unfinished), watcher_for(session, eta=eta) as watcher:
+            view = wait_for(session, job, deadline=deadline, watcher=watcher)
+        unfinished.popleft()
         if view["state"] not in FINAL:
             tasks = view["tasks"]
             done = tasks["total"] - tasks["queued"] - tasks["running"]
@@ -64,8 +73,7 @@ def wait_and_exit(
                 code="wait_timed_out",
             )
         views.append(view)
-    if print_jobs:
-        _print(session, views)
+    print_endings(session, views)
     codes = [exit_code(session, view) for view in views]
     sys.exit(next((code for code in codes if code), 0))
 
@@ -98,16 +106,16 @@ def exit_code(session: CliSession, view: Mapping[str, Any]) -> int:
         return 0
     code = view.get("exit_code")
     if code:
-        return _as_code(int(code), None)
+        return as_exit_code(int(code), None)
     for state in ("failed", "timed_out", "lost", "cancelled"):
         tasks = session.get(f"/v1/jobs/{view['id']}/tasks", state=state, limit=1)["tasks"]
         if tasks:
-            return _as_code(tasks[0].get("exit_code"), tasks[0].get("signal"))
+            return as_exit_code(tasks[0].get("exit_code"), tasks[0].get("signal"))
     return failures.FAILED
 
 
-def _as_code(code: int | None, signal: int | None) -> int:
-    """A job that did not succeed never gives 0."""
+def as_exit_code(code: int | None, signal: int | None) -> int:
+    """Returns the exit code for a task that did not succeed: never 0."""
     if signal:
         return 128 + signal
     if code and code < 0:
@@ -130,8 +138,8 @@ def ending(view: Mapping[str, Any]) -> str:
     return f"job {view['id']} {view['state']}{counted} after {took}{reason}"
 
 
-def _print(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
-    """One job gives one object; several give a list."""
+def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
+    """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
     if session.output == "jsonl":
         for view in views:
             print_json(view)
@@ -142,10 +150,19 @@ def _print(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
             session.narrate(ending(view))
 
 
-def _watcher(session: CliSession) -> Callable[[Mapping[str, Any]], None] | None:
-    """A progress bar on stderr, where a person looks at it."""
-    if session.quiet or session.structured or not sys.stderr.isatty():
-        return None
+@contextmanager
+def watcher_for(
+    session: CliSession, *, eta: bool = False, may_draw: bool = True
+) -> Iterator[Callable[[Mapping[str, Any]], None] | None]:
+    """Yields what shows a job's progress on stderr: a bar where a person looks at it, else lines if `eta` asks."""
+    if session.quiet or session.structured or not (may_draw and sys.stderr.isatty()):
+        yield EtaLines() if eta else None
+        return
     from depalma.ctl.progress import JobProgress
 
-    return JobProgress(color=session.color)
+    progress = JobProgress(color=session.color, eta=eta)
+    try:
+        yield progress
+    finally:
+        with suppress(OSError):  # the terminal is closed
+            progress.stop()

@@ -20,6 +20,8 @@ INLINE_LIMIT_BYTES = 4096
 MAX_TASKS = 10_000_000
 #: Most alternatives of a job, besides its first request.
 MAX_ALTERNATIVES = 8
+#: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
+JOB_SLOT = "DEPALMA_JOB_SLOT"
 TaskState = Literal[
     "held", "blocked", "queued", "assigned", "running", "suspended",
     "succeeded", "failed", "cancelled", "timed_out", "lost",

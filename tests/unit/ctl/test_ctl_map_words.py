@@ -12,7 +12,9 @@ from pathlib import Path
 import click
 import pytest
 
-from depalma.ctl.submit import arguments_of, map_argv, map_command
+from depalma.ctl.map.command import map_command
+from depalma.ctl.map.inputs import arguments_of
+from depalma.ctl.map.template import Template
 
 #: What would break out of a shell command if it were pasted into it.
 NASTY = """a b'"$(echo no)`echo no`;&|<>*?\\ {} \n~"""
@@ -34,15 +36,14 @@ NASTY = """a b'"$(echo no)`echo no`;&|<>*?\\ {} \n~"""
     ],
 )
 def test_shell_command(text: str, expected: str) -> None:
-    argv = [word.replace("{}", NASTY) for word in map_argv([text])]
+    argv = [word.replace("{}", NASTY) for word in Template([text]).argv()]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=30, check=True)
     assert done.stdout == expected.replace("@", NASTY)
 
 
 def test_the_documented_arithmetic_works_in_any_shell() -> None:
-    """`$((2 * {}))` does not: the argument is quoted, and dash takes no quotes there."""
     (text,) = (words[2] for words in map(shlex.split, map_command.examples) if words[2:3] and "expr" in words[2])
-    argv = [word.replace("{}", "21") for word in map_argv([text])]
+    argv = [word.replace("{}", "21") for word in Template([text]).argv()]
     for shell in filter(None, map(shutil.which, ("sh", "dash", "bash"))):
         assert subprocess.run([shell, *argv[1:]], capture_output=True, text=True, check=True).stdout == "42\n"
 
@@ -57,7 +58,7 @@ def test_the_documented_arithmetic_works_in_any_shell() -> None:
     ],
 )
 def test_several_words_need_no_shell(words: list[str], argv: list[str]) -> None:
-    assert map_argv(words) == argv
+    assert Template(words).argv() == argv
 
 
 LINES = b"a\x0cb\nc\xe2\x80\xa8d\x85\n\n\xff\r\ne\rf\nlast"

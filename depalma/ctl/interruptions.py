@@ -1,0 +1,116 @@
+"""Ctrl-C, SIGTERM and a closed terminal while a command waits: what becomes of the job, and how to get back to it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from types import FrameType
+
+import click
+
+from depalma.ctl.session import CliSession
+from depalma.errors import DepalmaError, NoLeader
+
+#: By number, as Windows has no names for them.
+_SIGHUP, _SIGPIPE = 1, 13
+
+
+class _Signalled(KeyboardInterrupt):
+    """SIGTERM or SIGHUP came; its number is the argument."""
+
+
+@contextmanager
+def watching(jobs: Sequence[int]) -> Iterator[None]:
+    """For a command that only looks on: if it is interrupted, it says that the jobs go on, and exits."""
+    with _signals_raise():
+        try:
+            yield
+        except KeyboardInterrupt as interruption:
+            _say(_goes_on(jobs))
+            sys.exit(128 + _signal_of(interruption))
+
+
+@contextmanager
+def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Iterator[None]:
+    """For a command that stands for its job: Ctrl-C, SIGTERM and a reader that goes away cancel it.
+
+    It outlives a closed terminal and an error of ours, unless it `needs_us`.
+    """
+    with _signals_raise():
+        try:
+            # Said now, as nobody reads a terminal that is closed.
+            then = "so does closing the terminal" if needs_us else f"after a closed terminal: depalmactl logs -f {job}"
+            session.narrate(f"job {job} (Ctrl-C cancels it; {then})" if sys.stderr.isatty() else f"job {job}")
+            yield
+        except (KeyboardInterrupt, BrokenPipeError) as interruption:
+            number = _signal_of(interruption)
+            if number == _SIGHUP and not needs_us:
+                _say(_goes_on([job]))
+            else:
+                _cancel(session, job)
+            sys.exit(128 + number)
+        except (DepalmaError, OSError) as error:
+            if needs_us and not isinstance(error, NoLeader):
+                _cancel(session, job)
+            raise
+
+
+def _goes_on(jobs: Sequence[int]) -> str:
+    listed = ",".join(map(str, jobs))
+    return (
+        f"{f'job {listed} goes' if len(jobs) == 1 else 'the jobs go'} on; to get back: depalmactl wait {listed}, "
+        f"or depalmactl logs -f {jobs[0]}; to stop: depalmactl cancel {listed}"
+    )
+
+
+def _cancel(session: CliSession, job: int) -> None:
+    """Asks for the end of the job and waits for it; another Ctrl-C leaves that to the cluster."""
+    from depalma.ctl.job_options import login_name
+    from depalma.ctl.wait import wait_for
+
+    taken = False
+    try:
+        if not session.quiet:
+            _say(f"cancelling job {job} (Ctrl-C again: do not wait for its end)")
+        session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})
+        taken = True
+        wait_for(session, job)
+    except KeyboardInterrupt:
+        how = "is being cancelled" if taken else "may go on: no master has said that it is cancelled"
+        _say(f"job {job} {how}; see: depalmactl show {job}")
+
+
+def _say(text: str) -> None:
+    try:
+        click.echo(text, err=True)
+    except OSError:  # the terminal is gone; the flush at exit would fail again, and change the exit code
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
+
+
+def _signal_of(interruption: BaseException) -> int:
+    if isinstance(interruption, _Signalled):
+        return int(interruption.args[0])
+    return _SIGPIPE if isinstance(interruption, BrokenPipeError) else signal.SIGINT
+
+
+@contextmanager
+def _signals_raise() -> Iterator[None]:
+    """Makes SIGTERM and SIGHUP interrupt as Ctrl-C does, unless they are ignored, as under `nohup`."""
+    names = ("SIGTERM", "SIGHUP") if threading.current_thread() is threading.main_thread() else ()
+    numbers = [getattr(signal, name) for name in names if hasattr(signal, name)]
+    before = {one: signal.signal(one, _interrupt) for one in numbers if signal.getsignal(one) != signal.SIG_IGN}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def _interrupt(number: int, _frame: FrameType | None) -> None:
+    if number == _SIGHUP:  # the shell and the kernel send one each
+        signal.signal(number, signal.SIG_IGN)
+    raise _Signalled(number)

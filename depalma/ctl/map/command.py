@@ -1,0 +1,284 @@
+"""`map`: its options, and from them to a job."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from math import ceil
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
+
+import click
+
+from depalma.ctl import failures
+from depalma.ctl.command import ARGUMENTS, CliCommand, command
+from depalma.ctl.dependency_options import put_after
+from depalma.ctl.interruptions import attending
+from depalma.ctl.job_options import build_spec, payload_of, spec_options, stage_files
+from depalma.ctl.map import joblog
+from depalma.ctl.map.halt import parse_halt
+from depalma.ctl.map.inputs import SEPARATORS, Row, Source, parse_colsep, rows_of, separator, sources_of
+from depalma.ctl.map.tag_option import with_tag_told
+from depalma.ctl.map.template import REPLACEMENT, Template, filled
+from depalma.ctl.option_values import Parsed
+from depalma.ctl.output import show_rows
+from depalma.ctl.session import CliSession
+from depalma.ctl.submit import PASS_THROUGH, announce, post_job
+from depalma.ctl.text_format import count
+from depalma.ctl.wait import exit_code, print_endings, wait_and_exit, watcher_for
+
+if TYPE_CHECKING:
+    from depalma.ctl.map.printer import Printer
+
+Options = dict[str, Any]
+_PRINTING = ("prints", "keep_order", "tag_lines", "tagstring", "ungroup", "line_buffer")
+_SHELL_OPERATOR = re.compile(r"\|\|?|&&|2?>>?|<|2>&1|>.*\{.*\}.*|\S*\};")
+
+
+class _Tasks(NamedTuple):
+    """What is to run. Task `n` of the job is the row with `numbers[n]`, counted from 1."""
+
+    template: Template
+    rows: list[Row]
+    numbers: Sequence[int]
+
+    def of(self, index: int) -> tuple[Row, int]:
+        return self.rows[self.numbers[index] - 1], self.numbers[index]
+
+
+class _Map(CliCommand):
+    """Takes `--tag` with and without a value."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, args if ctx.resilient_parsing else with_tag_told(ctx, args))
+
+
+@command(
+    "map",
+    cls=_Map,
+    context_settings=PASS_THROUGH,
+    examples=(
+        "depalmactl map 'gzip -k {}' ::: /data/*.log",
+        "ls /data/*.png | depalmactl map --retries 2 'convert {} {.}.jpg'",
+        "depalmactl map --colsep , 'convert {1} {2}' :::: names.csv",
+        "depalmactl map --keep-order --tag './fit {1} {2}' ::: a b ::: 0.1 0.2",
+        "depalmactl map -j 4 --joblog log --resume-failed -- ./fetch --url {} ::: http://a http://b",
+        "depalmactl map 'expr 2 \"*\" {}' ::: $(seq 100)",
+    ),
+)
+@click.option("-0", "--null", is_flag=True, help="Arguments of files and stdin end with NUL, as of find -print0.")
+@click.option("-a", "--arg-file", "files", multiple=True, metavar="FILE", help="As :::: FILE. May be repeated.")
+@click.option(
+    "-C", "--colsep", type=Parsed("colsep", parse_colsep), metavar="REGEX", help="Split arguments into {1}, {2}, …"
+)
+@click.option("--link", is_flag=True, help="Take one argument of each source at a time; shorter sources repeat.")
+@click.option("-r", "--no-run-if-empty", "skip_empty", is_flag=True, help="Leave out empty arguments.")
+@click.option("--literal-braces", is_flag=True, help="Replace only {}; other braces are the command's own.")
+@click.option("--dry-run", "--dryrun", is_flag=True, help="Only print the commands; submit nothing.")
+@click.option("--print", "prints", is_flag=True, help="Wait, and print the output of each task when it ends.")
+@click.option("-k", "--keep-order", is_flag=True, help="As --print, in the order of the arguments.")
+@click.option(
+    "--tag-lines", is_flag=True, help="As --print, the arguments before each line. Also: --tag without a value."
+)
+@click.option("--tagstring", "--tag-string", metavar="TEXT", help="As --tag-lines, with this text, such as {/}.")
+@click.option("-u", "--ungroup", is_flag=True, help="Wait, and print output as it comes.")
+@click.option("--line-buffer", "--lb", is_flag=True, help="As --ungroup, in whole lines.")
+@click.option("--eta", "--progress", "--bar", is_flag=True, help="Wait, and show progress and time left on stderr.")
+@click.option("--joblog", "log", metavar="FILE", help="Wait, and write a line for each task that ends; +FILE appends.")
+@click.option("--resume", is_flag=True, help="Run only what is not in the joblog.")
+@click.option("--resume-failed", is_flag=True, help="Run only what has not succeeded by the joblog.")
+@click.option(
+    "--halt", "--halt-on-error", type=Parsed("halt", parse_halt), metavar="WHEN",
+    help="Wait, and give up early: now,fail=1, soon,fail=20%, now,success=1.",
+)  # fmt: skip
+@spec_options(files=True, hold=True, max_running=True)
+@click.option("--open", "is_open", is_flag=True, help="Leave it open for further tasks: see add, close.")
+@click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
+@click.argument("words", nargs=-1, required=True, metavar="'CMD {}' [::: A B C | :::: FILE…]", type=click.UNPROCESSED)
+@click.pass_context
+def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -> None:
+    """Submit one job with a task for each argument after `:::`, for each line of the files after `::::`, or of stdin.
+
+    `{}` stands for the argument (default: at the end); `{.}` is without its extension, `{/}` without its folder, `{/.}`
+    without both, `{//}` its folder, `{#}` its number, `{%}` the slot. Several `:::` give all combinations, as `{1}`,
+    `{2}`, …; `:::+` pairs with the one before. One word with spaces in it is a shell command, in which an argument is
+    always one safely quoted word; several words run as given. docs/map.md compares it with GNU parallel.
+    """
+    session = ctx.find_object(CliSession)
+    assert session is not None
+    options["prints"] = any(options[name] for name in _PRINTING)
+    follows = bool(options["prints"] or options["log"] or options["halt"])
+    waits = failures.passes_job_code = options["wait"] or options["eta"] or follows
+    _check_options(session, options, follows=follows)
+    tasks = _tasks(ctx, session, words, options)
+    spec = build_spec(tasks.template.argv(), options, default_name=words[0].split()[0])
+    if not tasks.numbers:
+        session.narrate(f"nothing is left to run by {options['log']}")
+    elif options["dry_run"]:
+        _print_commands(session, tasks)
+    elif follows:
+        with ExitStack() as stack:
+            log = _open_log(stack, session, spec, options) if options["log"] else None
+            sys.exit(_follow(session, spec, tasks, options, log))
+    else:
+        job = _submit(session, spec, _arguments(tasks), options, is_open=options["is_open"])
+        announce(session, job, len(tasks.numbers), waits=waits)
+        if waits:
+            wait_and_exit(session, [job], eta=options["eta"])
+
+
+def _check_options(session: CliSession, options: Options, *, follows: bool) -> None:
+    resumes = options["resume"] or options["resume_failed"]
+    for wrong, message in (
+        (resumes and options["log"] in (None, "-"), "--resume and --resume-failed need --joblog FILE"),
+        (follows and options["is_open"], "--open cannot go with --joblog, --halt or printed output"),
+        (options["halt"] and options["gang"], "--halt cannot go with --gang"),
+        ((resumes or options["halt"]) and options["after_each"], "--after-each cannot go with --resume or --halt"),
+        (options["prints"] and session.structured, f"the tasks' output is printed, so not -o {session.output}"),
+        (
+            options["prints"] and (options["stdout"] or options["stderr"]),
+            "output goes into files or is printed, not both",
+        ),
+        ("{%}" in (options["tagstring"] or ""), "--tagstring: {%} is not supported here"),
+    ):
+        if wrong:
+            raise click.UsageError(message)
+    for name in ("cwd", "stdout", "stderr", "outputs"):
+        if not options["literal_braces"] and (found := REPLACEMENT.search(str(options[name]))):
+            raise click.UsageError(f"--{name.removesuffix('s')}: {found[0]} is replaced in the command only")
+
+
+def _tasks(ctx: click.Context, session: CliSession, words: Sequence[str], options: Options) -> _Tasks:
+    at = separator(words)
+    if not at or not words[0].strip():
+        raise click.UsageError(f"no command before '{words[0]}' (arguments that are commands run with 'eval {{}}')")
+    if ctx.meta[ARGUMENTS][: -len(words)][-1:] != ["--"]:
+        _refuse_shell_words(words[:at])
+    rows = _rows(session, words[:at], words[at:], options)
+    widths = min(map(len, rows)), max(map(len, rows))
+    template = Template(words[:at], *widths, literal_braces=options["literal_braces"])
+    if options["tagstring"]:
+        Template([options["tagstring"]], *widths)  # for its refusals
+    if options["is_open"] and not template.is_plain:
+        raise click.UsageError("with --open a task has one argument, and {} is the only replacement string")
+    numbers: Sequence[int] = range(1, len(rows) + 1)
+    if options["resume"] or options["resume_failed"]:
+        outcomes = joblog.outcomes(options["log"].removeprefix("+"))
+        done = {number for number, succeeded in outcomes.items() if succeeded or not options["resume_failed"]}
+        numbers = [number for number in numbers if number not in done]
+    return _Tasks(template, rows, numbers)
+
+
+def _refuse_shell_words(words: Sequence[str]) -> None:
+    """GNU parallel joins its words for a shell; here `echo {} '>' out` would succeed and write nothing."""
+    first = next((at for at, word in enumerate(words) if REPLACEMENT.search(word)), len(words))
+    operator = next(filter(_SHELL_OPERATOR.fullmatch, words[max(first, 1) :]), None)
+    if operator:
+        raise click.UsageError(
+            f"{operator!r} is ambiguous: for a shell, put the whole command in one pair of quotes; "
+            "for a plain word, put -- before the command"
+        )
+
+
+def _rows(session: CliSession, command_words: Sequence[str], words: Sequence[str], options: Options) -> list[Row]:
+    words = [*(word for name in options["files"] for word in ("::::", name)), *words]
+    if options["stdin"] == "-" and (not words or ("::::" in words and "-" in words)):
+        raise click.UsageError("stdin has the arguments here, so --stdin - is of no use: give them after ':::'")
+    sources = sources_of(words, null=options["null"])
+    by_position = any(match["position"] for match in REPLACEMENT.finditer(" ".join(command_words)))
+    combines = options["link"] or (by_position and not options["literal_braces"])
+    if len(sources) > 1 and not combines and sum(word in SEPARATORS for word in words) == 1:
+        # Scripts rely on this; with combinations, their `cp {} dir` would get other arguments.
+        session.narrate("the files are read one after the other; for their combinations, put :::: before each")
+        sources = [Source([value for source in sources for value in source.values])]
+    rows = rows_of(sources, link=options["link"], colsep=options["colsep"], skip_empty=options["skip_empty"])
+    if empty := rows.count(("",)):
+        session.narrate(f"note: {count(empty, 'empty argument')}; -r leaves such out")
+    return rows
+
+
+def _arguments(tasks: _Tasks) -> list[str]:
+    return [tasks.template.argument(tasks.rows[number - 1], number) for number in tasks.numbers]
+
+
+def _print_commands(session: CliSession, tasks: _Tasks) -> None:
+    lines = ((number, tasks.template.shown(tasks.rows[number - 1], number)) for number in tasks.numbers)
+    if session.structured:
+        show_rows(session, [{"number": number, "command": line} for number, line in lines], (), key="command")
+    else:
+        sys.stdout.buffer.writelines(f"{line}\n".encode("utf-8", "surrogateescape") for _, line in lines)
+        sys.stdout.buffer.flush()
+
+
+def _submit(session: CliSession, spec: Options, arguments: Sequence[str], options: Options, *, is_open: bool) -> int:
+    spec |= {"count": len(arguments), "arguments": payload_of(session, arguments), "open": is_open}
+    put_after(session, spec, options)
+    stage_files(session, options, spec)
+    return post_job(session, spec)
+
+
+def _open_log(stack: ExitStack, session: CliSession, spec: Options, options: Options) -> BinaryIO:
+    path, resumes = options["log"].removeprefix("+"), options["resume"] or options["resume_failed"]
+    tag = joblog.tag_of(path)
+    spec["tags"] = [*spec.get("tags", ()), tag]
+    for job in session.get("/v1/jobs", tag=tag)["jobs"] if resumes else ():
+        if job["finished_at"] is None:  # its `map` lives, or was killed: the same tasks would run twice at once
+            raise failures.Failure(f"job {job['id']} of {path} still runs; first: depalmactl cancel {job['id']}")
+    return stack.enter_context(joblog.opened(path, append=resumes or path != options["log"]))
+
+
+def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options, log: BinaryIO | None) -> int:
+    """Submits the job and follows it to its end; returns the exit code."""
+    from depalma.ctl.map.follower import Follower
+
+    def write_log(task: Mapping[str, Any], printed_bytes: int) -> None:
+        assert log is not None
+        row, number = tasks.of(task["index"])
+        log.write(joblog.line(number, task, tasks.template.shown(row, number), printed_bytes))
+        log.flush()
+
+    arguments = _arguments(tasks)
+    first = arguments[: _at_once(session, options)] if options["halt"] else arguments
+    printer = _printer(session, tasks, options) if options["prints"] else None
+    job = _submit(session, spec, first, options, is_open=len(first) < len(arguments))
+    with attending(session, job, needs_us=bool(log or options["halt"])):
+        owns_stdout = not printer and options["log"] != "-"
+        if owns_stdout:
+            announce(session, job, len(arguments), waits=True)
+        with watcher_for(session, eta=options["eta"], may_draw=owns_stdout) as watcher:
+            follower = Follower(
+                session, job, arguments, len(first), halt=options["halt"], printer=printer, watcher=watcher,
+                keep_order=options["keep_order"] and not options["ungroup"], log=write_log if log else None,
+            )  # fmt: skip
+            view = follower.follow()
+    print_endings(session, [view])
+    if left := len(arguments) - follower.submitted:
+        session.narrate(f"{count(left, 'argument')} got no task")
+    if follower.halted_with is None:
+        code = exit_code(session, view) or (failures.FAILED if left else 0)
+    else:
+        code = follower.halted_with
+    if not code and printer and printer.incomplete:
+        raise failures.Failure(f"output of {count(len(printer.incomplete), 'task')} of job {job} is missing")
+    return code
+
+
+def _at_once(session: CliSession, options: Options) -> int:
+    """Returns how many tasks can run at once at most."""
+    if options["max_running"]:
+        return int(options["max_running"])
+    slots: int = sum(host["slots"] for host in session.get("/v1/hosts")["hosts"])
+    return max(1, ceil(slots / float(options["cpus"] or 1)))
+
+
+def _printer(session: CliSession, tasks: _Tasks, options: Options) -> Printer:
+    from depalma.ctl.map.printer import Printer
+
+    tag = "" if options["ungroup"] else (options["tagstring"] or "{}" * options["tag_lines"]).replace("\\t", "\t")
+    return Printer(
+        session,
+        lambda index: filled(tag, *tasks.of(index)) + "\t" if tag else "",
+        live=options["ungroup"] or (options["line_buffer"] and not options["keep_order"]),
+        whole_lines=options["line_buffer"],
+    )

@@ -1,0 +1,159 @@
+"""Follows a map task by task: for its output, its joblog and `--halt`.
+
+With `--halt` the job is open and gets a new task only for each that was seen to end. Were all submitted at once, hosts
+would have run hundreds of short tasks before the first failure is known here.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from depalma.client.transport import BYTES, MSGPACK, Request
+from depalma.client.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
+from depalma.ctl import ids
+from depalma.ctl.failures import Failure
+from depalma.ctl.job_options import login_name, payload_of
+from depalma.ctl.map.halt import Halt
+from depalma.ctl.map.printer import Printer, Task
+from depalma.ctl.session import CliSession
+from depalma.ctl.wait import FINAL, as_exit_code
+from depalma.errors import Rejected
+
+_PAGE = 1000
+#: The longest wait for a change of the job: new output is none.
+_LIVE_WAIT, _WAIT = "0.2s", "1s"
+#: After a look that found nothing, as other jobs' changes may end the wait too.
+_PAUSE_S = 0.02
+
+
+@dataclass
+class Follower:
+    """Follows a job, which has the first `submitted` of the arguments."""
+
+    session: CliSession
+    job: int
+    arguments: Sequence[str]
+    submitted: int
+    halt: Halt | None
+    keep_order: bool
+    printer: Printer | None
+    log: Callable[[Task, int], None] | None  #: gets each task that ran to its end, and the bytes printed of it
+    watcher: Callable[[Mapping[str, Any]], None] | None
+    halted_with: int | None = None  #: the exit code, once the condition is met
+    _cursor: int = 0
+    _failed: int = 0
+    _succeeded: int = 0
+    _next_in_order: int = 0
+    _unprinted: dict[int, bool] = field(default_factory=dict)  #: tasks that have ended, and whether on a host
+
+    def follow(self) -> dict[str, Any]:
+        """Returns the view of the job once it is over, and all is printed and logged."""
+        printer, index = self.printer, None
+        while True:
+            wait = _LIVE_WAIT if printer and printer.live else _WAIT
+            answer = self.session.ask(f"/v1/jobs/{self.job}", wait=wait if index else None, index=index)
+            view: dict[str, Any] = answer.json()
+            results, has_all = self._new_results()
+            is_over = view["state"] in FINAL and has_all
+            index = None if has_all else answer.headers.get("depalma-index")
+            if self.halt is not None:
+                self._steer(self.halt, view, results)
+            self._unprinted |= {result.task: bool(result.host) for result in results}
+            self._print_ended(is_over=is_over)
+            if self.watcher is not None:
+                self.watcher(view | {"tasks": view["tasks"] | {"total": len(self.arguments)}})
+            if is_over:
+                return view
+            if printer and printer.live:
+                for task in ids.tasks(self.session, self.job, None, state="running"):
+                    printer.print_new(task)
+            if not results:
+                time.sleep(_PAUSE_S)
+
+    def _new_results(self) -> tuple[list[TaskResult], bool]:
+        """Returns results since the last call, and whether they are the last: a leader may step down in between."""
+        body = msgspec.msgpack.encode(ResultsRequest(cursors={str(self.job): self._cursor}, follow=False))
+        batches = FrameReader().feed(
+            self.session.call(Request("POST", "/v1/results", body, MSGPACK, accept=BYTES)).body
+        )
+        self._cursor = batches[-1].cursor if batches else self._cursor
+        if batches and batches[-1].state == "unknown":
+            raise Failure(f"job {self.job} was archived before all of its results were read", code="result_gone")
+        results = [result for batch in batches for result in batch.results if result.state != RETRIED]
+        return results, bool(batches) and batches[-1].final
+
+    def _steer(self, halt: Halt, view: Mapping[str, Any], results: Sequence[TaskResult]) -> None:
+        if self.halted_with is not None:
+            if not view["tasks"]["running"]:
+                self._tell("cancel")
+            return
+        for result in results:
+            if result.state == "cancelled":
+                continue
+            code = 0 if result.state == "succeeded" else as_exit_code(result.exit_code, result.signal)
+            self._failed += bool(code)
+            self._succeeded += not code
+            self.halted_with = halt.exit_code(
+                failed=self._failed, succeeded=self._succeeded, total=len(self.arguments), last_code=code
+            )
+            if self.halted_with is not None:
+                what = "running tasks are killed" if halt.now else "no further task starts"
+                self.session.narrate(f"halting, as task {self.job}.{result.task} {result.state}: {what}")
+                self._tell("cancel" if halt.now else "hold")
+                return
+        self._add(self.arguments[self.submitted : self.submitted + len(results)])
+
+    def _add(self, arguments: Sequence[str]) -> None:
+        if not arguments:
+            return
+        path = f"/v1/jobs/{self.job}"
+        try:
+            self.session.post(
+                f"{path}/tasks", {"arguments": payload_of(self.session, arguments), "count": len(arguments)}
+            )
+        except Rejected:
+            if self.session.get(path)["open"]:
+                raise
+            return  # somebody has cancelled or closed it
+        self.submitted += len(arguments)
+        if self.submitted == len(self.arguments):
+            self.session.post(f"{path}/close", {})
+
+    def _tell(self, action: str) -> None:
+        self.session.post(f"/v1/jobs/{action}", {"jobs": [self.job], "by": login_name()})
+
+    def _print_ended(self, *, is_over: bool) -> None:
+        if not self.keep_order:
+            due = list(self._unprinted)
+        elif is_over:
+            due = sorted(self._unprinted)
+        else:
+            due = []
+            while self._next_in_order in self._unprinted:
+                due.append(self._next_in_order)
+                self._next_in_order += 1
+        ran = [index for index in due if self._unprinted.pop(index)]
+        for task in self._views(ran if self.printer or self.log else []):
+            if task["state"] not in FINAL or (task["state"] == "cancelled" and task["started_at"] is None):
+                continue
+            printed_bytes = self.printer.print_rest(task) if self.printer else 0
+            # The log comes last and leaves out what was cut short, so that --resume loses nothing.
+            is_whole = task["state"] != "cancelled" and not (self.printer and task["index"] in self.printer.incomplete)
+            if self.log and is_whole:
+                self.log(task, printed_bytes)
+
+    def _views(self, indices: Sequence[int]) -> Iterator[Task]:
+        """Yields the tasks in the given order; neighbours are fetched together."""
+        for start in range(0, len(indices), _PAGE):
+            some = indices[start : start + _PAGE]
+            found: dict[int, Task] = {}
+            for index in sorted(some):
+                if index not in found:
+                    page = self.session.get(f"/v1/jobs/{self.job}/tasks", after=index - 1, limit=len(some))
+                    found |= {task["index"]: task for task in page["tasks"]}
+            yield from (found[index] for index in some)

@@ -1,0 +1,120 @@
+"""The arguments of `map` and `add`: input sources, and the rows that they combine to."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+from itertools import chain, cycle, islice, product
+from math import prod
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+
+from depalma.ctl.option_values import MAX_TASKS
+from depalma.model import saved_text
+
+#: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
+SEPARATORS = (":::", "::::", ":::+", "::::+")
+#: The arguments of one task: one from each source, or their columns.
+Row = tuple[str, ...]
+_NOTHING = "nothing to map over: no argument came, so nothing was submitted"
+
+
+class Source(NamedTuple):
+    """The words after one `:::`, or the lines of one file."""
+
+    values: list[str]
+    linked: bool = False
+
+
+def separator(words: Sequence[str]) -> int:
+    """Returns where the arguments begin; the number of words if they come on stdin."""
+    return next((at for at, word in enumerate(words) if word in SEPARATORS), len(words))
+
+
+def sources_of(words: Sequence[str], *, null: bool = False) -> list[Source]:
+    """Returns the sources of words that begin with a separator; stdin if there are none. Errors: click.UsageError."""
+    if not words and sys.stdin.isatty():
+        raise click.UsageError("no arguments: give them after ':::', or one a line on stdin")
+    sources: list[Source] = []
+    words = words or ("::::", "-")
+    while words:
+        end = 1 + separator(words[1:])
+        mark, given, words = words[0], list(words[1:end]), words[end:]
+        lists = [_read(name, null=null) for name in given] if mark.startswith("::::") and given else [given]
+        sources += [Source(values, mark.endswith("+")) for values in lists]
+    return sources
+
+
+def arguments_of(ctx: click.Context, words: Sequence[str], *, null: bool = False) -> list[str]:
+    """Returns the words after one `:::`, or the lines of all files after one `::::`. Errors: click.UsageError."""
+    if any(word in SEPARATORS for word in words[1:]):
+        raise click.UsageError("tasks of an open job have one argument each: give one ::: or ::::", ctx)
+    arguments = [value for source in sources_of(words, null=null) for value in source.values]
+    if not arguments:
+        raise click.UsageError(_NOTHING, ctx)
+    return arguments
+
+
+def rows_of(
+    sources: Sequence[Source], *, link: bool = False, colsep: re.Pattern[str] | None = None, skip_empty: bool = False
+) -> list[Row]:
+    """Returns all combinations of the sources; with `link`, their n-th values together. Errors: click.UsageError."""
+    if not all(source.values for source in sources):
+        raise click.UsageError(_NOTHING)
+    if link:
+        longest = max(len(source.values) for source in sources)
+        sources = [Source(list(islice(cycle(source.values), longest)), linked=True) for source in sources]
+    groups: list[list[list[str]]] = []
+    for source in sources:
+        if not (source.linked and groups):
+            groups.append([])
+        groups[-1].append(source.values)
+    tables = [list(zip(*group, strict=False)) for group in groups]
+    if (total := prod(map(len, tables))) > MAX_TASKS:
+        raise click.UsageError(f"the arguments make {total:,} tasks; allowed: {MAX_TASKS:,}")
+    rows = tables[0] if len(tables) == 1 else [tuple(chain(*parts)) for parts in product(*tables)]
+    if colsep is not None:
+        rows = [tuple((cell or "").strip(" \t\r\n") for value in row for cell in colsep.split(value)) for row in rows]
+    if skip_empty:
+        rows = [row for row in rows if "".join(row).strip()]
+    if not rows:
+        raise click.UsageError(_NOTHING)
+    return rows
+
+
+def parse_colsep(text: str) -> re.Pattern[str]:
+    """Returns the regular expression between columns. Errors: ValueError."""
+    if "[[:" in text:
+        raise ValueError(f"{text!r}: classes of POSIX are not supported; there are \\s, \\d and \\w")
+    try:
+        pattern = re.compile(text)
+    except re.error as error:
+        raise ValueError(f"{text!r} is not a regular expression: {error}") from None
+    if pattern.fullmatch(""):
+        raise ValueError(f"{text!r} is a regular expression that matches everywhere; a bar is written '\\|'")
+    return pattern
+
+
+def _read(name: str, *, null: bool) -> list[str]:
+    try:
+        data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+    except OSError as error:
+        raise click.UsageError(f"{name}: {error.strerror}") from error
+    if null:
+        return data.decode("utf-8", "surrogateescape").removesuffix("\0").split("\0") if data else []
+    where = "stdin" if name == "-" else name
+    try:
+        found = saved_text.lines(saved_text.decode(data, where, keep_bytes=True, latin_1=False))
+    except saved_text.BadText as error:
+        raise click.UsageError(f"{error} (a list of `find -print0` needs -0)") from error
+    # Bytes that are not UTF-8 are Latin-1 of an editor, or the very names of files, as `ls` lists them.
+    odd = [] if data.isascii() else [line for line in found if re.search("[\udc80-\udcff]", line)]
+    if odd and not any(map(os.path.lexists, odd)):
+        as_bytes, found = found, saved_text.lines(saved_text.decode(data, where, keep_bytes=True))
+        how = "its bytes are passed as they are" if found == as_bytes else "it is read as Latin-1"
+        click.echo(f"warning: {where}: line {as_bytes.index(odd[0]) + 1} is not UTF-8; {how}", err=True)
+    return found

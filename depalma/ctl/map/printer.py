@@ -1,0 +1,87 @@
+"""Prints what the tasks of a map write: when each has ended, or as it comes."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Mapping
+from typing import Any, BinaryIO
+
+from depalma.ctl.failures import Failure
+from depalma.ctl.follow_output import follow_attempt
+from depalma.ctl.session import CliSession
+from depalma.ctl.text_format import clean
+from depalma.errors import Rejected
+
+Task = Mapping[str, Any]
+
+
+class _Copy:
+    """One stream of one attempt, and how much of it is read."""
+
+    def __init__(self, sink: BinaryIO, tag: bytes, whole_lines: bool) -> None:
+        self.offset = 0
+        self._sink, self._tag, self._whole_lines = sink, tag, whole_lines
+        self._unfinished = b""
+        self._last = b"\n"
+
+    def write(self, data: bytes, *, is_end: bool = False) -> None:
+        self.offset += len(data)
+        data = self._unfinished + data
+        end = data.rfind(b"\n") + 1 if self._whole_lines and not is_end else len(data)
+        data, self._unfinished = data[:end], data[end:]
+        if self._tag and data:
+            tagged = re.sub(rb"(?s)\n(?=.)|\r(?=[^\n])", lambda match: match[0] + self._tag, self._last + data)
+            data, self._last = tagged[1:], data[-1:]
+        self._sink.write(data)
+        self._sink.flush()
+
+
+class Printer:
+    """Copies the tasks' stdout and stderr to ours. `tag_of` gives the text before the lines of a task, by its index."""
+
+    def __init__(self, session: CliSession, tag_of: Callable[[int], str], *, live: bool, whole_lines: bool) -> None:
+        self.live = live  #: also of tasks that still run
+        self.incomplete: set[int] = set()  #: tasks of whose output something could not be had
+        self._session, self._tag_of, self._whole_lines = session, tag_of, whole_lines
+        self._begun: dict[int, tuple[int, dict[str, _Copy]]] = {}  #: attempt and streams, by task
+
+    def print_new(self, task: Task) -> None:
+        """Prints what a running task has written since the last call."""
+        for stream, copy in self._copies(task).items():
+            path = f"/v1/tasks/{task['id']}/logs"
+            answer = self._session.ask(path, raw=True, stream=stream, attempt=task["attempt"], offset=copy.offset)
+            if answer.status < 400 and "depalma-note" not in answer.headers:  # else told when the task has ended
+                copy.write(answer.body)
+
+    def print_rest(self, task: Task) -> int:
+        """Prints what is left of a task that has ended; returns the bytes of its stdout."""
+
+        def missing(text: str) -> None:
+            self.incomplete.add(task["index"])
+            self._session.warn(clean(text))
+
+        copies = self._copies(task)
+        self._finish(task, missing)
+        return copies["stdout"].offset
+
+    def _finish(self, task: Task, missing: Callable[[str], None]) -> None:
+        attempt, copies = self._begun.pop(task["index"])
+        for stream, copy in copies.items():
+            try:
+                for chunk in follow_attempt(self._session, task["id"], stream, attempt, missing, copy.offset):
+                    copy.write(chunk.data)
+            except (Failure, Rejected) as error:
+                missing(str(error))
+            copy.write(b"", is_end=True)
+
+    def _copies(self, task: Task) -> dict[str, _Copy]:
+        index = task["index"]
+        if index in self._begun and self._begun[index][0] != task["attempt"]:
+            self._finish(task, lambda text: self._session.warn(clean(text)))
+        if index not in self._begun:
+            tag = self._tag_of(index).encode("utf-8", "surrogateescape")
+            sinks = {"stdout": sys.stdout.buffer, "stderr": sys.stderr.buffer}
+            copies = {stream: _Copy(sink, tag, self._whole_lines) for stream, sink in sinks.items()}
+            self._begun[index] = task["attempt"], copies
+        return self._begun[index][1]

@@ -1,0 +1,197 @@
+"""The command of `map` and its replacement strings: `{}`, `{.}`, `{2/}`, `{#}`.
+
+A host knows one argument a task, and puts it in for `{}`. Where that is not enough, the argument is a list of quoted
+assignments (`_1=a.txt _1_noext=a`), and the command a shell line with these variables. No value is ever pasted into a
+shell line, so none can break out of its quotes.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Callable, Sequence
+
+import click
+
+from depalma.ctl.map.inputs import Row
+from depalma.ctl.text_format import count
+from depalma.model.jobs import JOB_SLOT
+
+#: `${1}` and `${#}` are the shell's.
+REPLACEMENT = re.compile(r"\{\}|(?<!\$)\{(?:[#%]|(?P<position>-?[1-9][0-9]{0,5})?(?P<part>\.|//|/\.|/)?)\}")
+#: Perl expressions, and the strings of parallel's --plus.
+_UNSUPPORTED = re.compile(
+    r"(?<!\$)\{(?:=.*?=|-?[0-9]*(?:\+/|\+\.+|/?\.\.+|:-[^{}]*|[#%]{1,2}[^{}\s]+|/[^{}\s/]+/[^{}\s]*|\^\^?)"
+    r"|0[#%]|choose_k|uniq)\}",
+    re.DOTALL,
+)
+_SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
+_AS_THEY_ARE = "with --literal-braces, only {} is replaced"
+
+
+def _without_extension(value: str) -> str:
+    return re.sub(r"\.[^/.]*\Z", "", value)
+
+
+def _folder(value: str) -> str:
+    return posixpath.dirname(value.rstrip("/")).rstrip("/") or ("/" if value.startswith("/") else ".")
+
+
+#: The end of a variable's name and how its value is made, by what stands in the braces.
+_PARTS: dict[str | None, tuple[str, Callable[[str], str]]] = {
+    None: ("", str),
+    ".": ("_noext", _without_extension),
+    "/": ("_base", posixpath.basename),
+    "//": ("_dir", _folder),
+    "/.": ("_stem", lambda value: _without_extension(posixpath.basename(value))),
+}
+
+
+class Template:
+    """A command for rows of `fewest` to `most` columns. Errors: click.UsageError for what it cannot replace."""
+
+    def __init__(self, words: Sequence[str], fewest: int = 1, most: int = 1, *, literal_braces: bool = False) -> None:
+        self._fewest, self._most = fewest, most
+        self._literal_braces = literal_braces
+        self._is_shell_line = len(words) == 1 and bool(_SHELL_CHARACTERS.search(words[0]))
+        if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
+            raise click.UsageError(
+                f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})"
+            )
+        if not any(map(self._replacements, words)):
+            words = [words[0] + " {}"] if self._is_shell_line else [*words, "{}"]
+        self._words = list(words)
+        self._used = [match for word in words for match in self._replacements(word)]
+        #: Whether a task's argument is its one value as it is.
+        self.is_plain = most == 1 and all(match[0] == "{}" for match in self._used)
+
+    def argv(self) -> list[str]:
+        """Returns the command of the job."""
+        if self.is_plain and not self._is_shell_line:
+            return self._words
+        line = self._line(self._reference)
+        if not self.is_plain:
+            line = f'eval "$1"; {"" if self._is_shell_line else "exec "}{line}'
+        return ["/bin/sh", "-c", line, "sh", "{}"]
+
+    def argument(self, row: Row, number: int) -> str:
+        """Returns the argument of the task for a row; `number` counts rows from 1."""
+        if self.is_plain:
+            return row[0]
+        variables = {f"_{place}": value for place, value in enumerate(row, 1)}  # all: failures are told by them
+        for match in self._used:
+            variables |= _values(match, row, number)
+        return " ".join(f"{name}={shlex.quote(value)}" for name, value in variables.items())
+
+    def shown(self, row: Row, number: int) -> str:
+        """Returns a shell line that does what the task does."""
+
+        def quoted(match: re.Match[str], quote: str) -> str:
+            if match[0] == "{%}":
+                return self._reference(match, quote)
+            values = _values(match, row, number).values()
+            if quote == "'":
+                return " ".join(values).replace("'", "'\"'\"'")
+            return re.sub(r'([$`"\\])', r"\\\1", " ".join(values)) if quote else shlex.join(values)
+
+        return self._line(quoted)
+
+    def _replacements(self, word: str) -> list[re.Match[str]]:
+        found = []
+        for match in REPLACEMENT.finditer(word):
+            if self._literal_braces and match[0] != "{}":
+                continue
+            if abs(int(match["position"] or 0)) <= self._most:
+                found.append(match)
+            elif not word.endswith(("]", ")", r"\d", r"\w", r"\s"), 0, match.start()):  # else a count: [0-9]{4}
+                raise click.UsageError(
+                    f"{match[0]}: the input has only {count(self._most, 'column')}; see --colsep ({_AS_THEY_ARE})"
+                )
+        return found
+
+    def _reference(self, match: re.Match[str], quote: str) -> str:
+        """Returns the variables for a replacement string, quoted as their place needs."""
+        if match[0] == "{%}":
+            names = [f"{JOB_SLOT}:?needs a newer agent"]
+        else:
+            names = ["1"] if self.is_plain else list(_values(match, ("",) * self._most, 0))
+        references = ["$1" if name == "1" else f"${{{name}}}" for name in names]
+        if quote:
+            return f"'\"{' '.join(references)}\"'" if quote == "'" else " ".join(references)
+        if self._fewest < self._most and match[0] != "{%}":  # a column that a row lacks is no word, not an empty one
+            return " ".join(f'${{{name}+"${name}"}}' for name in names)
+        return " ".join(f'"{reference}"' for reference in references)
+
+    def _line(self, replace: Callable[[re.Match[str], str], str]) -> str:
+        lines = []
+        for word in self._words:
+            literal = _ShellText() if self._is_shell_line else _PlainWord()
+            line, position = "", 0
+            for match in self._replacements(word):
+                line += literal.before_value(word[position : match.start()]) + replace(match, literal.quote)
+                position = match.end()
+            rest = word[position:]
+            lines.append(line + (rest if self._is_shell_line else literal.before_value(rest)) if word else "''")
+        return " ".join(lines)
+
+
+def filled(text: str, row: Row, number: int) -> str:
+    """Returns a text that is no command with its replacement strings replaced."""
+    return REPLACEMENT.sub(lambda match: " ".join(_values(match, row, number).values()), text)
+
+
+def _values(match: re.Match[str], row: Row, number: int) -> dict[str, str]:
+    """Returns what a replacement string stands for, by the names of the variables."""
+    if match[0] in ("{#}", "{%}"):
+        return {"_seq": str(number)} if match[0] == "{#}" else {}
+    ending, make = _PARTS[match["part"]]
+    places = [int(match["position"])] if match["position"] else range(1, len(row) + 1)
+    return {
+        f"_{place}{ending}".replace("-", "last"): make(row[place - (place > 0)])
+        for place in places
+        if abs(place) <= len(row)
+    }
+
+
+class _PlainWord:
+    """The text around the values in a word that no shell is to interpret."""
+
+    quote = ""
+
+    def before_value(self, text: str) -> str:
+        return shlex.quote(text) if text else ""
+
+
+class _ShellText:
+    """The text around the values in a shell line; follows which quotes are open."""
+
+    def __init__(self) -> None:
+        self._open = [""]
+
+    @property
+    def quote(self) -> str:
+        """The quote that is open; arithmetic counts as `"`, as it takes no quotes within."""
+        return {"'": "'", '"': '"', "((": '"'}.get(self._open[-1], "")
+
+    def before_value(self, text: str) -> str:
+        position = 0
+        while position < len(text):
+            sign, inner = text[position], self._open[-1]
+            if sign == (")" if inner.startswith("(") else inner):
+                self._open.pop()
+            elif inner == "'":
+                pass
+            elif sign in "\\$" and position == len(text) - 1:  # it would act on the variable
+                return text[:-1] + ("\\" + sign if self.quote or sign == "$" else "")
+            elif sign == "\\":
+                position += 1
+            elif text.startswith("$(", position):
+                self._open.append("((" if text.startswith("$((", position) else "(")
+                position += 1
+            elif sign == "`" or (sign in "'\"(" and inner != '"'):
+                self._open.append("((" if (sign, inner) == ("(", "((") else sign)
+            elif sign == "#" and not self.quote and text[:position][-1:].isspace() and "\n" in text[position:]:
+                position = text.index("\n", position)
+            position += 1
+        return text

@@ -1,0 +1,143 @@
+"""`map` without a cluster: its commands against those of GNU parallel, and what it refuses."""
+
+from __future__ import annotations
+
+import random
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from depalma.ctl.main import cli
+from depalma.ctl.map import joblog
+from depalma.ctl.map.command import map_command
+from depalma.ctl.map.halt import parse_halt
+from depalma.ctl.map.template import Template
+from tests.unit.test_saved_files import WAYS
+
+
+@pytest.fixture(autouse=True)
+def lists(own_environment, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PARALLEL_HOME", str(tmp_path))
+    Path("ab").write_text("a\nb\n")
+    Path("table").write_text("x.y , 1,\n\nz\n")
+    Path("null").write_text("a\nb\0c d\0")
+
+
+def dry_run(line, stdin=None):
+    return CliRunner().invoke(cli, ["map", "--dry-run", *shlex.split(line)], input=stdin)
+
+
+@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
+@pytest.mark.parametrize(
+    "line",
+    [
+        "'e {} {.} {/} {//} {/.} {#}' ::: a.b/c.tar.gz a.b/c .rc a/ / //a a//b x. '' \"it's $x\"",
+        "e {2/.} {-1} x{1.}y {} {.} ::: a.b c ::: d/e.f g :::+ 1 2 3",
+        "-a ab e ::: 1 2",
+        "e :::: ab ::: 1 2 ::::+ ab",
+        "e {2} {1} :::: ab ab",
+        "--link e ::: 1 2 3 :::: ab",
+        "-r --colsep , e {1.} {2} {} :::: table",
+        "-0 e :::: null",
+    ],
+)
+def test_the_commands_are_those_of_parallel(line):
+    theirs = subprocess.check_output(["parallel", "-k", "--dry-run", *shlex.split(line)], text=True)
+    assert shlex.split(dry_run(line).stdout) == shlex.split(theirs) != []
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["printf '%s|' {1} \"<{2}>\" '[{-1}]' $(({#} * (1 + {#})))"], "{0}|<{1}>|[{1}]|56|"),
+        (['printf \'%s|\' "$(printf \'%s.\' {1} "{2}")" \\{1} "${}"'], "{0}.{1}.|{0}|${0} {1}|"),
+        (["f() { printf '%s|' {}; } # it's\nf; printf %s {2}"], "{0}|{1}|{1}"),
+        (["printf", "%s|", "$x {2};", "", "{}"], "$x {1};||{0}|{1}|"),
+    ],
+)
+def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
+    chance, template = random.Random(4), Template(words, 1, 2)
+    for _ in range(15):
+        row = tuple("".join(chance.choices([*"a '\"\\$`;*\n)", "{}", "$(id)"], k=chance.randrange(8))) for _ in "12")
+        argv = [word.replace("{}", template.argument(row, 7)) for word in template.argv()]
+        for command in (argv, ["sh", "-c", template.shown(row, 7)]):
+            assert subprocess.check_output(command, text=True) == expected.format(*row), command
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("'e {= s/a/b/ =}' ::: a", "Perl expressions"),
+        ("e {+.} ::: a", "--plus"),
+        ("e {2} ::: a", "{2}: the input has only 1"),
+        ("--pipe e", "no such option"),
+        ("e {} '>' {.}.out ::: a", "'>' is ambiguous"),
+        ("--stdout {.}.out e ::: a", "in the command only"),
+        ("--colsep '|' e ::: a", "matches everywhere"),
+        ("--resume e ::: a", "need --joblog"),
+        ("--resume --joblog ab e ::: a", "not a joblog"),
+        ("--halt now e ::: a", "allowed: never"),
+        ("--open e {.} ::: a", "with --open"),
+        ("e :::: null", "needs -0"),
+        ("e" + " :::: ab" * 30, "1,073,741,824 tasks"),
+        ("--tag grep no-such-program ::: a", "--tag=grep"),
+    ],
+)
+def test_refused(line, said):
+    result = dry_run(line)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert said in result.stderr
+
+
+def test_what_scripts_rely_on():
+    assert dry_run("e :::: ab ab").stdout == "e a\ne b\ne a\ne b\n"
+    assert dry_run("'e [0-9]{4} ${1%.*} ${#} {a,b}' ::: x").stdout == "e [0-9]{4} ${1%.*} ${#} {a,b} x\n"
+    assert dry_run("--literal-braces 'e .{3} {.}' ::: x").stdout == "e .{3} {.} x\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "tags", "tags_lines"),
+    [
+        ("--tag exp1 ./run {}", ("exp1",), False),
+        ("--tag test 'render {}'", ("test",), False),
+        ("--tag test -j 2 cat {} --tag", ("test",), False),
+        ("--tag test -- render", ("test",), False),
+        ("--tag 'echo {}'", (), True),
+        ("-kj 2 --tag echo x-{}", (), True),
+        ("--tag wc -l", (), True),
+        ("--tag a --tag echo", ("a",), True),
+        ("--tag -k render", (), True),
+    ],
+)
+def test_the_two_meanings_of_tag(line, tags, tags_lines):
+    params = map_command.make_context("map", [*shlex.split(line), ":::", "a"]).params
+    assert (params["tags"], params["tag_lines"]) == (tags, tags_lines)
+
+
+def test_a_list_however_it_is_saved():
+    for way, save in WAYS.items():
+        assert dry_run("e", save("b.txt\ngrün\n")).stdout == "e b.txt\ne 'grün'\n", way
+    Path("gr\udcfcn").touch()
+    assert dry_run("e", b"gr\xfcn\n").stdout_bytes == b"e 'gr\xfcn'\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [("2", 9), ("now,fail=2", 2), ("now,fail=3", None), ("25%", 25), ("soon,success=1", 0), ("now,done=3", 2)],
+)
+def test_halt(text, code):
+    assert parse_halt(text).exit_code(failed=2, succeeded=1, total=8, last_code=9) == code
+
+
+def test_a_joblog_that_a_crash_cut_short():
+    task = {"state": "lost", "host": "h1", "exit_code": None, "signal": None, "started_at": None, "finished_at": 1.0}
+    with joblog.opened("log", append=True) as log:
+        log.write(joblog.line(1, task, "a\nb", 0) + joblog.line(2, task, "c", 0)[:9])
+    with joblog.opened("log", append=True) as log:
+        log.write(joblog.line(3, task | {"state": "succeeded"}, "d", 0))
+    assert joblog.outcomes("log") == {1: False, 3: True}
