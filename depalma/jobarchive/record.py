@@ -148,6 +148,7 @@ def _joined(done: CompletionsRecord, part: CompletionsRecord) -> CompletionsReco
         finished=done.finished + part.finished,
         outcomes=done.outcomes + part.outcomes,
         table=done.table + part.table,
+        usage=done.usage + part.usage,
     )
 
 

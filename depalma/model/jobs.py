@@ -172,6 +172,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     error_code: str = ""  #: what ended it, for programs: one of ERROR_CODES, or empty
     outputs: Payload | None = None  #: an archive of the files that it was asked for
     tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
+    usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files could not be had.

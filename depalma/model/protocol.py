@@ -107,6 +107,8 @@ class Output(Frame, frozen=True, tag="output"):
     size_bytes: int
     ended: bool
     error: str = ""
+    hits: tuple[tuple[int, str], ...] | None = None  #: of a search, instead of `data`: lines and their offsets
+    searched_to: int = 0
 
 
 class OwnerReport(Frame, frozen=True, tag="owner"):
@@ -258,6 +260,8 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
     stream: str  #: stdout or stderr
     offset: int
     limit_bytes: int
+    #: text, whether its case counts, and most lines to find; older agents overlook it and answer with `data`
+    search: tuple[bytes, bool, int] | None = None
 
 
 class OpenExec(Frame, frozen=True, tag="visit_open"):

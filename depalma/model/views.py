@@ -75,6 +75,8 @@ class TaskView(Struct, frozen=True, kw_only=True):
     gpus: tuple[int, ...] = ()  #: those that it has while it is on a host
     gpu_share: float = 0.0  #: its part of that GPU, which others may share; 0 = it has them to itself
     alternative: int = 0  #: as which of its alternatives it runs or ran; 0 = as its job says first
+    cpu_s: float | None = None  #: processor time of its final attempt; None = not measured
+    peak_memory_bytes: int | None = None
 
 
 class HostView(Struct, frozen=True, kw_only=True):

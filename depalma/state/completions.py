@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from itertools import compress
 from sys import intern
 from typing import overload
 
@@ -75,9 +76,21 @@ class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
     bulk_count: int
     bulk_time: float
     tails: list[OutputTail | None] = []  #: of these rows; empty = none of the job's has one
+    usage: bytes = b""  #: of these rows, up to the job's last one that was measured
+
+
+class Columns(Struct, frozen=True, gc=False):
+    """A copy of some rows whose records count."""
+
+    tasks: Sequence[int]
+    started: Sequence[float]  #: NaN = unknown
+    finished: Sequence[float]
+    cpu_s: Sequence[float]  #: negative = not measured, as all rows beyond its end
+    peak_memory_bytes: Sequence[float]
 
 
 _NAN = float("nan")
+_MOST_USAGE = 1e18
 
 
 class Completions(Sequence[int]):
@@ -88,7 +101,7 @@ class Completions(Sequence[int]):
 
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
-        "_table", "_tails", "_tasks", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
+        "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -99,6 +112,7 @@ class Completions(Sequence[int]):
         self._outcomes = array("I")  #: position in the table
         self._results: list[Payload | None] = []
         self._tails: list[OutputTail | None] = []  #: as long as the columns once there is one; until then empty
+        self._usage: array[float] | None = None  #: two numbers a row, up to the last row that was measured
         self._table: list[SharedOutcome] = []
         self._outcome_ids: dict[OutcomeKey, int] = {}
         self._ordinals = array("I")  #: by position of the task: 1 + its place in the columns, 0 = not there
@@ -180,6 +194,21 @@ class Completions(Sequence[int]):
             self._tails.append(shared(tail))
         self._set_ordinal(index - self._first, len(self._tasks))
 
+    def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:
+        """Notes what the task that was added last has used; figures that cannot be true are left out."""
+        if 0 <= cpu_s < _MOST_USAGE and 0 <= peak_memory_bytes < _MOST_USAGE:
+            self._padded_usage(len(self._tasks) - 1).extend((cpu_s, peak_memory_bytes))
+
+    def usage_of(self, index: int) -> tuple[float, int] | None:
+        """Returns processor seconds and peak memory of a finished task, to seven digits; None if not measured."""
+        usage, position = self._usage, index - self._first
+        if usage is None or position >= len(self._ordinals):
+            return None
+        place = 2 * (self._ordinals[position] - 1)
+        if not 0 <= place < len(usage) or usage[place] < 0:
+            return None
+        return round(usage[place], 4), int(usage[place + 1])
+
     def add_range(self, first: int, count: int, at: float) -> None:
         """Appends `count` tasks from index `first` on as cancelled in the queue. At most once a job."""
         if count and self.bulk_count:
@@ -234,6 +263,15 @@ class Completions(Sequence[int]):
     def rows(self) -> int:
         """Returns how many records there are in the columns, those that count no more included."""
         return len(self._tasks)
+
+    def columns(self, start: int, stop: int) -> Columns:
+        """Returns those of these rows that count, for sums over many tasks."""
+        part, usage = slice(start, stop), (self._usage or array("f"))[2 * start : 2 * stop]
+        tasks, figures = self._tasks[part], (self._started[part], self._finished[part], usage[::2], usage[1::2])
+        if not self._withdrawn:
+            return Columns(tasks, *figures)
+        counts = [self._ordinals[index - self._first] == row for row, index in enumerate(tasks, start + 1)]
+        return Columns(list(compress(tasks, counts)), *(list(compress(column, counts)) for column in figures))
 
     def attempts(self, start: int, stop: int) -> Iterator[tuple[int, SharedOutcome, float, float]]:
         """Yields task, outcome, begin (NaN if unknown) and end of the final attempts in these rows that count."""
@@ -295,6 +333,7 @@ class Completions(Sequence[int]):
                 self.bulk_count,
                 self.bulk_time,
                 self._tails[part],
+                _little(self._usage[2 * start : 2 * (start + size)]) if self._usage else b"",
             )
 
     def extend(self, record: CompletionsRecord, seen: dict[Payload, Payload]) -> None:
@@ -305,6 +344,7 @@ class Completions(Sequence[int]):
             (self._started, record.started),
             (self._finished, record.finished),
             (self._outcomes, record.outcomes),
+            *([(self._padded_usage(place), record.usage)] if record.usage else ()),
         ):
             if sys.byteorder == "big":
                 swapped = array(column.typecode, data)
@@ -327,6 +367,12 @@ class Completions(Sequence[int]):
             self._outcome_ids[key] = len(self._table)
         self._table.append(outcome)
         return len(self._table) - 1
+
+    def _padded_usage(self, rows: int) -> array[float]:
+        if self._usage is None:
+            self._usage = array("f")
+        self._usage += array("f", [-1.0]) * (2 * rows - len(self._usage))
+        return self._usage
 
     def _pad_tails(self, count: int) -> None:
         missing = count - len(self._tails)

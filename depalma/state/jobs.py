@@ -433,6 +433,8 @@ class Job:
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)
+        if report.usage is not None:
+            done.add_usage(*report.usage)
         if self.started_at is None:
             self.started_at = attempt.assigned_at if started is None else started
         if code != SUCCEEDED:

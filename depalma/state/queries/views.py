@@ -158,6 +158,7 @@ def _final_view(
     state: ClusterState, job: Job, index: int, record: FinishedTask, history: AttemptHistory | None
 ) -> TaskView:
     last = None
+    cpu_s, peak_memory_bytes = job.done.usage_of(index) or (None, None)
     if record.host:
         last = AttemptView(
             number=record.attempt,
@@ -186,6 +187,8 @@ def _final_view(
         error_code=record.error_code,
         outputs=record.outputs,
         alternative=record.alternative,
+        cpu_s=cpu_s,
+        peak_memory_bytes=peak_memory_bytes,
     )
 
 
