@@ -304,7 +304,7 @@ class Agent:
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
             ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
             ev.StartWorker: lambda a: self._runner.start_worker(
-                a.worker, a.code_index, self._code_reconciler.sync.folder.digest(a.code_index)
+                a.worker, a.key, self._code_reconciler.sync.folder.digest(a.key.code_index)
             ),
             ev.SendTasks: lambda a: self._runner.send_tasks(a.worker, self._output_retention.noted(a.attempts)),
             ev.Recall: lambda a: self._runner.recall(a.executor),

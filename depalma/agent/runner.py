@@ -24,6 +24,7 @@ from depalma.agent.core.events import (
     WorkerReady,
     WorkersOutdated,
 )
+from depalma.agent.core.worker_key import WorkerKey, environment_of
 from depalma.agent.files.agent_folder import OutputFiles, empty_folder
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
@@ -151,7 +152,7 @@ class Runner:
         They replace those of the job: whoever submits from within a task may pass on all of that task's environment.
         """
         return {
-            **job.spec.env,
+            **environment_of(job.spec),
             "DEPALMA_JOB_ID": str(job.id),
             "DEPALMA_CPUS": f"{job.spec.cpus:g}",
             "DEPALMA_CODE_INDEX": str(job.code_index),
@@ -264,9 +265,9 @@ class Runner:
 
     # ------------------------------------------------------------ workers
 
-    def start_worker(self, number: int, code_index: int, code_digest: str) -> None:
+    def start_worker(self, number: int, worker_key: WorkerKey, code_digest: str) -> None:
         """Starts a worker process."""
-        handle = self.workers[number] = WorkerHandle(number, code_index, code_digest)
+        handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
         self.tell_environment(None)
         handle.key = self._new_key(handle)
         # After a cut-off the numbers begin again.
@@ -279,11 +280,11 @@ class Runner:
         spool = f">{self.root}/spool/w{handle.number}"
         program = [worker_program.__file__, str(self.root), str(handle.number)]
         fd, files = handle.descriptor_for_child(), (f"{spool}.out", f"{spool}.err")
-        self._spawn_python(handle.key, program, handle.code_index, files, -1, fd)
+        self._spawn_python(handle.key, program, handle.worker_key, files, -1, fd)
 
-    def _replace_workers_without(self, code_index: int, modules: list[str]) -> None:
+    def _replace_workers_without(self, server_key: WorkerKey, modules: list[str]) -> None:
         """Has the workers replaced that would still have to import these modules."""
-        handles = [handle for handle in self.workers.values() if handle.code_index == code_index]
+        handles = [handle for handle in self.workers.values() if handle.worker_key.of_fork_server == server_key]
         outdated = {handle.number for handle in handles if handle.ready and not handle.imported.issuperset(modules)}
         if outdated:
             self.emit(WorkersOutdated(frozenset(outdated)))
@@ -291,11 +292,12 @@ class Runner:
     def _start_fork_server(self, server: ForkServerClient) -> None:
         server.key = self._new_key(server)
         program, fd = [forkserver.__file__, str(self.root)], os.dup(server.far.fileno())
-        self._spawn_python(server.key, program, server.code_index, ("", ""), FORK_SERVER, fd)
+        self._spawn_python(server.key, program, server.worker_key, ("", ""), FORK_SERVER, fd)
 
     def _spawn_python(
-        self, key: int, program: list[str], code_index: int, files: tuple[str, str], slot: int, fd: int
+        self, key: int, program: list[str], worker_key: WorkerKey, files: tuple[str, str], slot: int, fd: int
     ) -> None:
+        code_index = worker_key.code_index
         environment = self.environment_of(code_index)
         python = f"{environment}/bin/python" if environment is not None else sys.executable
         given = (python, *program, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
@@ -409,7 +411,7 @@ class Runner:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
             self.stop_worker(handle.number, 0.0)
         for libraries, own in handle.take_imports():
-            self.fork_servers.learn(handle.code_index, libraries, own)
+            self.fork_servers.learn(handle.worker_key.of_fork_server, libraries, own)
         return reports
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:

@@ -150,7 +150,7 @@ class CodeReconciler:
 
     def _in_use(self) -> frozenset[int]:
         used = {attempt.job.code_index for attempt in self._core.attempts.values()}
-        used |= {worker.code_index for worker in self._core.executors.by_id.values() if worker.is_worker}
+        used |= {worker.key.code_index for worker in self._core.executors.by_id.values() if worker.key}
         return frozenset(index for index in used | {self.sync.folder.index} if index > 0)
 
     async def _evict_environments(self) -> None:

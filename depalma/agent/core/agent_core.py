@@ -16,6 +16,7 @@ import msgspec
 from depalma.agent.core import events as ev
 from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
+from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.supervisor.messages import STUCK
 from depalma.model import AttemptRef, HostFacts, Payload, Report
 from depalma.model.output_tail import not_kept
@@ -46,7 +47,7 @@ GIVE_BACK_AFTER_S = 2.0
 STALLED_AFTER_S = 0.1
 #: A worker that is not ready by then is replaced.
 START_WITHIN_S = 60.0
-#: After so many workers of one code index have died before they were ready, one of its tasks fails.
+#: After so many workers of one key have died before they were ready, one of its tasks fails.
 START_FAILURES = 3
 #: Why an executor is suspended: by the owner of the machine, or with the job of its task.
 OWNER, JOB = "owner", "job"
@@ -86,7 +87,7 @@ class AgentCore:
         self._trees: dict[int, str] = {0: ""}
         self._hello_s = 0.0
         self._heartbeats: dict[int, float] = {}  #: when each unanswered one was sent
-        self._start_failures: dict[int, int] = {}
+        self._start_failures: dict[WorkerKey | None, int] = {}
         self._dropped: list[LocalAttempt] = []  #: ended while they waited; still in the queue
         self._suspended_heads: dict[int, AttemptRef] = {}  #: by executor: the task that is suspended with its job
         self._handlers: dict[type, Callable[[Any, float], None]] = {
@@ -432,7 +433,8 @@ class AgentCore:
 
     def _on_code_repaired(self, event: ev.CodeRepaired, now: float) -> None:
         self._actions.append(ev.EndForkServers(event.indices))
-        self._replace(worker for worker in self.executors.by_id.values() if worker.code_index in event.indices)
+        executors = self.executors.by_id.values()
+        self._replace(worker for worker in executors if worker.key and worker.key.code_index in event.indices)
 
     def _on_workers_outdated(self, event: ev.WorkersOutdated, now: float) -> None:
         self._replace(worker for worker in self.executors.by_id.values() if worker.id in event.workers)
@@ -460,7 +462,7 @@ class AgentCore:
             for attempt in executor.queue:  # as many as there is room for, until one has ended
                 room = len(executor.queue) - len(event.attempts)
                 attempt.job.prefetch = max(1, min(attempt.job.prefetch, room))
-        self._take_back(executor, event.attempts, now)
+        self._take_back(executor, event.attempts)
         for attempt in executor.queue:
             if attempt.forced_outcome == "returned":
                 attempt.forced_outcome = ""  # too late: it has started
@@ -473,11 +475,11 @@ class AgentCore:
                 self._actions.append(ev.StopCommand(last.ref, last.grace_s))
         self._finish_event(now)
 
-    def _take_back(self, executor: SlotExecutor, refs: tuple[AttemptRef, ...], now: float) -> None:
+    def _take_back(self, executor: SlotExecutor, refs: tuple[AttemptRef, ...]) -> None:
         """Puts attempts that have not started back into the queue; those that were told to end do so here."""
         unstarted = set(refs)
         back = [attempt for attempt in executor.queue if attempt.ref in unstarted]
-        self.executors.take_back(executor, back, now)
+        self.executors.take_back(executor, back)
         for attempt in back:
             if attempt.forced_outcome:
                 self._report_unstarted(attempt, attempt.forced_outcome, attempt.reason)
@@ -490,13 +492,13 @@ class AgentCore:
         if worker is not None and not worker.ready:
             worker.ready = True
             worker.head_since_s = now  # what waited for it starts now
-            self._start_failures.pop(worker.code_index, None)
+            self._start_failures.pop(worker.key, None)
 
     def _on_worker_ended(self, event: ev.WorkerEnded, now: float) -> None:
         worker = self.executors.by_id.get(event.worker)
         if worker is None:
             return
-        self._take_back(worker, event.unread, now)
+        self._take_back(worker, event.unread)
         self.executors.remove_worker(worker.id)
         tail = event.tail
         for attempt in worker.queue:
@@ -526,12 +528,12 @@ class AgentCore:
 
     def _count_start_failure(self, worker: SlotExecutor, reason: str) -> None:
         """Fails one task if workers of its code cannot even start: otherwise they would be started for ever."""
-        failures = self._start_failures.get(worker.code_index, 0) + 1
-        self._start_failures[worker.code_index] = failures
+        failures = self._start_failures.get(worker.key, 0) + 1
+        self._start_failures[worker.key] = failures
         if failures < START_FAILURES:
             return
         for attempt in self.executors.waiting:
-            if attempt.job.is_function and attempt.job.code_index == worker.code_index:
+            if attempt.worker_key == worker.key:
                 self._dropped.append(attempt)
                 self._report_unstarted(attempt, "failed", f"no worker process could be started: {reason}")
                 break

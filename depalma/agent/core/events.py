@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from depalma.agent.core.worker_key import WorkerKey, worker_key
 from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
 from depalma.model.code_tree import CodeEntry
 from depalma.model.jobs import spec_as
@@ -210,7 +211,7 @@ class LocalJob:
 
     __slots__ = (
         "alternatives", "attempt_count", "average_s", "code_index", "id", "is_function", "key", "needs", "prefetch",
-        "problem", "spec", "template", "weight",
+        "problem", "spec", "template", "weight", "worker_key",
     )  # fmt: skip
 
     def __init__(self, template: JobTemplate, needs: tuple[str, ...], problem: str) -> None:
@@ -221,6 +222,7 @@ class LocalJob:
         self.spec: JobSpec = template.spec
         self.is_function = template.spec.kind == "function"
         self.code_index: int = max(0, template.code_index)
+        self.worker_key = worker_key(self.spec, self.code_index) if self.is_function else None
         self.needs = needs  #: blobs and trees that every attempt waits for
         self.problem = problem  #: why this host cannot run it; empty = it can
         self.average_s = -1.0  #: how long its tasks take; negative = not known yet
@@ -250,13 +252,14 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "assigned_s", "executor", "forced_outcome", "grace_s", "job", "missing_needs",
-        "reason", "ref", "state",
+        "reason", "ref", "state", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
         self.ref = ref
         self.job = job
         self.argument = argument
+        self.worker_key = job.worker_key  #: None = it is a command
         self.assigned_s = assigned_s
         self.state = "preparing"  #: preparing, waiting, sent (to an executor), uploading
         self.missing_needs = 0
@@ -287,10 +290,10 @@ class StopCommand(Action, frozen=True):
 
 
 class StartWorker(Action, frozen=True):
-    """Start a worker process that serves one code index."""
+    """Start a worker process that runs the tasks of one key."""
 
     worker: int
-    code_index: int
+    key: WorkerKey
 
 
 class SendTasks(Action, frozen=True):

@@ -12,31 +12,29 @@ from collections.abc import Iterable
 from itertools import count
 
 from depalma.agent.core.events import AnyAction, Launch, LocalAttempt, LocalJob, SendTasks, StartWorker, StopWorker
+from depalma.agent.core.worker_key import WorkerKey
 
 #: Work handed ahead to an executor, in seconds and in tasks.
 AHEAD_S = 0.05
 AHEAD_TASKS = 32
-#: In place of a code index: the executor runs commands, of any code.
-COMMANDS = -1
 
 
 class SlotExecutor:
     """One worker process, or the commands of one slot."""
 
     __slots__ = (
-        "code_index", "head_since_s", "id", "idle_since_s", "outdated", "queue", "ready", "recalling", "slot",
+        "head_since_s", "id", "key", "outdated", "queue", "ready", "recalling", "slot",
         "start_timed_out", "stopping", "suspended", "suspended_since_s", "weight",
     )  # fmt: skip
 
-    def __init__(self, number: int, code_index: int) -> None:
+    def __init__(self, number: int, key: WorkerKey | None) -> None:
         self.id = number
-        self.code_index = code_index
+        self.key = key  #: None = it runs commands, of anybody
         self.queue: deque[LocalAttempt] = deque()  #: handed over and not ended, oldest first; they start in this order
         self.slot = -1  #: -1 = idle
         self.weight = 0.0  #: how much of the slots it takes
         self.head_since_s = 0.0  #: when the first of the queue became the first
-        self.idle_since_s = 0.0
-        self.ready = code_index == COMMANDS  #: a worker has to start first
+        self.ready = key is None  #: a worker has to start first
         self.start_timed_out = False
         self.recalling = False
         self.stopping = False
@@ -60,7 +58,7 @@ class SlotExecutor:
     @property
     def is_worker(self) -> bool:
         """Whether it is a process of its own."""
-        return self.code_index != COMMANDS
+        return self.key is not None
 
 
 class SlotExecutors:
@@ -73,7 +71,7 @@ class SlotExecutors:
         self._shrinking = False  #: slots are taken that there should not be
         self.waiting: deque[LocalAttempt] = deque()
         self.by_id: dict[int, SlotExecutor] = {}
-        self._idle: dict[int, list[SlotExecutor]] = {}  #: workers by code index, most recently used last
+        self._idle: list[SlotExecutor] = []  #: workers, most recently used last
         self._next_id = 1
 
     def resize(self, slots: int) -> None:
@@ -110,7 +108,7 @@ class SlotExecutors:
         given: dict[int, list[LocalAttempt]] = {}
         while self.waiting and self.load + self.waiting[0].job.weight <= self.slots:
             attempt = self.waiting.popleft()
-            executor = self._executor_for(attempt.job, actions)
+            executor = self._executor_for(attempt.worker_key, actions)
             self._take_slot(executor, attempt.job.weight)
             executor.head_since_s = now
             self._give(executor, attempt, given)
@@ -124,11 +122,11 @@ class SlotExecutors:
         """Gives attempts of `job`, the first that waits, to executors that run one. Returns whether it gave any."""
         if job.prefetch <= 1:
             return False
-        code_index = job.code_index if job.is_function else COMMANDS
+        key = self.waiting[0].worker_key
         takers = [
             executor
             for executor in self.by_id.values()
-            if executor.code_index == code_index
+            if executor.key == key
             and 0 < len(executor.queue) < job.prefetch
             and executor.weight == job.weight
             and not executor.stopping
@@ -140,7 +138,7 @@ class SlotExecutors:
         share = max(1, len(self.waiting) // len(takers))
         for executor in takers:
             for _ in range(min(share, job.prefetch - len(executor.queue))):
-                if not self.waiting or self.waiting[0].job is not job:
+                if not self.waiting or self.waiting[0].job is not job or self.waiting[0].worker_key != key:
                     return True
                 self._give(executor, self.waiting.popleft(), given)
         return True
@@ -151,24 +149,21 @@ class SlotExecutors:
         executor.queue.append(attempt)
         given.setdefault(executor.id, []).append(attempt)
 
-    def _executor_for(self, job: LocalJob, actions: list[AnyAction]) -> SlotExecutor:
-        """Returns an idle executor for a job, or a new one, for which the worker that was idle longest makes room."""
-        if not job.is_function:
-            return self._new_executor(COMMANDS)
-        idle = self._idle.get(job.code_index)
-        if idle:
-            return idle.pop()
-        if sum(executor.is_worker for executor in self.by_id.values()) >= 2 * self.slots:
-            workers = (worker for group in self._idle.values() for worker in group)
-            oldest = min(workers, key=lambda worker: worker.idle_since_s, default=None)
-            if oldest is not None:
-                self.stop(oldest, 0.0, actions)
-        worker = self._new_executor(job.code_index)
-        actions.append(StartWorker(worker.id, job.code_index))
+    def _executor_for(self, key: WorkerKey | None, actions: list[AnyAction]) -> SlotExecutor:
+        """Returns an idle executor for a key, or a new one, for which the worker that was idle longest makes room."""
+        if key is None:
+            return self._new_executor(None)
+        for position in reversed(range(len(self._idle))):
+            if self._idle[position].key == key:
+                return self._idle.pop(position)
+        if self._idle and sum(executor.is_worker for executor in self.by_id.values()) >= 2 * self.slots:
+            self.stop(self._idle[0], 0.0, actions)
+        worker = self._new_executor(key)
+        actions.append(StartWorker(worker.id, key))
         return worker
 
-    def _new_executor(self, code_index: int) -> SlotExecutor:
-        executor = self.by_id[self._next_id] = SlotExecutor(self._next_id, code_index)
+    def _new_executor(self, key: WorkerKey | None) -> SlotExecutor:
+        executor = self.by_id[self._next_id] = SlotExecutor(self._next_id, key)
         self._next_id += 1
         return executor
 
@@ -180,9 +175,8 @@ class SlotExecutors:
             actions.append(StopWorker(worker.id, grace_s))
 
     def _forget_idle(self, worker: SlotExecutor) -> None:
-        idle = self._idle.get(worker.code_index, [])
-        if worker in idle:
-            idle.remove(worker)
+        if worker in self._idle:
+            self._idle.remove(worker)
 
     def ended(self, attempt: LocalAttempt, now: float) -> None:
         """Takes an attempt off its executor."""
@@ -190,9 +184,9 @@ class SlotExecutors:
         executor.queue.remove(attempt)
         executor.head_since_s = now
         if not executor.queue:
-            self._became_idle(executor, now)
+            self._became_idle(executor)
 
-    def take_back(self, executor: SlotExecutor, attempts: list[LocalAttempt], now: float) -> None:
+    def take_back(self, executor: SlotExecutor, attempts: list[LocalAttempt]) -> None:
         """Puts attempts that have not started back to the head of the queue, in their old order."""
         for attempt in reversed(attempts):
             executor.queue.remove(attempt)
@@ -201,7 +195,7 @@ class SlotExecutors:
             if not attempt.forced_outcome:
                 self.waiting.appendleft(attempt)
         if attempts and not executor.queue:
-            self._became_idle(executor, now)
+            self._became_idle(executor)
 
     def remove_worker(self, number: int) -> None:
         """Forgets a worker that is gone and frees its slot."""
@@ -216,15 +210,14 @@ class SlotExecutors:
         gone = {id(attempt) for attempt in dropped}
         self.waiting = deque(attempt for attempt in self.waiting if id(attempt) not in gone)
 
-    def _became_idle(self, executor: SlotExecutor, now: float) -> None:
+    def _became_idle(self, executor: SlotExecutor) -> None:
         if executor.stopping:
             return  # its slot is free when its process is gone
         self._release_slot(executor)
         if not executor.is_worker:
             del self.by_id[executor.id]
             return
-        executor.idle_since_s = now
-        self._idle.setdefault(executor.code_index, []).append(executor)
+        self._idle.append(executor)
 
 
 def learn_duration(job: LocalJob, duration_s: float) -> None:

@@ -1,4 +1,4 @@
-"""The fork server: a process that has imported what tasks of a code index need, and forks workers.
+"""The fork server: a process that has imported what the tasks of a person and environment need, and forks workers.
 
 Started by file name as `forkserver.py FOLDER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
 agent as descriptor 3. A worker is forked twice, so that it becomes a child of the monitor, which is told by the agent.
@@ -45,6 +45,7 @@ class ForkServer:
             message = marshal.loads(data)
             if message[0] == "import":
                 began_s = time.process_time()
+                os.environ.update(message[2])
                 self._import(message[1])
                 if threading.active_count() > 1:
                     return  # a fork does not copy threads, and locks that they hold would stay locked

@@ -1,6 +1,6 @@
-"""The agent's end of its fork servers (`forkserver.py`), one for each of the newest code trees.
+"""The agent's end of its fork servers (`forkserver.py`), one for each of the keys that were used last.
 
-Forking a worker costs some milliseconds, and it has everything that earlier workers of its code had to import. As long
+Forking a worker costs some milliseconds, and it has everything that earlier workers of its key had to import. As long
 as there is no fork server, or if it does not answer, workers are started without one.
 """
 
@@ -16,12 +16,15 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.workers.worker_handle import WorkerHandle
 
 log = logging.getLogger(__name__)
 
-_KEEP = 2
+_KEEP = 4
+#: Keys whose imports are remembered.
+_REMEMBERED = 64
 #: A fork server is killed when a fork takes longer. While it imports it gets more time: a new worker would have to
 #: import the same.
 _FORK_WITHIN_S = 5.0
@@ -35,11 +38,20 @@ _HEAVY_S = 0.1
 _FAILURES = 3
 
 
+class _Imports:
+    """What the workers of one person and environment had to import, in order."""
+
+    def __init__(self) -> None:
+        self.libraries: dict[str, None] = {}  #: modules that are not part of a code tree
+        self.own: dict[int, dict[str, None]] = {}  #: modules that are, by code index
+        self.failures = 0  #: of fork servers
+
+
 class ForkServerClient:
     """One fork server, and the workers that it was asked for."""
 
-    def __init__(self, code_index: int) -> None:
-        self.code_index = code_index
+    def __init__(self, worker_key: WorkerKey) -> None:
+        self.worker_key = worker_key
         self.key = 0  #: the monitor's name for it
         self.retired = False  #: a newer one took its place
         self.ready = False
@@ -53,7 +65,7 @@ class ForkServerClient:
 class ForkServerClients:
     """The fork servers of an agent. `start` starts the process of one; `spawn` starts a worker without any.
 
-    `on_heavy(code_index, modules)` is called when newly forked workers have modules that take long to import.
+    `on_heavy(key, modules)` is called when newly forked workers have modules that take long to import.
     """
 
     def __init__(
@@ -61,23 +73,31 @@ class ForkServerClients:
         link: MonitorLink,
         start: Callable[[ForkServerClient], None],
         spawn: Callable[[WorkerHandle], None],
-        on_heavy: Callable[[int, list[str]], None],
+        on_heavy: Callable[[WorkerKey, list[str]], None],
     ) -> None:
         self._link = link
         self._start = start
         self._spawn = spawn
         self._on_heavy = on_heavy
-        self._by_index: dict[int, ForkServerClient] = {}
+        self._by_key: dict[WorkerKey, ForkServerClient] = {}  #: most recently used last
         self._ending: list[ForkServerClient] = []
-        self._libraries: dict[str, None] = {}  #: modules that are not part of a code tree, in the order of import
-        self._failures = 0
-        self._own: dict[int, dict[str, None]] = {}  #: modules that are, by code index
+        self._imports: dict[WorkerKey, _Imports] = {}
+
+    def _imports_of(self, key: WorkerKey) -> _Imports:
+        key = key._replace(code_index=0)  # later code will need the same libraries
+        imports = self._imports[key] = self._imports.pop(key, _Imports())
+        if len(self._imports) > _REMEMBERED:
+            del self._imports[next(iter(self._imports))]
+        return imports
 
     def fork(self, handle: WorkerHandle) -> None:
         """Starts a worker, by a fork if that is possible now."""
-        server = self._by_index.get(handle.code_index)
-        if server is None and self._failures < _FAILURES:
-            self._open(handle.code_index)
+        key = handle.worker_key.of_fork_server
+        server = self._by_key.pop(key, None)
+        if server is not None:
+            self._by_key[key] = server
+        elif self._imports_of(key).failures < _FAILURES:
+            self._open(key)
         if server is None or not server.ready or not self._ask(server, handle):
             self._spawn_unforked(handle)
 
@@ -105,37 +125,45 @@ class ForkServerClients:
         return True
 
     def _give_up(self, server: ForkServerClient, number: int) -> None:
-        if number in server.asked and self._by_index.get(server.code_index) is server:
-            log.warning("a worker of code index %d could not be forked in time", server.code_index)
+        if number in server.asked and self._by_key.get(server.worker_key) is server:
+            log.warning("a worker of code index %d could not be forked in time", server.worker_key.code_index)
             self._link.send(("kill", server.key, 0.0))
             self._link.flush()
 
-    def _open(self, code_index: int) -> None:
-        for old in list(self._by_index)[: 1 - _KEEP or None]:
-            self._by_index[old].retired = True
-            self._link.send(("kill", self._by_index[old].key, 0.0))
-        server = self._by_index[code_index] = ForkServerClient(code_index)
+    def _open(self, key: WorkerKey) -> None:
+        if len(self._by_key) >= _KEEP:
+            self._retire(next(iter(self._by_key)))
+        server = self._by_key[key] = ForkServerClient(key)
         self._start(server)
         server.far.close()
         asyncio.get_running_loop().add_reader(server.near, self._readable, server)
 
-    def learn(self, code_index: int, libraries: Iterable[str], own: Iterable[str]) -> None:
+    def _retire(self, key: WorkerKey) -> None:
+        server = self._by_key.pop(key)
+        server.retired = True
+        self._imports_of(key).own.pop(key.code_index, None)
+        self._ending.append(server)
+        self._link.send(("kill", server.key, 0.0))
+
+    def learn(self, key: WorkerKey, libraries: Iterable[str], own: Iterable[str]) -> None:
         """Notes what a worker had to import."""
-        for known, names in ((self._libraries, libraries), (self._own.setdefault(code_index, {}), own)):
+        imports = self._imports_of(key)
+        for known, names in ((imports.libraries, libraries), (imports.own.setdefault(key.code_index, {}), own)):
             for name in names:
                 if len(known) < _NAMES:
                     known[name] = None
-        server = self._by_index.get(code_index)
+        server = self._by_key.get(key)
         if server is not None and server.ready:
             self._teach(server)
 
     def _teach(self, server: ForkServerClient) -> None:
-        known = [*self._libraries, *self._own.get(server.code_index, ())]
+        imports = self._imports_of(server.worker_key)
+        known = [*imports.libraries, *imports.own.get(server.worker_key.code_index, ())]
         names = [name for name in known if name not in server.taught]
         if not names:
             return
         with contextlib.suppress(OSError):  # it has too many such messages, or is gone
-            server.near.send(marshal.dumps(("import", names)))
+            server.near.send(marshal.dumps(("import", names, server.worker_key.environment)))
             server.taught.update(names)
             server.importing.append(names)
 
@@ -159,12 +187,11 @@ class ForkServerClients:
                 self._link.flush()
             elif message[0] == "ready":
                 server.ready = True
-                if self._libraries or self._own.get(server.code_index):
-                    self._teach(server)
+                self._teach(server)
             elif message[0] == "imported":
                 names = server.importing.popleft()
                 if message[1] > _HEAVY_S:
-                    self._on_heavy(server.code_index, names)
+                    self._on_heavy(server.worker_key, names)
             else:
                 _, number, pid, start = message
                 handle = server.asked.pop(number)
@@ -172,26 +199,22 @@ class ForkServerClients:
                 self._repeat(handle)
                 self._link.flush()
 
-    def end(self, indices: Iterable[int]) -> None:
+    def end(self, indices: frozenset[int]) -> None:
         """Ends the fork servers of these code indices; new ones are started when they are needed."""
-        for index in indices:
-            server = self._by_index.pop(index, None)
-            self._own.pop(index, None)
-            if server is not None:
-                server.retired = True
-                self._ending.append(server)
-                self._link.send(("kill", server.key, 0.0))
+        for key in [key for key in self._by_key if key.code_index in indices]:
+            self._retire(key)
         self._link.flush()
 
     def ended(self, server: ForkServerClient) -> None:
         """Handles the end of a fork server: workers that it still had to fork are started without it."""
+        imports = self._imports_of(server.worker_key)
         if not server.retired:
-            self._failures += 1
-            if self._failures == _FAILURES:
+            imports.failures += 1
+            if imports.failures == _FAILURES:
                 log.warning("workers are not forked any more: what their tasks import does not allow it")
-        if self._by_index.get(server.code_index) is server:
-            del self._by_index[server.code_index]
-            self._own.pop(server.code_index, None)
+        if self._by_key.get(server.worker_key) is server:
+            del self._by_key[server.worker_key]
+            imports.own.pop(server.worker_key.code_index, None)
         elif server in self._ending:
             self._ending.remove(server)
         self._readable(server)  # the workers that it has answered for are there
@@ -202,9 +225,9 @@ class ForkServerClients:
 
     def forget_all(self) -> None:
         """Forgets every process: all are dead, or about to be."""
-        for server in (*self._by_index.values(), *self._ending):
+        for server in (*self._by_key.values(), *self._ending):
             self._close(server)
-        self._by_index.clear()
+        self._by_key.clear()
         self._ending.clear()
 
     @staticmethod

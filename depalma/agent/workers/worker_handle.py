@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from depalma.agent.core.events import LocalAttempt, LocalJob
-from depalma.agent.supervisor.task_limits import NOTHING, TaskLimits
+from depalma.agent.core.worker_key import WorkerKey, is_isolated
+from depalma.agent.supervisor.task_limits import TaskLimits
 from depalma.agent.workers.worker import WorkerTask
 from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.output_tail import OutputTail
@@ -31,9 +32,9 @@ class BadWorkerMessage(Exception):
 class WorkerHandle:
     """One worker. The worker's end of the socket pair stays open here too, so that unread messages can be read back."""
 
-    def __init__(self, number: int, code_index: int, code_digest: str) -> None:
+    def __init__(self, number: int, worker_key: WorkerKey, code_digest: str) -> None:
         self.number = number
-        self.code_index = code_index
+        self.worker_key = worker_key
         self.code_digest = code_digest
         self.ready = False
         self.stopped = False  #: it was told to end, maybe before it began
@@ -120,7 +121,7 @@ class WorkerHandle:
         outcome = "failed" if error else "succeeded"
         return Report(
             job, task, attempt, outcome, exit_code if error else 0, number, error, result, started, finished,
-            self.code_index, self.code_digest, code, None, OutputTail() if wrote else None,
+            self.worker_key.code_index, self.code_digest, code, None, OutputTail() if wrote else None,
         )  # fmt: skip
 
     def close(self) -> None:
@@ -141,15 +142,6 @@ def job_message(job: LocalJob, function_path: str, environment: dict[str, str], 
     path = folder / f"job.{job.key}"
     path.write_bytes(data)
     return ("job", job.key, str(path))
-
-
-def is_isolated(spec: JobSpec) -> bool:
-    """Returns whether each task of a function job runs in a process of its own, below its worker.
-
-    A task with limits does, because a worker cannot change its limits from task to task. So does a task with GPUs,
-    because libraries keep those that they saw first.
-    """
-    return spec.isolate or bool(spec.gpus) or limits_of(spec) != NOTHING
 
 
 def gpus_of(attempt: LocalAttempt) -> str:

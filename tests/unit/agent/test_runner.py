@@ -58,7 +58,7 @@ class Agent:
                 if isinstance(action, Launch):
                     self.runner.launch(action.executor, action.slot, action.attempts)
                 elif isinstance(action, StartWorker):
-                    self.runner.start_worker(action.worker, action.code_index, "")
+                    self.runner.start_worker(action.worker, action.key, "")
                 elif isinstance(action, SendTasks):
                     self.runner.send_tasks(action.worker, action.attempts)
 

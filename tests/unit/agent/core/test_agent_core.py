@@ -24,6 +24,7 @@ from depalma.agent.core.events import (
     WorkerReady,
     WorkersOutdated,
 )
+from depalma.agent.core.worker_key import worker_key
 from depalma.model import HostFacts, JobSpec
 from depalma.model.jobs import Alternative
 from depalma.model.protocol import Assign, Assignment, CodeLog, Forget, JobTemplate, Kill, ReportsCommitted
@@ -224,7 +225,7 @@ def test_the_first_task_of_a_job_goes_alone(rig_of: Any) -> None:
     actions = rig.assign((1, 0, 1), (1, 1, 1), spec=FUNCTION)
 
     worker = rig.one(actions, StartWorker).worker
-    assert actions.index(StartWorker(worker, 0)) < next(i for i, a in enumerate(actions) if type(a) is SendTasks)
+    assert actions.index(StartWorker(worker, worker_key(FUNCTION, 0))) < list(map(type, actions)).index(SendTasks)
     assert rig.sent(actions) == {worker: [(1, 0, 1)]}
 
 
@@ -272,9 +273,9 @@ def test_workers_serve_one_code_index_and_make_room(rig_of: Any) -> None:
 
     actions = rig.assign((3, 0, 1), spec=FUNCTION, code_index=2)
 
-    assert second.code_index == 1
+    assert second.key.code_index == 1
     assert rig.one(actions, StopWorker) == StopWorker(first, 0.0)
-    assert rig.one(actions, StartWorker).code_index == 2
+    assert rig.one(actions, StartWorker).key.code_index == 2
 
 
 def test_whoever_may_have_imported_a_changed_file_ends_when_it_has_been_put_right(rig_of: Any) -> None:

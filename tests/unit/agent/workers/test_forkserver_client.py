@@ -11,6 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.testing.fake_leader import wait_until
@@ -44,11 +45,11 @@ def made(
 async def test_a_worker_that_is_adopted_late_is_suspended_and_ends_as_it_was_told_before() -> None:
     link, ends = Link(), list[socket.socket]()
     servers = made(link, ends)
-    first, second = WorkerHandle(1, 0, ""), WorkerHandle(2, 0, "")
+    first, second = WorkerHandle(1, WorkerKey(0), ""), WorkerHandle(2, WorkerKey(0), "")
     try:
         servers.fork(first)  # opens it
         (end,) = ends
-        server: ForkServerClient = servers._by_index[0]
+        server: ForkServerClient = servers._by_key[WorkerKey(0)]
         end.send(marshal.dumps(("ready",)))
         await wait_until(lambda: server.ready, "its word")
         second.key = 7
@@ -71,11 +72,11 @@ async def test_a_worker_of_which_was_said_that_it_is_there_is_not_started_again(
     """The end of the process that forked it may be heard first: two workers would read from one socket."""
     link, ends, spawned = Link(), list[socket.socket](), list[WorkerHandle]()
     servers = made(link, ends, spawned.append)
-    first, second, third = (WorkerHandle(number, 0, "") for number in (1, 2, 3))
+    first, second, third = (WorkerHandle(number, WorkerKey(0), "") for number in (1, 2, 3))
     try:
         servers.fork(first)  # opens it
         (end,) = ends
-        server: ForkServerClient = servers._by_index[0]
+        server: ForkServerClient = servers._by_key[WorkerKey(0)]
         end.send(marshal.dumps(("ready",)))
         await wait_until(lambda: server.ready, "its word")
         for handle in (second, third):
@@ -97,11 +98,11 @@ async def test_what_is_no_answer_costs_the_process_and_not_the_agent() -> None:
     """It imports what tasks import, and that may write to any descriptor."""
     link, ends = Link(), list[socket.socket]()
     servers = made(link, ends)
-    first = WorkerHandle(1, 0, "")
+    first = WorkerHandle(1, WorkerKey(0), "")
     try:
         servers.fork(first)  # opens it
         (end,) = ends
-        server: ForkServerClient = servers._by_index[0]
+        server: ForkServerClient = servers._by_key[WorkerKey(0)]
         server.key = 5
         garbage = (b"hello", *map(marshal.dumps, (7, {}, ("forked", 99, 1, 1), ("imported", 1.0), ("imported",))))
         for data in (*garbage, marshal.dumps(("ready",))):
@@ -133,7 +134,7 @@ Dies(socket.socket(fileno=int(sys.argv[1])), sys.argv[2], (1000, 1000)).serve()
 def test_a_worker_of_which_nobody_hears_reads_no_task(tmp_path: Path) -> None:
     """Its fork server was killed in the moment between: another worker gets the socket."""
     (tmp_path / "spool").mkdir()
-    handle = WorkerHandle(1, 0, "")
+    handle = WorkerHandle(1, WorkerKey(0), "")
     near, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with near, far:
         program = [sys.executable, "-c", DIES, str(far.fileno()), str(tmp_path)]

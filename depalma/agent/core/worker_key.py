@@ -1,0 +1,51 @@
+"""Which tasks may share a worker process. [pure]"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from depalma.model import JobSpec
+
+#: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS", "NUMEXPR_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+)  # fmt: skip
+
+
+class WorkerKey(NamedTuple):
+    """A worker runs only tasks with the same key: modules keep what they saw when they were imported."""
+
+    code_index: int
+    user: str = ""
+    environment: tuple[tuple[str, str], ...] = ()
+    isolated: bool = False  #: the worker runs no task itself, so that it is safe to fork
+    person: str = ""  #: the user, if a personal token has proven the name
+    own_code: tuple[str, ...] = ()  #: digests of the code that came with the call
+
+    @property
+    def of_fork_server(self) -> WorkerKey:
+        """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
+        return self._replace(isolated=False, own_code=())
+
+
+def worker_key(spec: JobSpec, code_index: int, person: str = "") -> WorkerKey:
+    """Returns the key of the workers of a function job."""
+    return WorkerKey(code_index, spec.user, tuple(sorted(environment_of(spec).items())), is_isolated(spec), person)
+
+
+def environment_of(spec: JobSpec) -> dict[str, str]:
+    """Returns the variables that a job sets, and those that limit threads to its `cpus`."""
+    # Libraries prefer their own variable to that of OpenMP: ours must not overrule a user who sets only that one.
+    wanted = spec.env.get("OMP_NUM_THREADS", "").partition(",")[0]
+    return dict.fromkeys(THREAD_VARIABLES, wanted or str(max(1, int(spec.cpus)))) | spec.env
+
+
+def is_isolated(spec: JobSpec) -> bool:
+    """Returns whether each task of a function job runs in a process of its own, below its worker.
+
+    A task with limits does, because a worker cannot change its limits from task to task. So does a task with GPUs,
+    because libraries keep those that they saw first.
+    """
+    sizes = spec.memory_bytes, spec.max_output_bytes, spec.scratch_bytes
+    return any((spec.isolate, spec.gpus, spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes))
