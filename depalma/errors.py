@@ -50,6 +50,16 @@ class JobTimeout(JobFailed):
     """A task ran longer than its time limit."""
 
 
+class RemoteError(DepalmaError, RuntimeError):
+    """A function raised an exception that cannot be rebuilt here, mostly because only the host has its class.
+
+    `type_name` is the name of that class (`package.module.Class`), `message` what the exception said.
+    """
+
+    type_name = ""
+    message = ""
+
+
 class HostMismatch(DepalmaError):
     """The host cannot run this: its Python differs from the one that made the function."""
 

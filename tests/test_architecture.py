@@ -32,7 +32,7 @@ HOMES = {
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
     "yaml": ("yaml_files.py", "client/contexts.py", "ctl/", "local/"),
-    "cloudpickle": ("client/", "agent/"),
+    "cloudpickle": ("client/", "agent/", "shipping/"),
     "cryptography": ("security/certificates.py",),
     "sqlite3": ("jobarchive/",),
 }
@@ -43,6 +43,7 @@ CLOSED = {
     "agent/": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
     "remote.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
     "monitor.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
+    "shipping/": ("consensus", "state", "master", "leader", "api", "agent", "client", "ctl", "testing"),
     "deploy/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
     "local/": ("consensus", "state", "master", "leader", "api", "ctl", "testing"),
     "state/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "dispatcher", "master", "config"),

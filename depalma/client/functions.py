@@ -63,7 +63,7 @@ class Reference:
     def __init__(self, name: str) -> None:
         self.name = name_of(name)
 
-    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls the function."""
         return find(self.name)(*arguments, **keywords)
 
@@ -77,7 +77,7 @@ class Pickled:
     def __init__(self, data: bytes) -> None:
         self.data = data
 
-    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+    def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls the function."""
         return _opened(self.data)(*arguments, **keywords)
 

@@ -192,8 +192,10 @@ def _path_text(name: str, given: Any) -> str:
 @lru_cache(maxsize=1)
 def login_name() -> str:
     """Returns the name of the user of this process, as the operating system knows it."""
-    import pwd
-
+    try:
+        import pwd
+    except ImportError:  # Windows
+        return os.environ.get("USERNAME") or os.environ.get("USER", "")
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:  # a container without an entry for this user

@@ -176,6 +176,8 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     gpus: tuple[int, ...] = ()  #: those that it has
     gang: tuple[str, ...] = ()  #: hosts of its gang, in order of rank; empty = it is in none
     alternative: int = 0  #: as which of its job's alternatives it runs; 0 = as the job says first
+    own_code: tuple[str, ...] = ()  #: digests of the bundles that it imports from, in this order (model/attachments.py)
+    attached: tuple[str, ...] = ()  #: digests of the blobs with its large data
 
 
 class JobTemplate(Struct, frozen=True, array_like=True, gc=False):

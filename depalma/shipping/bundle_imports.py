@@ -1,0 +1,100 @@
+"""In a worker: has imports find an unpacked bundle, after the code log and before what is installed."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import CodeType
+
+from depalma.shipping import bundle
+
+
+def install(folder: str) -> list[str]:
+    """Makes the modules of a bundle importable, but for those that the code log has. Returns their names."""
+    with open(f"{folder}/{bundle.MODULES}", encoding="utf-8") as file:
+        names = [name for name in file.read().splitlines() if not _in_code_log(name)]
+    prefixes = tuple(f"{name}." for name in names)
+    for name in [name for name in sys.modules if f"{name}.".startswith(prefixes)]:
+        del sys.modules[name]  # the host's own, from the fork server
+    tops = {name.partition(".")[0] for name in names}
+    homes = {top: _same_on_host(top, folder) or folder for top in tops if not _in_code_log(top)}
+    sys.path.insert(1, folder)
+    sys.meta_path.insert(0, _Finder(folder, homes))
+    return names
+
+
+def _in_code_log(name: str) -> bool:
+    *packages, last = name.split(".")
+    spec = PathFinder.find_spec(last, [os.path.join(sys.path[0], *packages)])
+    return spec is not None and spec.origin is not None
+
+
+def _same_on_host(name: str, folder: str) -> str:
+    """Returns the folder from which this host imports the very same sources by itself, if it does.
+
+    That is a shared file system or an equal checkout, and its code may rely on files around it that were not sent.
+    """
+    spec = _spec_on_host(name)
+    if spec is None:
+        return ""
+    home = os.path.dirname(next(iter(spec.submodule_search_locations or ()), spec.origin or ""))
+    try:
+        same = [_read(path) == _read(home + path[len(folder) :]) for path in _files_of(f"{folder}/{name}")]
+    except OSError:
+        return ""
+    return home if same and all(same) else ""
+
+
+def _spec_on_host(name: str) -> ModuleSpec | None:
+    finders = (finder for finder in sys.meta_path if hasattr(finder, "find_spec") and not isinstance(finder, _Finder))
+    return next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
+
+
+def _files_of(module: str) -> Iterator[str]:
+    """Yields the files of a module or package, but for compiled ones: each machine builds its own."""
+    if os.path.exists(f"{module}.py"):
+        yield f"{module}.py"
+    for parent, _, names in os.walk(module):
+        if not parent.endswith("__pycache__"):
+            yield from (f"{parent}/{name}" for name in names if not name.endswith((".so", ".pyd")))
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()
+
+
+class _Finder:
+    """Finds the modules of a bundle. `homes`: by top-level name, the folder in which they appear to be."""
+
+    def __init__(self, folder: str, homes: dict[str, str]) -> None:
+        self._folder = folder
+        self._homes = homes
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        home = self._homes.get(name.partition(".")[0])
+        spec = PathFinder.find_spec(name, path or [home]) if home else None
+        if home is None or spec is None:
+            return None
+        if spec.origin is None and path is None:
+            # A namespace package keeps its other parts, but does not yield to an installed package of its name.
+            whole = PathFinder.find_spec(name, [sys.path[0], home, *sys.path[1:]])
+            return whole if whole is not None and whole.origin is None else spec
+        if home != self._folder and spec.origin and spec.origin.startswith(home) and spec.origin.endswith(".py"):
+            sent = self._folder + spec.origin[len(home) :]
+            if os.path.exists(sent):
+                spec.loader = _SentSource(name, spec.origin, sent)
+        return spec
+
+
+class _SentSource(SourceFileLoader):
+    """Runs the source that was sent in the place of the host's file, which may be edited meanwhile."""
+
+    def __init__(self, name: str, path: str, sent: str) -> None:
+        super().__init__(name, path)
+        self._sent = SourceFileLoader(name, sent)
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        return self._sent.get_code(fullname)

@@ -1,0 +1,206 @@
+"""Takes an exception apart in the worker, and puts it together in the client.
+
+Pickle calls an exception's class with its `args`, which fails or garbles the message if the class has an `__init__` of
+its own; it also drops causes, and one attribute that cannot travel takes the whole with it. So class, arguments and
+attributes are pickled one by one, for each exception of the chain.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import types
+from collections.abc import Callable
+from importlib.machinery import PathFinder
+from typing import Any
+
+from depalma.errors import RemoteError
+from depalma.shipping import bundle, loading
+
+Dumps = Callable[[object], bytes]
+Loads = Callable[[bytes], Any]
+#: An argument or attribute: its pickle, if it has one, and the text that stands for it otherwise.
+_Part = tuple[bytes | None, str]
+#: Causes and contexts are followed until there are so many exceptions.
+_CHAIN = 200
+
+
+def take_apart(error: BaseException, dumps: Dumps) -> dict[str, Any]:
+    """Returns an exception, and all that it refers to, in built-in types."""
+    found, places, records = [error], {id(error): 0}, []
+
+    def place_of(other: BaseException) -> int:
+        if id(other) not in places:
+            places[id(other)] = len(found)
+            found.append(other)
+        return places[id(other)]
+
+    for one in found:
+        record = _record(one, dumps)
+        for link in ("__cause__", "__context__"):
+            if getattr(one, link) is not None and len(found) < _CHAIN:
+                record[link] = place_of(getattr(one, link))
+        if isinstance(one, BaseExceptionGroup):
+            record["members"] = [place_of(member) for member in one.exceptions]
+        records.append(record)
+    if not any(isinstance(one, ModuleNotFoundError) for one in found):
+        return {"exceptions": records}
+    pip, uv = [sys.executable, "-m", "pip", "install"], ["uv", "pip", "install", "--python", sys.executable]
+    return {"exceptions": records, "installer": pip if PathFinder.find_spec("pip") else uv}
+
+
+def _record(error: BaseException, dumps: Dumps) -> dict[str, Any]:
+    kind, base = type(error), _built_in_base(type(error))
+    reduced: Any = base.__reduce__(error)
+    arguments = (error.message,) if isinstance(error, BaseExceptionGroup) else reduced[1]
+    attributes = dict(reduced[2] or {}) if len(reduced) > 2 else {}
+    for owner in kind.__mro__:
+        for name, member in vars(owner).items():
+            # Slots, and fields such as `errno` and `lineno`. `AttributeError.obj` may be all of the task's data.
+            is_field = isinstance(member, types.MemberDescriptorType) and owner is not BaseExceptionGroup
+            if is_field and (owner, name) != (AttributeError, "obj") and hasattr(error, name):
+                value = getattr(error, name)
+                if value is not None or owner.__module__ != "builtins":
+                    attributes[name] = value
+    attributes.pop("__suppress_context__", None)
+    reduces_itself = (kind.__reduce__, kind.__reduce_ex__) != (base.__reduce__, base.__reduce_ex__)
+    return {
+        "name": name_of(error),
+        "message": message_of(error),
+        "notes": [*map(str, attributes.pop("__notes__", ())), *_why_not_sent(error)],
+        "suppress_context": error.__suppress_context__,
+        "whole": pickle_or_none(error, dumps) if reduces_itself else None,
+        "class": pickle_or_none(kind, dumps),
+        "arguments": [_part(value, dumps) for value in arguments],
+        "attributes": {name: _part(value, dumps) for name, value in attributes.items()},
+    }
+
+
+def _built_in_base(kind: Any) -> Any:
+    while kind.__module__ != "builtins" or getattr(sys.modules["builtins"], kind.__name__, None) is not kind:
+        kind = kind.__base__
+    return kind
+
+
+def _part(value: object, dumps: Dumps) -> _Part:
+    return pickle_or_none(value, dumps), "" if type(value) in (str, bytes, int) else _text(repr, value)[:1000]
+
+
+def pickle_or_none(value: object, dumps: Dumps) -> bytes | None:
+    """Returns the pickle of a value, if it has one."""
+    try:
+        return dumps(value)
+    except Exception:
+        return None
+
+
+def name_of(error: BaseException) -> str:
+    """Returns the name of its class, as a traceback shows it."""
+    kind = type(error)
+    return f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.").removeprefix("__main__.")
+
+
+def message_of(error: BaseException) -> str:
+    """Returns its message, also if its `__str__` fails."""
+    return _text(str, error)
+
+
+def _text(show: Callable[[object], str], value: object) -> str:
+    try:
+        return show(value)
+    except BaseException:
+        return f"<{type(value).__qualname__} that cannot be shown>"
+
+
+def _why_not_sent(error: BaseException) -> list[str]:
+    """Returns a note for a file that is missing beside own code."""
+    if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, str | os.PathLike):
+        return []
+    for folder in loading.folders:
+        before, found, path = os.path.normpath(error.filename).partition(f"{folder}/")
+        if found and not before:
+            with open(f"{folder}/{bundle.LEFT_OUT}", encoding="utf-8") as file:
+                lines = [line.partition("\t") for line in file.read().splitlines()]
+            reasons = (reason for name, _, reason in lines if f"{path}/".startswith(f"{name}/"))
+            reason = next(reasons, "no package carries it")
+            return [f"{path} was not sent with your code: {reason}. Pass its content, or use the option `inputs`."]
+    return []
+
+
+# ---------------------------------------------------------------- in the client
+
+
+def put_together(records: list[dict[str, Any]], loads: Loads) -> list[BaseException]:
+    """Returns the exceptions, the one that was raised first; a RemoteError for each that cannot be rebuilt here."""
+    built: dict[int, BaseException] = {}
+
+    def build(place: int) -> BaseException:
+        if place not in built:
+            built[place] = _rebuilt(records[place], [build(one) for one in records[place].get("members", ())], loads)
+        return built[place]
+
+    errors = [build(place) for place in range(len(records))]
+    for error, record in zip(errors, records, strict=True):
+        for link in ("__cause__", "__context__"):
+            if link in record:
+                set_field(error, link, errors[record[link]])
+        set_field(error, "__suppress_context__", record.get("suppress_context", False))
+        for note in record.get("notes", ()):
+            add_note(error, note)
+    return errors
+
+
+def _rebuilt(record: dict[str, Any], members: list[BaseException], loads: Loads) -> BaseException:
+    whole = _value((record.get("whole"), ""), loads)
+    # A subclass may inherit a `__reduce__` that does not fit it.
+    if isinstance(whole, BaseException) and (name_of(whole), message_of(whole)) == (record["name"], record["message"]):
+        vars(whole).pop("__notes__", None)
+        return whole
+    problem = record.get("problem", "its class cannot be pickled")
+    if record.get("class") is not None:
+        try:
+            return _from_parts(record, members, loads)
+        except Exception as failure:
+            if isinstance(whole, BaseException):
+                return whole
+            problem = f"{type(failure).__name__}: {failure}"
+    return stand_in(record["name"], record["message"], problem)
+
+
+def _from_parts(record: dict[str, Any], members: list[BaseException], loads: Loads) -> BaseException:
+    kind = loads(record["class"])
+    base = _built_in_base(kind)
+    arguments = [_value(part, loads) for part in record["arguments"]] + ([members] if members else [])
+    error: BaseException = base.__new__(kind, *arguments)
+    base.__init__(error, *arguments)
+    for name, part in record["attributes"].items():
+        set_field(error, name, _value(part, loads))
+    if message_of(error) != record["message"]:
+        str(error)  # fails if the message needs a part that could not travel
+    return error
+
+
+def _value(part: _Part, loads: Loads) -> Any:
+    data, text = part
+    try:
+        return text if data is None else loads(data)
+    except Exception:
+        return text
+
+
+def stand_in(name: str, message: str, problem: str) -> RemoteError:
+    """Returns what stands for an exception that cannot be rebuilt."""
+    error = RemoteError(f"{name}: {message}" if message else name)
+    error.type_name, error.message = name, message
+    error.add_note(f"the remote exception could not be unpickled: {problem}")
+    return error
+
+
+def set_field(error: BaseException, name: str, value: object) -> None:
+    """Sets an attribute, also of a frozen dataclass."""
+    BaseException.__setattr__(error, name, value)
+
+
+def add_note(error: BaseException, note: str) -> None:
+    """Adds a note, also to a frozen dataclass."""
+    vars(error).setdefault("__notes__", []).append(note)

@@ -1,0 +1,50 @@
+"""In a worker: makes the own code of its tasks importable, and opens pickles whose large parts are attachments.
+
+Every worker imports this, so the rest is imported when a task needs it. Stored jobs refer to `assemble` by name.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+#: A part of a pickle: the bytes themselves, or digest, begin and end of a range of an attachment.
+Piece = bytes | tuple[str, int, int]
+
+_root = ""
+_entered: tuple[str, ...] = ()
+_shipped: set[str] = set()
+#: Where the bundles of this worker are unpacked.
+folders: list[str] = []
+
+
+def enter(root: str, own_code: tuple[str, ...]) -> None:
+    """Prepares a worker in the agent's folder `root` for tasks with these bundles. Errors: OSError, ValueError."""
+    global _root, _entered
+    _root = root
+    if own_code != _entered:
+        from depalma.shipping import bundle_folders, bundle_imports
+
+        folders[:] = [bundle_folders.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in own_code]
+        for folder in reversed(folders):
+            _shipped.update(name.partition(".")[0] for name in bundle_imports.install(folder))
+        _entered = own_code
+
+
+def is_shipped(module: str) -> bool:
+    """Returns whether a module belongs to the own code of this worker's tasks."""
+    return module.partition(".")[0] in _shipped
+
+
+def assemble(pieces: list[Piece], buffers: list[str], read_only: bool) -> Any:
+    """Returns the value of a pickle made of `pieces`, whose out-of-band buffers are these attachments."""
+    from depalma.shipping import mapped_files
+
+    views = [mapped_files.private_view(_path(digest)) for digest in buffers]
+    ranges = [piece if isinstance(piece, bytes) else (_path(piece[0]), piece[1], piece[2]) for piece in pieces]
+    return mapped_files.unpickle(ranges, [view.toreadonly() for view in views] if read_only else views)
+
+
+def _path(digest: str) -> str:
+    if not _root:
+        raise RuntimeError("this pickle refers to large data that only the worker of its task can read")
+    return f"{_root}/blobs/cache/{digest}"
