@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 import time
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -106,6 +107,7 @@ class Runner:
         self._next_key = 1
         self._argument_files: dict[AttemptRef, str] = {}  #: arguments too large for a message
         self._known_environments: dict[int, None] = {}
+        self._spoiled: deque[tuple[int, str]] = deque(maxlen=32)  #: what was logged last, and is not again
         self._read_s = 0.0  #: when answers were read last
         self._unread: list[WorkerHandle] = []  #: workers whose answers are collected
         for name in ("blobs/out", "blobs/cache", "code/trees/0"):
@@ -314,7 +316,8 @@ class Runner:
                 if job.key not in handle.jobs:
                     pickled = job.spec.function_pickle
                     path = self.blob_path(pickled.digest) if pickled is not None and pickled.digest else ""
-                    message = job_message(job, path, self.job_environment(job), self.root / "blobs" / "out")
+                    imports = handle.worker_key.own_code, self.fork_servers.unforkable(handle.worker_key)
+                    message = job_message(job, path, self.job_environment(job), self.root / "blobs" / "out", *imports)
                 argument = self._argument(attempt)
             except OSError as error:
                 self._fail(attempt, f"its argument cannot be written for the worker: {error}")
@@ -410,6 +413,8 @@ class Runner:
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
             self.stop_worker(handle.number, 0.0)
+        if handle.unforkable:
+            self.fork_servers.unforkable(handle.worker_key).update(handle.unforkable)
         for libraries, own in handle.take_imports():
             self.fork_servers.learn(handle.worker_key.of_fork_server, libraries, own)
         return reports
@@ -418,6 +423,9 @@ class Runner:
         if self.workers.pop(handle.number, None) is None:
             return
         self.read_answers(handle)
+        if handle.spoiled is not None and handle.spoiled not in self._spoiled:
+            self._spoiled.append(handle.spoiled)
+            log.info("a worker is replaced: a task of job %d has changed %r", *handle.spoiled)
         unread = handle.recall()
         self._forget_handle(handle)
         code = os.waitstatus_to_exitcode(end.status)

@@ -157,6 +157,8 @@ class AgentCore:
         return any(
             digest in a.job.needs
             or digest == a.argument.argument_blob
+            or digest in a.argument.attached
+            or digest in a.argument.own_code
             or (a.job.spec.inputs is not None and digest == a.job.spec.inputs.digest)
             for a in self.attempts.values()
         )
@@ -356,8 +358,9 @@ class AgentCore:
     # ------------------------------------------------------------ code, and what attempts need before they start
 
     def _await_needs(self, attempt: LocalAttempt) -> None:
-        blob = attempt.argument.argument_blob
-        for need in attempt.job.needs if not blob else dict.fromkeys((*attempt.job.needs, blob)):
+        given = attempt.argument
+        blobs = given.own_code + given.attached + ((given.argument_blob,) if given.argument_blob else ())
+        for need in dict.fromkeys(attempt.job.needs + blobs) if blobs else attempt.job.needs:
             self._await_need(need, attempt)
         inputs = attempt.job.spec.inputs
         if inputs is not None:

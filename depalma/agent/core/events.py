@@ -260,6 +260,8 @@ class LocalAttempt:
         self.job = job
         self.argument = argument
         self.worker_key = job.worker_key  #: None = it is a command
+        if argument.own_code and job.worker_key is not None:
+            self.worker_key = job.worker_key._replace(own_code=argument.own_code)
         self.assigned_s = assigned_s
         self.state = "preparing"  #: preparing, waiting, sent (to an executor), uploading
         self.missing_needs = 0

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import array
 import contextlib
-import importlib
 import marshal
 import os
 import socket
 import sys
-import threading
 import time
 from typing import Any
 
@@ -21,19 +19,23 @@ if (package_root := os.path.abspath(f"{__file__}/../../../..")) not in sys.path:
     sys.path.append(package_root)
 
 from depalma.agent.supervisor import process_tree
+from depalma.agent.workers.library_globals import LibraryGlobals
+from depalma.agent.workers.preloading import Preloader
 from depalma.agent.workers.worker import Worker, after_fork, prepare
 
 _MESSAGE_BYTES = 262_144
 
 
 class ForkServer:
-    """Imports modules and forks workers for the agent. `limits`: the last two arguments of `Worker`."""
+    """Imports modules and forks workers for the agent. `limits`: of output and of results, in bytes."""
 
     def __init__(self, sock: socket.socket, root: str, limits: tuple[int, int]) -> None:
         self.sock = sock
         self.root = root
         self.limits = limits
-        self.failed: dict[str, str] = {}  #: modules that cannot be imported here
+        self._preloader = Preloader()
+        self._libraries = LibraryGlobals()
+        self._libraries.accept()
 
     def serve(self) -> None:
         """Runs until the agent closes the socket, or until forking is not safe any more."""
@@ -45,10 +47,12 @@ class ForkServer:
             message = marshal.loads(data)
             if message[0] == "import":
                 began_s = time.process_time()
-                os.environ.update(message[2])
-                self._import(message[1])
-                if threading.active_count() > 1:
-                    return  # a fork does not copy threads, and locks that they hold would stay locked
+                _, names, environment, unforkable = message
+                os.environ.update(environment)
+                if package := self._preloader.load(names, unforkable):
+                    self._say("unforkable", package)
+                    return
+                self._libraries.accept()
                 self._say("imported", time.process_time() - began_s)
             else:
                 fds = array.array("i", ancillary[0][2])
@@ -56,15 +60,6 @@ class ForkServer:
 
     def _say(self, *message: Any) -> None:
         self.sock.send(marshal.dumps(message))
-
-    def _import(self, names: list[str]) -> None:
-        for name in names:
-            if name in sys.modules or name in self.failed:
-                continue
-            try:
-                importlib.import_module(name)
-            except BaseException as error:  # user code; the worker that needs it will import it, and see why it fails
-                self.failed[name] = repr(error)
 
     def _fork(self, number: int, key: int, fd: int) -> None:
         reading, writing = os.pipe()
@@ -111,7 +106,7 @@ class ForkServer:
             after_fork()
             sock = socket.socket(fileno=fd)
             sock.setblocking(True)
-            Worker(sock, self.root, str(number), *self.limits).serve()
+            Worker(sock, self.root, str(number), *self.limits, self._libraries).serve()
         finally:
             os._exit(0)
 

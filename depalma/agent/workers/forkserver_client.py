@@ -34,7 +34,7 @@ _NAMES = 2000
 #: When an import takes more processor time, workers without these modules are replaced by newly forked ones.
 _HEAVY_S = 0.1
 #: After so many fork servers that died or had to be killed no other one is started: the tasks import something that
-#: does not go together with forking (a module that starts threads), and each new try would cost that import.
+#: does not go together with forking, and each new try would cost that import.
 _FAILURES = 3
 
 
@@ -44,6 +44,7 @@ class _Imports:
     def __init__(self) -> None:
         self.libraries: dict[str, None] = {}  #: modules that are not part of a code tree
         self.own: dict[int, dict[str, None]] = {}  #: modules that are, by code index
+        self.unforkable: set[str] = set()  #: packages that each process has to import for itself
         self.failures = 0  #: of fork servers
 
 
@@ -53,7 +54,7 @@ class ForkServerClient:
     def __init__(self, worker_key: WorkerKey) -> None:
         self.worker_key = worker_key
         self.key = 0  #: the monitor's name for it
-        self.retired = False  #: a newer one took its place
+        self.retired = False  #: it ends, and has not failed
         self.ready = False
         self.taught: set[str] = set()  #: modules that it was told to import
         self.importing: deque[list[str]] = deque()  #: of these, what it has not confirmed
@@ -156,14 +157,19 @@ class ForkServerClients:
         if server is not None and server.ready:
             self._teach(server)
 
+    def unforkable(self, key: WorkerKey) -> set[str]:
+        """Returns the packages that are not imported ahead for such workers; the caller may add to them."""
+        return self._imports_of(key.of_fork_server).unforkable
+
     def _teach(self, server: ForkServerClient) -> None:
         imports = self._imports_of(server.worker_key)
         known = [*imports.libraries, *imports.own.get(server.worker_key.code_index, ())]
         names = [name for name in known if name not in server.taught]
+        names = [name for name in names if name.partition(".")[0] not in imports.unforkable]
         if not names:
             return
         with contextlib.suppress(OSError):  # it has too many such messages, or is gone
-            server.near.send(marshal.dumps(("import", names, server.worker_key.environment)))
+            server.near.send(marshal.dumps(("import", names, server.worker_key.environment, imports.unforkable)))
             server.taught.update(names)
             server.importing.append(names)
 
@@ -188,6 +194,9 @@ class ForkServerClients:
             elif message[0] == "ready":
                 server.ready = True
                 self._teach(server)
+            elif message[0] == "unforkable":
+                server.retired = True  # it ends, and the next one leaves that package out
+                self.unforkable(server.worker_key).add(message[1])
             elif message[0] == "imported":
                 names = server.importing.popleft()
                 if message[1] > _HEAVY_S:
@@ -243,7 +252,7 @@ def _message(server: ForkServerClient, data: bytes) -> tuple[Any, ...] | None:
     except (ValueError, EOFError, TypeError):
         return None
     match message:
-        case ("ready",):
+        case ("ready",) | ("unforkable", str()):
             return message
         case ("imported", float()) if server.importing:
             return message

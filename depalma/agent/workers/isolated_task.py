@@ -7,7 +7,6 @@ worker imports too before the next task, so that only the first one pays. Standa
 from __future__ import annotations
 
 import contextlib
-import importlib
 import marshal
 import os
 import resource
@@ -15,7 +14,7 @@ import select
 import signal
 import struct
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
 from depalma.agent.supervisor import process_tree
@@ -29,6 +28,7 @@ from depalma.agent.supervisor.task_limits import (
     rlimits,
     watched,
 )
+from depalma.agent.workers.preloading import Preloader
 from depalma.agent.workers.worker import after_fork, new_modules, newest_module
 
 _HEAD = struct.Struct("<Q")
@@ -54,25 +54,19 @@ class IsolatedTasks:
         self._groups = ControlGroups.borrowed(groups)
         self._count = 0
         self.learnt: list[tuple[str, str]] = []  #: what the last task had to import, each with its file
-        self._unimportable: dict[str, str] = {}
+        self.usage = (0.0, 0)  #: of the last task: processor seconds, peak of resident bytes
+        self._preloader = Preloader()
         process_tree.become_subreaper()  # what a task leaves behind becomes a child of this process, which kills it
 
-    def prepare(self) -> None:
-        """Imports what the task before had to import, before the next one is forked."""
+    def preload(self, unforkable: Collection[str]) -> str:
+        """Imports what the last task had to import; see `Preloader.load`."""
         found, self.learnt = self.learnt, []
-        for name, _ in found:
-            if name in self._unimportable:
-                continue
-            try:
-                importlib.import_module(name)
-            except BaseException as error:  # user code: it worked there; if it does not here, each task imports it
-                self._unimportable[name] = repr(error)
+        return self._preloader.load([name for name, _ in found], unforkable)
 
     def run(
         self, work: Callable[[], tuple[Any, ...]], numbers: tuple[Any, ...], scratch: str, outputs: tuple[str, ...]
     ) -> ProcessOutcome:
         """Returns what `work` returned in a process of its own, or how that ended."""
-        self.prepare()
         limits = TaskLimits(*numbers)
         self._count += 1
         files = [(path, 0) for path in outputs]
@@ -116,6 +110,7 @@ class IsolatedTasks:
         finally:
             os.close(handle)
         _, status, usage = os.wait4(pid, 0)
+        self.usage = usage.ru_utime + usage.ru_stime, usage.ru_maxrss * 1024
         _drain(reading, data)
         over = over or watch.at_end(status, usage.ru_maxrss * 1024)
         return self._outcome(status, data, over)
@@ -145,10 +140,11 @@ def _become(work: Callable[[], tuple[Any, ...]], limits: TaskLimits, watch: Limi
         for number, pair in rlimits(limits, watch.group):
             resource.setrlimit(number, pair)
         newest = newest_module()
-        pid = os.getpid()
+        pid, streams = os.getpid(), (sys.stdout, sys.stderr)
         record = work()
-        sys.stdout.flush()
-        sys.stderr.flush()
+        for stream in (sys.stdout, sys.stderr, *streams):
+            with contextlib.suppress(OSError, ValueError, AttributeError):  # the task has closed or replaced it
+                stream.flush()
         if os.getpid() != pid:
             os._exit(0)  # the function forked, and its child came back here
         data = marshal.dumps((record, new_modules(newest)))

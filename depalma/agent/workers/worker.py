@@ -1,9 +1,9 @@
-"""The process that runs Python functions, task after task, for one code index.
+"""The process that runs Python functions, task after task, for one key (`core/worker_key.py`).
 
 Started by file name as `worker.py FOLDER NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to
 the agent as descriptor 3. One message is one task, and the next one is read only after the answer to the one before. So
 what the agent can take back from the socket has not started, and of the messages that were read all but the last are
-answered: a crash costs exactly one task.
+answered: a crash costs exactly one task. A worker that cannot clean up after a task (`baseline.py`) answers and ends.
 
 It imports little, because each worker pays for that; cloudpickle only when a value needs it.
 """
@@ -20,16 +20,24 @@ import pickle
 import socket
 import struct
 import sys
-import time
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
+from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if (package_root := os.path.abspath(f"{__file__}/../../../..")) not in sys.path:  # started by file name
     sys.path.append(package_root)
 
+from depalma.agent.workers.baseline import Baseline
+from depalma.agent.workers.environment import Environment
+from depalma.agent.workers.library_globals import LibraryGlobals
+from depalma.agent.workers.object_snapshot import ObjectSnapshot
+from depalma.agent.workers.process_settings import watch_setters
+from depalma.agent.workers.random_state import reseed_after_fork
+from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
+from depalma.shipping import loading, results
 
 if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
@@ -38,8 +46,12 @@ _MESSAGE_BYTES = 262_144
 _INLINE_BYTES = 4096  # = model.INLINE_LIMIT_BYTES, which would cost an import of msgspec
 _ERROR_BYTES = 65_536
 _MODULES = 2000  #: told to the agent at once
+_MEASURED_S = 0.01  #: what shorter tasks use is not worth the time to find it out
 _JOBS = 256  # many more than the agent counts on, see worker_handle.py
+_STREAM_NAMES = {1: "out", 2: "err"}
 _ITEM = struct.Struct("<2Q")
+#: With this variable set, tasks find a worker as earlier ones have left it.
+_KEEP_STATE = "DEPALMA_KEEP_STATE"
 
 
 class WorkerTask(NamedTuple):
@@ -63,16 +75,20 @@ class WorkerJob:
     """What the tasks of a job share in this worker."""
 
     def __init__(self, message: tuple[Any, ...]) -> None:
-        _, self.number, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message
+        self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message[2:8]
+        self.own_code, self.unforkable = message[8:]
+        self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self._function: Callable[..., Any] | None = None
+        self._as_loaded: ObjectSnapshot | None = None
 
     def function(self) -> Callable[..., Any]:
-        """Returns the job's function, loaded once. Errors: whatever its module raises."""
-        if self._function is None:
+        """Returns the job's function, loaded again if a task has changed its globals. Errors: those of its module."""
+        if self._function is None or (self._as_loaded is not None and self._as_loaded.changed()):
             if self.reference:
                 self._function = find(self.reference)
             elif self.pickled or self.path:
                 self._function = pickle.loads(self.pickled or _read(self.path))
+                self._as_loaded = ObjectSnapshot([self._function]) if self.is_cleaned_up else None
             else:
                 raise RuntimeError("neither the job nor the task's argument names a function")
         return self._function
@@ -82,7 +98,13 @@ class Worker:
     """One worker process."""
 
     def __init__(
-        self, sock: socket.socket, root: str, number: str, output_limit_bytes: int, result_limit_bytes: int
+        self,
+        sock: socket.socket,
+        root: str,
+        number: str,
+        output_limit_bytes: int,
+        result_limit_bytes: int,
+        libraries: LibraryGlobals,
     ) -> None:
         self.sock = sock
         self.result_limit_bytes = result_limit_bytes
@@ -92,76 +114,116 @@ class Worker:
         self.scratch = f"{root}/scratch/w{number}"
         self.jobs: dict[int, WorkerJob] = {}
         self.pid = os.getpid()
+        self._code_dir = sys.path[0]
         self._entered: WorkerJob | None = None
-        self._restore: dict[str, str | None] = {}
+        self._libraries = libraries
+        self._baseline: Baseline | None = None
+        self._usage = UsageMeter()
+        self._streams = {1: sys.stdout, 2: sys.stderr}
+        self._spool_inodes = {number: os.fstat(number).st_ino for number in self._streams}
         self._task_variables: dict[str, str] = {}  #: of the last task
         self._trashed = 0
+        #: a time in the past: while the scratch folder has it, it is empty, which spares listing it
+        self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._newest = newest_module()
         self._isolated: IsolatedTasks | None = None
         self._groups = os.environ.pop("DEPALMA_CGROUPS", "")
         os.makedirs(self.scratch, mode=0o700, exist_ok=True)
         os.environ["DEPALMA_SCRATCH"] = self.scratch
+        self._environment = Environment()
 
     def serve(self) -> None:
-        """Runs tasks until the agent closes the socket."""
-        self.sock.send(marshal.dumps(()))
+        """Runs tasks until the agent closes the socket, or one has spoiled this process."""
+        self._say()
+        buffer = memoryview(bytearray(_MESSAGE_BYTES))  # `recv` would map and unmap so much for each message
         while True:
-            data = self.sock.recv(_MESSAGE_BYTES)
+            data = buffer[: self.sock.recv_into(buffer)]
             if not data:
                 return
             message = marshal.loads(data)
             if message[0] == "job":
-                if len(message) == 3:
-                    message = marshal.loads(_read(message[2]))
+                if len(message) == 5:
+                    message = (*marshal.loads(_read(message[2])), *message[3:])
                 self.jobs.pop(message[1], None)
                 self.jobs[message[1]] = WorkerJob(message)
                 if len(self.jobs) > _JOBS:
                     del self.jobs[next(iter(self.jobs))]
-            else:
-                self._run(WorkerTask(*message))
-                if os.path.exists(f"{self.spool}.visited"):
-                    self._await_exec_sessions()
+            elif not self._run(WorkerTask(*message)):
+                return
 
-    def _run(self, task: WorkerTask) -> None:
-        started = time.time()
-        job = self.jobs.get(task.job_key)
-        limits = job.limits if job is not None else ()
+    def _run(self, task: WorkerTask) -> bool:
+        """Runs a task and answers. Returns whether this process is fit for another one."""
+        started, cpu_s = time(), process_time()
+        job = self.jobs[task.job_key]
         if task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
-        if limits:
-            ending = self._run_isolated(task, limits)
+        spoiled = ""
+        if problem := self._enter(job) if self._entered is not job else "":
+            ending: tuple[Any, ...] = (None, "", 0, problem, None, None, "", None)
+        elif job.limits:
+            ending = self._run_isolated(task, job.limits)
         else:
-            ending = (*self._work(task), None, None, "")
+            packed = self._work(task)
             if os.getpid() != self.pid:
                 os._exit(0)  # the function forked, and its child came back here
-        wrote = self._keep_output(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}", task.keep_scratch)
+            took_s = time() - started
+            spoiled = self._baseline.restore(took_s) if self._baseline is not None else ""
+            ending = (*packed, None, None, "", self._usage.since(cpu_s) if took_s > _MEASURED_S else None)
+        wrote = self._keep_output(task)
         if newest_module() != self._newest:
             self._tell_modules()
-        *result, exit_code, signal, code = ending
-        record = (*task[:3], *result, started, time.time(), exit_code, signal, code, wrote)
-        self.sock.send(marshal.dumps(record))
+        if spoiled:
+            self._say("spoiled", task.job, spoiled[:200])
+        self._say(*task[:3], *ending, started, time(), wrote)
+        if spoiled or problem:
+            return False
+        if os.access(f"{self.spool}.visited", os.F_OK):
+            self._await_exec_sessions()
+        return self._isolated is None or self._preload(self._isolated, job)
+
+    def _say(self, *message: Any) -> None:
+        self.sock.send(marshal.dumps(message))
+
+    def _preload(self, isolated: IsolatedTasks, job: WorkerJob) -> bool:
+        """Imports what an isolated task had to. Returns whether this process may still fork."""
+        if not isolated.learnt:
+            return True
+        package = isolated.preload(job.unforkable)
+        if package:
+            self._say("unforkable", [package])
+        for number, stream in self._streams.items():  # what the modules print is no output of the next task
+            stream.flush()
+            self._renew_spool(number)
+        self._renew_scratch("")
+        return not package
 
     def _await_exec_sessions(self) -> None:
         """Waits until what users ran inside the last task is gone: the next one starts alone, in an empty folder."""
         while os.path.exists(f"{self.spool}.visited"):
-            time.sleep(0.002)  # the agent knows that the task has ended, and kills them
+            sleep(0.002)  # the agent knows that the task has ended, and kills them
         self._renew_scratch("")
 
     def _tell_modules(self) -> None:
         """Tells the agent what had to be imported: workers that are forked later have it from the beginning."""
+        if self._baseline is not None and self._baseline.unshareable:
+            self._say("unforkable", [name.partition(".")[0] for name in self._baseline.unshareable[:_MODULES]])
         self._tell(new_modules(self._newest))
         self._newest = newest_module()
 
     def _tell(self, found: list[tuple[str, str]]) -> None:
-        tree = sys.path[0] + "/"
+        tree = self._code_dir + "/"
+        found = [(name, file) for name, file in found if not loading.is_shipped(name)]
         libraries = [name for name, file in found[:_MODULES] if not file.startswith(tree)]
         own = [name for name, file in found[:_MODULES] if file.startswith(tree)]
-        self.sock.send(marshal.dumps(("learnt", libraries, own)))
+        self._say("learnt", libraries, own)
 
     def _work(self, task: WorkerTask) -> tuple[bytes | None, str, int, str]:
         """Returns the task's value, or the file that it is in, its size, and what went wrong."""
         try:
-            return (*self._pack(self._call(task)), "")
+            value = self._call(task)
+            if clients := sys.modules.get("depalma.client.lifetime"):
+                clients.send_all()  # what the task has submitted and not waited for
+            return (*self._pack(results.dump_value(value, self.result_limit_bytes)), "")
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
@@ -184,23 +246,12 @@ class Worker:
         if self._isolated.learnt:  # at once: this worker may never get another task
             self._tell(self._isolated.learnt)
         if outcome.record is not None:
-            return (*outcome.record, None, None, "")
-        return None, "", 0, outcome.error, outcome.exit_code, outcome.signal, outcome.code
+            return (*outcome.record, None, None, "", self._isolated.usage)
+        return None, "", 0, outcome.error, outcome.exit_code, outcome.signal, outcome.code, self._isolated.usage
 
     def _call(self, task: WorkerTask) -> Any:
         job, argument = self.jobs[task.job_key], task.argument
-        self._enter(job)
-        environment = os.environ
-        environment["DEPALMA_TASK_INDEX"] = str(task.task)
-        environment["DEPALMA_ATTEMPT"] = str(task.attempt)
-        environment["DEPALMA_FENCE"] = str(task.fence)
-        if task.gpus:
-            environment["CUDA_VISIBLE_DEVICES"] = environment["DEPALMA_GPUS"] = task.gpus
-            environment["CUDA_DEVICE_ORDER"] = "PCI_BUS_ID"
-        for name in self._task_variables:
-            environment.pop(name, None)  # of the task before
-        self._task_variables = task.variables
-        environment.update(self._task_variables)
+        self._enter_task(task, job)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
         if not argument:
@@ -209,28 +260,37 @@ class Worker:
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
         return function(*args, **kwargs)
 
-    def _enter(self, job: WorkerJob) -> None:
-        """Sets the environment and the working folder of the job."""
-        if self._entered is not job:
-            for name, before in self._restore.items():
-                if before is None:
-                    os.environ.pop(name, None)
-                else:
-                    os.environ[name] = before
-            self._restore = {name: os.environ.get(name) for name in job.environment}
-            os.environ.update(job.environment)
-            self._entered = job
+    def _enter(self, job: WorkerJob) -> str:
+        """Sets up what the tasks of a job share. Returns why that is not possible; empty if it is."""
+        try:
+            self._environment.replace(self._task_variables, {})
+            self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
+            loading.enter(self.root, job.own_code)
+        except (OSError, ValueError) as error:
+            return f"the environment or the code of the task cannot be set up: {error!r}"
+        self._entered, self._task_variables = job, {}
+        if self._baseline is None and job.is_cleaned_up:
+            self._baseline = Baseline(self._environment, self._libraries)
+        return ""
+
+    def _enter_task(self, task: WorkerTask, job: WorkerJob) -> None:
+        """Sets the variables and the working folder of a task."""
+        environment, variables = self._environment, task.variables
+        environment.set(b"DEPALMA_TASK_INDEX", b"%d" % task.task)
+        environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
+        environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
+        if task.gpus:
+            variables.update(CUDA_VISIBLE_DEVICES=task.gpus, DEPALMA_GPUS=task.gpus, CUDA_DEVICE_ORDER="PCI_BUS_ID")
+        if variables != self._task_variables:
+            environment.replace(self._task_variables, variables)
+            self._task_variables = variables
         try:
             os.chdir(job.cwd or self.scratch)
         except OSError as error:
-            self._entered = None
             raise RuntimeError(f"working folder {job.cwd or self.scratch}: {error.strerror}") from None
 
-    def _pack(self, value: Any) -> tuple[bytes | None, str, int]:
-        """Returns the pickled value, or where it was put if it is large. Errors: RuntimeError that names its type."""
-        data = _dumps(value)
-        if len(data) > self.result_limit_bytes:
-            raise RuntimeError(f"the result has {len(data)} bytes pickled; allowed: {self.result_limit_bytes}")
+    def _pack(self, data: bytes) -> tuple[bytes | None, str, int]:
+        """Returns a pickled result, or where it was put if it is large. Errors: OSError."""
         if len(data) <= _INLINE_BYTES:
             return data, "", len(data)
         digest = hashlib.sha256(data).hexdigest()
@@ -248,40 +308,52 @@ class Worker:
 
     def _pack_exception(self, problem: BaseException, error: str) -> tuple[bytes | None, str, int]:
         try:
-            return self._pack(problem.with_traceback(None))
-        except BaseException:
-            # The exception cannot travel; one that says the same can.
-            return self._pack(RuntimeError(error.rstrip().rsplit("\n", 1)[-1][:2000]))
+            return self._pack(results.dump_error(problem, self.result_limit_bytes))
+        except OSError:
+            # The disk is full; a short exception that says the same needs none.
+            return self._pack(pickle.dumps(RuntimeError(error.rstrip().rsplit("\n", 1)[-1][:900])))
 
-    def _keep_output(self, target: str, keep: str) -> bool:
+    def _keep_output(self, task: WorkerTask) -> bool:
         """Moves what the task printed to its own file; the next task gets a new one. Returns whether it printed."""
         wrote = False
-        for number, stream in ((1, sys.stdout), (2, sys.stderr)):
-            name = "out" if number == 1 else "err"
+        for number, stream in self._streams.items():
             try:
                 stream.flush()
-                size_bytes = os.fstat(number).st_size
-                if not size_bytes:
+                found = os.fstat(number)
+                if not found.st_size and found.st_ino == self._spool_inodes[number]:
                     continue
+            except (OSError, ValueError):
+                pass  # the function has closed it, or the disk is full
+            spool, folder = f"{self.spool}.{_STREAM_NAMES[number]}", f"{self.root}/output/{task.job}"
+            with suppress(OSError):
+                size_bytes = os.stat(spool).st_size
                 if size_bytes > self.output_limit_bytes:
-                    os.ftruncate(number, self.output_limit_bytes)
-                os.makedirs(os.path.dirname(target), mode=0o700, exist_ok=True)
-                os.rename(f"{self.spool}.{name}", f"{target}.{name}")
-                wrote = True
-            except (OSError, ValueError, AttributeError):
-                # The function closed or replaced it, or the disk is full: from here on there is a new one.
-                with suppress(OSError):
-                    os.unlink(f"{self.spool}.{name}")
-            fd = os.open(f"{self.spool}.{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+                    os.truncate(spool, self.output_limit_bytes)
+                if size_bytes:
+                    os.makedirs(folder, mode=0o700, exist_ok=True)
+                    os.rename(spool, f"{folder}/{task.task}.{task.attempt}.{_STREAM_NAMES[number]}")
+                    wrote = True
+            self._renew_spool(number)
+        self._renew_scratch(task.keep_scratch)
+        return wrote
+
+    def _renew_spool(self, number: int) -> None:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
+        fd = os.open(f"{self.spool}.{_STREAM_NAMES[number]}", flags, 0o600)
+        self._spool_inodes[number] = os.fstat(fd).st_ino
+        if fd != number:  # else the function had closed the descriptor
             os.dup2(fd, number)
             os.close(fd)
-        self._renew_scratch(keep)
-        return wrote
+        os.set_inheritable(number, True)
 
     def _renew_scratch(self, keep: str) -> None:
         """Gives the next task an empty folder; what is in this one goes to `keep`, or to the trash."""
         try:
+            found = os.lstat(self.scratch)
+            if found.st_mtime_ns == self._empty_at_ns and found.st_mode & 0o700 == 0o700:
+                return
             if not os.path.islink(self.scratch) and not os.listdir(self.scratch):
+                os.utime(self.scratch, ns=(self._empty_at_ns, self._empty_at_ns))
                 return
         except OSError:
             pass  # the function removed it, or took the permissions away
@@ -311,18 +383,6 @@ def describe(problem: BaseException) -> str:
     return data.decode()
 
 
-def _dumps(value: Any) -> bytes:
-    try:
-        return pickle.dumps(value, 5)
-    except Exception:
-        import cloudpickle
-    try:
-        data: bytes = cloudpickle.dumps(value, 5)
-        return data
-    except Exception as error:
-        raise RuntimeError(f"the result, of type {type(value).__qualname__}, cannot be pickled: {error}") from error
-
-
 def _read(path: str) -> bytes:
     with open(path, "rb") as file:
         return file.read()
@@ -349,19 +409,16 @@ def prepare(code_dir: str) -> None:
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(line_buffering=True, errors="backslashreplace")  # type: ignore[union-attr]
     faulthandler.enable()
+    watch_setters()
 
 
 def after_fork() -> None:
     """Prepares a forked process. It has to write to little of the memory that it inherits: each page is copied then.
 
     So inherited objects are taken out of garbage collection, which would write to every one (80 ms with scikit-learn).
-    Libraries that copy the state of their random numbers get a new seed; `random` does that by itself.
     """
     gc.freeze()
-    for name, seed in (("numpy.random", "seed"), ("torch", "seed")):
-        function = getattr(sys.modules.get(name), seed, None)
-        if function is not None:
-            function()
+    reseed_after_fork()
 
 
 def newest_module() -> str:
@@ -389,7 +446,7 @@ def main() -> None:
     sock = socket.socket(fileno=3)
     sock.setblocking(True)
     os.set_inheritable(3, False)
-    Worker(sock, root, number, int(output_bytes), int(result_bytes)).serve()
+    Worker(sock, root, number, int(output_bytes), int(result_bytes), LibraryGlobals()).serve()
     os._exit(0)
 
 

@@ -19,6 +19,8 @@ from depalma.model.output_tail import OutputTail
 
 _BUFFER_BYTES = 1024 * 1024
 _MESSAGE_BYTES = 262_144
+#: Where answers are read to: `recv` may map and unmap so much for each.
+_ANSWER = memoryview(bytearray(_MESSAGE_BYTES))
 #: Jobs that a worker surely remembers; others are sent again.
 _JOBS = 32
 #: Larger arguments go through a file: several messages must fit the buffer of the socket.
@@ -41,6 +43,8 @@ class WorkerHandle:
         self.suspended: set[str] = set()  #: the reasons, maybe from before the monitor knew it
         self.imported: set[str] = set()  #: modules, as far as is known
         self._imports: list[tuple[list[str], list[str]]] = []
+        self.unforkable: set[str] = set()  #: packages of which it has found that out
+        self.spoiled: tuple[int, str] | None = None  #: why it ends: the job, and what its task has changed
         self.key = 0  #: the monitor's name for it
         self.jobs: dict[int, None] = {}  #: the last few jobs that it was told about
         self.sent: dict[AttemptRef, None] = {}  #: sent and not answered, oldest first
@@ -91,7 +95,7 @@ class WorkerHandle:
         """Yields the reports that have come; None says that the worker is ready. Errors: BadWorkerMessage."""
         while True:
             try:
-                data = self.near.recv(_MESSAGE_BYTES)
+                data = _ANSWER[: self.near.recv_into(_ANSWER)]
             except BlockingIOError:
                 return
             try:
@@ -103,6 +107,12 @@ class WorkerHandle:
                 if record[0] == "learnt":
                     self._imports.append((record[1], record[2]))
                     self.imported.update(record[1], record[2])
+                    continue
+                if record[0] == "unforkable":
+                    self.unforkable.update(map(str, record[1]))
+                    continue
+                if record[0] == "spoiled":
+                    self.spoiled = int(record[1]), str(record[2])
                     continue
                 report = self._report(record)
                 self.sent.pop((report.job, report.task, report.attempt), None)
@@ -116,12 +126,12 @@ class WorkerHandle:
         return taken
 
     def _report(self, record: tuple[Any, ...]) -> Report:
-        job, task, attempt, inline, digest, size, error, started, finished, exit_code, number, code, wrote = record
+        job, task, attempt, inline, digest, size, error, exit_code, number, code, usage, begin, end, wrote = record
         result = Payload(inline=inline or b"", digest=digest, size_bytes=size) if inline is not None or digest else None
         outcome = "failed" if error else "succeeded"
         return Report(
-            job, task, attempt, outcome, exit_code if error else 0, number, error, result, started, finished,
-            self.worker_key.code_index, self.code_digest, code, None, OutputTail() if wrote else None,
+            job, task, attempt, outcome, exit_code if error else 0, number, error, result, begin, end,
+            self.worker_key.code_index, self.code_digest, code, None, OutputTail() if wrote else None, usage,
         )  # fmt: skip
 
     def close(self) -> None:
@@ -130,7 +140,14 @@ class WorkerHandle:
         self.far.close()
 
 
-def job_message(job: LocalJob, function_path: str, environment: dict[str, str], folder: Path) -> tuple[Any, ...]:
+def job_message(
+    job: LocalJob,
+    function_path: str,
+    environment: dict[str, str],
+    folder: Path,
+    own_code: tuple[str, ...],
+    unforkable: set[str],
+) -> tuple[Any, ...]:
     """Returns the message that tells a worker about a job; if it is large, it names a file in `folder` instead."""
     spec = job.spec
     inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
@@ -138,10 +155,11 @@ def job_message(job: LocalJob, function_path: str, environment: dict[str, str], 
     message = ("job", job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
     data = marshal.dumps(message)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
-        return message
+        return (*message, own_code, unforkable)
     path = folder / f"job.{job.key}"
-    path.write_bytes(data)
-    return ("job", job.key, str(path))
+    path.with_name("job.new").write_bytes(data)
+    path.with_name("job.new").rename(path)  # another worker may be reading it
+    return ("job", job.key, str(path), own_code, unforkable)
 
 
 def gpus_of(attempt: LocalAttempt) -> str:

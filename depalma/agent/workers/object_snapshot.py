@@ -1,0 +1,127 @@
+"""Finds out whether a task has changed what a user's modules, or a function that came by value, hold.
+
+It follows built-in containers and the user's own functions, classes and objects; not the objects of libraries.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable
+from enum import EnumType
+from functools import cache, partial
+from itertools import count
+from operator import call
+from types import CellType, FunctionType, MethodType, SimpleNamespace
+from typing import Any
+
+from depalma.agent.workers.library_globals import changed_names, is_own
+
+#: Items that are compared after each task, at some 10 ns each. Of containers beyond that only the length is.
+_MOST_ITEMS = 20_000
+_BYTES_AN_ITEM = 64
+_ATOMS = frozenset({str, bytes, int, float, bool, type(None), type(sys), type(len)})
+_CACHED = type(cache(len))
+
+
+class ObjectSnapshot:
+    """The contents of everything that can be reached from `roots`."""
+
+    def __init__(self, roots: Iterable[object]) -> None:
+        self._dicts: list[dict[Any, Any]] = []
+        self._holders: list[object] = []  #: other objects, which the garbage collector can look into
+        self._readers: list[Callable[[], object]] = []
+        self._caches: list[Any] = []
+        self._left = _MOST_ITEMS
+        seen = {id(sys.modules), id(vars(sys.modules["builtins"]))}
+        pending = deque(roots)
+        while pending:
+            value = pending.popleft()
+            if type(value) not in _ATOMS and id(value) not in seen:
+                seen.add(id(value))
+                pending.extend(self._visit(value))
+        self._copies = [each.copy() for each in self._dicts]
+        self._contents = self._read()
+
+    def _visit(self, value: Any) -> Iterable[object]:
+        """Notes how changes of a value are seen, and returns what it holds. No code of the value's class runs."""
+        kind = type(value)
+        if issubclass(kind, (dict, list, set, deque, tuple)):
+            return self._visit_container(value)
+        if kind is FunctionType:
+            return _parts_of_function(value)
+        if issubclass(kind, type):
+            return (*gc.get_referents(vars(value)), *value.__bases__) if _is_users(value) else ()
+        if kind is _CACHED:
+            self._caches += [value] if _is_users(value) else []
+        elif kind in (MethodType, partial, staticmethod, classmethod):
+            return gc.get_referents(value)
+        elif kind is count:
+            self._readers.append(value.__repr__)
+        elif kind.__name__ in ("bytearray", "array", "ndarray") and not _is_users(kind):
+            self._visit_buffer(value)
+        elif kind in (CellType, SimpleNamespace) or _is_users(kind):
+            fields = [object.__getattribute__(value, "__dict__")] if kind.__dictoffset__ else []
+            self._holders.append(value)
+            return (*fields, *gc.get_referents(value))
+        return ()
+
+    def _visit_container(self, value: Any) -> Iterable[object]:
+        base: Any = next(base for base in (dict, list, set, deque, tuple) if issubclass(type(value), base))
+        length = partial(base.__len__, value)
+        if length() > self._left:
+            self._readers.append(length)
+            return ()
+        self._left -= length()
+        if type(value) is dict:
+            self._dicts.append(value)
+            return [item for name, item in value.items() if type(name) is not str or name != "__warningregistry__"]
+        if base is not tuple:
+            self._holders.append(value)
+        return gc.get_referents(value)
+
+    def _visit_buffer(self, value: Any) -> None:
+        items = getattr(value, "nbytes", sys.getsizeof(value)) // _BYTES_AN_ITEM
+        if items <= self._left:
+            self._left -= items
+            self._readers.append(getattr(value, "tobytes", partial(bytes, value)))
+
+    def _read(self) -> list[object]:
+        return [*gc.get_referents(*self._holders), *map(call, self._readers)]
+
+    def clear_caches(self) -> None:
+        """Empties the caches of `functools.cache` and `lru_cache`."""
+        for each in self._caches:
+            each.cache_clear()
+
+    def changed(self) -> str:
+        """Returns in words something that has changed; empty if nothing has."""
+        try:
+            if self._contents != self._read():
+                return "the contents of a global"
+            if self._dicts == self._copies:
+                return ""
+        except Exception:  # only a value that was replaced is asked whether it is equal, and an array raises then
+            return "the value of a global"
+        for now, copy in zip(self._dicts, self._copies, strict=True):
+            if names := changed_names(now, copy):
+                return f"{copy['__name__']}.{names[0]}" if "__spec__" in copy else "the contents of a global"
+        self._copies = [each.copy() for each in self._dicts]
+        return ""
+
+
+def _parts_of_function(function: FunctionType) -> Iterable[object]:
+    came_by_value = "__spec__" not in function.__globals__
+    if not (came_by_value or _is_users(function)):
+        return ()
+    parts = function.__defaults__, function.__kwdefaults__, function.__closure__, vars(function)
+    return (*parts, function.__globals__) if came_by_value else parts
+
+
+def _is_users(value: Any) -> bool:
+    """Returns whether a class or function is of a user's module or script. Enums only cache what they look up."""
+    name = getattr(value, "__module__", None)
+    if not isinstance(name, str) or isinstance(value, EnumType):
+        return False
+    return name == "__main__" or is_own(getattr(sys.modules.get(name), "__dict__", {}))

@@ -1,0 +1,238 @@
+"""Settings of a process that a task may change: how each is read, and how it is put back.
+
+Those of the interpreter are read after every task, mostly by built-in functions. To ask the kernel for its own costs
+as much as a short task, so after such a task that is done only if it has called a function that sets one.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import resource
+import signal
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial, wraps
+from operator import attrgetter, call
+from typing import Any, NamedTuple
+
+_signal: Any = sys.modules["_signal"]  # `signal` turns each number into an enum, which takes ten times as long
+_SIGNALS = sorted(_signal.valid_signals())
+_TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
+_LIMITS = ("AS", "CORE", "CPU", "DATA", "FSIZE", "NOFILE", "NPROC", "STACK")
+_STREAMS = ("stdin", "stdout", "stderr")
+#: The functions that change what `_of_the_kernel` reads, by the built-in module and the one that takes them from there.
+_SETTERS = {
+    ("posix", "os"): ("umask", "nice", "setpriority", "sched_setaffinity"),
+    ("_signal", "signal"): ("signal", "alarm", "setitimer", "pthread_sigmask"),
+    ("resource", "resource"): ("setrlimit", "prlimit"),
+}
+_setters_called: set[str] = set()
+
+
+def watch_setters() -> None:
+    """Has calls of the `_SETTERS` noted. Call this before any code of users is imported."""
+    for modules, names in _SETTERS.items():
+        for name in names:
+            setter = getattr(sys.modules[modules[0]], name)
+            noting = _noting(setter)
+            for module in modules:
+                if getattr(sys.modules[module], name) is setter:
+                    setattr(sys.modules[module], name, noting)
+
+
+def _noting(setter: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(setter)
+    def noting(*arguments: Any, **named: Any) -> Any:
+        _setters_called.add(setter.__name__)
+        return setter(*arguments, **named)
+
+    return noting
+
+
+class Setting(NamedTuple):
+    """One setting; without `write` it cannot be put back."""
+
+    name: str
+    read: Callable[[], Any]
+    write: Callable[[Any], object] | None = None
+
+
+class ProcessSettings:
+    """The settings as every task is to find them."""
+
+    def __init__(self) -> None:
+        self._settings: list[Setting] = []
+        self._readers: list[Callable[[], Any]] = []
+        self._clean: list[Any] = []
+        self._not_imported = dict(_OF_LIBRARIES)
+        self._add(list(_of_the_kernel()))
+        self._cheap = slice(len(self._settings), None)
+        self._add(list(_of_the_interpreter()))
+        self._add_libraries()
+
+    def _add(self, settings: list[Setting]) -> None:
+        self._clean += [setting.read() for setting in settings]
+        self._settings += settings
+        self._readers += [setting.read for setting in settings]
+
+    def _add_libraries(self) -> None:
+        for name in [name for name in self._not_imported if name in sys.modules]:
+            with suppress(AttributeError):  # another version, or somebody's own module of that name
+                self._add([Setting(f"the settings of {name}", *self._not_imported.pop(name)(sys.modules[name]))])
+
+    def read(self) -> list[Any]:
+        """Returns the values of all settings."""
+        return list(map(call, self._readers))
+
+    def differences(self, values: list[Any]) -> dict[str, int]:
+        """Returns name and position of the values that are not clean."""
+        return {self._settings[at].name: at for at, value in enumerate(values) if value != self._clean[at]}
+
+    def accept_since(self, before: list[Any]) -> str:
+        """Takes what has changed since `before` as clean. Returns a setting that was not clean then, if any."""
+        mixed = ""
+        for at, value in enumerate(self.read()):
+            if value != before[at]:
+                if before[at] != self._clean[at]:
+                    mixed = self._settings[at].name
+                else:
+                    self._clean[at] = value
+        self._add_libraries()
+        return mixed
+
+    def put_back(self, *, was_short: bool) -> str:
+        """Returns the name of a setting that cannot be put back; empty if all are clean now."""
+        if was_short and not _setters_called and [*map(call, self._readers[self._cheap])] == self._clean[self._cheap]:
+            return ""
+        values = self.read()
+        _setters_called.clear()
+        if values == self._clean:
+            return ""
+        for setting, value, clean in zip(self._settings, values, self._clean, strict=True):
+            if value != clean and setting.write is not None:
+                with suppress(OSError, ValueError):  # it is read again below
+                    setting.write(clean)
+        del values, value  # a stream that the task has made closes the one below it when it is freed
+        return next(iter(self.differences(self.read())), "")
+
+
+def _of_the_kernel() -> Iterator[Setting]:
+    for timer in _TIMERS:
+        yield Setting("a timer", partial(signal.getitimer, timer), partial(_stop_timer, timer))
+    yield Setting("signal handlers", lambda: tuple(map(_signal.getsignal, _SIGNALS)), _set_handlers)
+    # Not unblocked: a signal may be pending.
+    yield Setting("blocked signals", partial(_signal.pthread_sigmask, int(signal.SIG_BLOCK), ()))
+    yield Setting("the umask", _umask, os.umask)
+    yield Setting("the CPU affinity", partial(os.sched_getaffinity, 0), partial(os.sched_setaffinity, 0))
+    yield Setting("the niceness", partial(os.getpriority, os.PRIO_PROCESS, 0))
+    for name in _LIMITS:
+        limit = getattr(resource, f"RLIMIT_{name}")
+        yield Setting(f"RLIMIT_{name}", partial(resource.getrlimit, limit), partial(resource.setrlimit, limit))
+
+
+def _of_the_interpreter() -> Iterator[Setting]:
+    yield Setting("standard input", lambda: os.fstat(0).st_ino)
+    yield Setting("the standard streams", partial(attrgetter(*_STREAMS), sys), _set_streams)
+    modes = attrgetter("closed", "encoding", "errors", "line_buffering")
+    for name in _STREAMS:
+        yield Setting(f"sys.{name}", partial(modes, getattr(sys, name)))
+    yield Setting("sys.path", lambda: sys.path[:], partial(_set_list, "path"))
+    yield Setting("sys.argv", lambda: sys.argv[:], partial(_set_list, "argv"))
+    yield Setting("import hooks", lambda: [*sys.meta_path, *sys.path_hooks])
+    yield Setting("the recursion limit", sys.getrecursionlimit, sys.setrecursionlimit)
+    yield Setting("the switch interval", sys.getswitchinterval, sys.setswitchinterval)
+    yield Setting("the limit of digits", sys.get_int_max_str_digits, sys.set_int_max_str_digits)
+    yield Setting("the trace function", sys.gettrace, sys.settrace)
+    yield Setting("the profile function", sys.getprofile, sys.setprofile)
+    yield Setting("garbage collection", gc.isenabled, lambda on: gc.enable() if on else gc.disable())
+    yield Setting("thresholds of garbage collection", gc.get_threshold, lambda clean: gc.set_threshold(*clean))
+    yield Setting("the filters of warnings", lambda: warnings.filters[:], _set_filters)
+
+
+def _stop_timer(timer: int, _: object) -> None:
+    signal.setitimer(timer, 0)
+
+
+def _set_handlers(handlers: tuple[Any, ...]) -> None:
+    for number, handler in zip(_SIGNALS, handlers, strict=True):
+        if handler is not None and _signal.getsignal(number) != handler:
+            signal.signal(number, handler)
+
+
+def _umask() -> int:
+    mask = os.umask(0o022)
+    if mask != 0o022:
+        os.umask(mask)
+    return mask
+
+
+def _set_streams(streams: tuple[Any, ...]) -> None:
+    for name, stream in zip(_STREAMS, streams, strict=True):
+        with suppress(OSError, ValueError, AttributeError):
+            getattr(sys, name).flush()
+        setattr(sys, name, stream)
+
+
+def _set_list(name: str, items: list[str]) -> None:
+    getattr(sys, name)[:] = items
+
+
+def _set_filters(filters: list[Any]) -> None:
+    warnings.resetwarnings()
+    vars(warnings)["filters"] += filters
+
+
+def _logging(logging: Any) -> tuple[Any, ...]:
+    root, loggers = logging.root, logging.root.manager.loggerDict
+
+    def read() -> object:
+        configured = [
+            (each, each.level, each.disabled, each.propagate, *each.handlers)
+            for each in (root, *loggers.values())
+            if type(each) is not logging.PlaceHolder
+            and (each.level or each.handlers or each.disabled or not each.propagate)
+        ]
+        return root.manager.disable, configured
+
+    def write(clean: tuple[int, list[tuple[Any, ...]]]) -> None:
+        # Only what `basicConfig` does: a library that has set up its own logger remembers that.
+        _, level, _, _, *root.handlers = clean[1][0]
+        root.setLevel(level)
+        logging.disable(clean[0])
+
+    return read, write
+
+
+def _decimal(decimal: Any) -> tuple[Any, ...]:
+    numbers = attrgetter("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
+    return (lambda: (numbers(context := decimal.getcontext()), context.traps.copy()),)
+
+
+def _numpy(numpy: Any) -> tuple[Any, ...]:
+    def write(clean: tuple[dict[str, Any], dict[str, Any]]) -> None:
+        numpy.seterr(**clean[0])
+        numpy.set_printoptions(**clean[1])
+
+    return lambda: (numpy.geterr(), numpy.get_printoptions()), write
+
+
+def _attribute(owner: object, name: str) -> tuple[Any, ...]:
+    return partial(getattr, owner, name), partial(setattr, owner, name)
+
+
+#: By module: what returns `read` and `write` of its settings, once it is imported.
+_OF_LIBRARIES: dict[str, Callable[[Any], tuple[Any, ...]]] = {
+    "socket": lambda socket: (socket.getdefaulttimeout, socket.setdefaulttimeout),
+    "locale": lambda locale: (partial(locale.setlocale, locale.LC_ALL),) * 2,
+    "tempfile": lambda tempfile: _attribute(tempfile, "tempdir"),
+    "multiprocessing.context": lambda context: _attribute(context._default_context, "_actual_context"),
+    "asyncio.events": lambda events: _attribute(events, "_event_loop_policy"),
+    "logging": _logging,
+    "decimal": _decimal,
+    "numpy": _numpy,
+    "sklearn": lambda sklearn: (sklearn.get_config, lambda clean: sklearn.set_config(**clean)),
+    "matplotlib.pyplot": lambda pyplot: (pyplot.get_fignums, lambda _: pyplot.close("all")),
+}

@@ -1,0 +1,84 @@
+"""Keeps tasks from drawing each other's random numbers: after a fork, and after a task that has set a seed."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+#: Modules with a global generator: its class, and the function that returns its state.
+_GLOBAL = {"random": ("Random", "getstate"), "numpy.random": ("RandomState", "get_state")}
+#: By id: the generators without a seed that libraries made when they were imported ahead.
+_unseeded: dict[int, Any] = {}
+
+
+def reseed_after_fork() -> None:
+    """Seeds anew what a fork has copied; the global generator of `random` does that by itself."""
+    for owner in (sys.modules.get("numpy.random"), sys.modules.get("torch"), *_unseeded.values()):
+        if owner is not None and hasattr(owner, "seed"):
+            owner.seed()
+
+
+class GlobalGenerators:
+    """Seeds the global generators anew after a task that has used them.
+
+    Seeding takes as long as a short task. So each has a twin in the same state: if both draw the same, nobody was here.
+    """
+
+    def __init__(self) -> None:
+        self._twins: dict[str, tuple[Any, Any]] = {}
+        self.find()
+
+    def find(self) -> None:
+        """Looks for the modules that have been imported."""
+        for name, (kind, _) in _GLOBAL.items():
+            if name not in self._twins and hasattr(sys.modules.get(name), kind):
+                self._twins[name] = sys.modules[name], getattr(sys.modules[name], kind)()
+
+    def renew(self) -> None:
+        """Call this after each task."""
+        for name, (module, twin) in self._twins.items():
+            if module.random() != twin.random():
+                entropy = os.urandom(16)
+                seed = int.from_bytes(entropy) if name == "random" else memoryview(entropy).cast("I").tolist()
+                module.seed(seed)
+                twin.seed(seed)
+
+
+@contextmanager
+def randomness_used() -> Iterator[set[str]]:
+    """Collects the sources of chance that the block uses, and notes its generators for `reseed_after_fork`."""
+    import random
+
+    used: set[str] = set()
+    urandom, seed, states = os.urandom, random.Random.seed, _global_states()
+
+    def noting_urandom(size: int, /) -> bytes:
+        used.add("urandom")
+        return urandom(size)
+
+    def noting_seed(self: random.Random, a: Any = None, version: int = 2) -> None:
+        _unseeded.pop(id(self), None)
+        if a is None:
+            used.add("Random")
+            _unseeded[id(self)] = self
+        seed(self, a, version)
+
+    vars(os)["urandom"] = vars(random)["_urandom"] = noting_urandom
+    random.Random.seed = noting_seed  # type: ignore[method-assign]
+    try:
+        yield used
+    finally:
+        vars(os)["urandom"] = vars(random)["_urandom"] = urandom
+        random.Random.seed = seed  # type: ignore[method-assign]
+        used.update(name for name, _ in states.items() - _global_states().items())
+
+
+def _global_states() -> dict[str, bytes]:
+    modules = ((name, sys.modules.get(name), getter) for name, (_, getter) in _GLOBAL.items())
+    return {
+        name: pickle.dumps(getattr(module, getter)()) for name, module, getter in modules if hasattr(module, getter)
+    }

@@ -1,0 +1,223 @@
+"""Whatever a task does to its process, the next one on the same slot finds it as new."""
+
+from __future__ import annotations
+
+import itertools
+import pickle
+from typing import Any
+
+import cloudpickle
+import pytest
+
+from depalma.model import JobSpec, Payload
+from depalma.model.protocol import Assignment
+from depalma.testing.fake_leader import AgentProcess, FakeLeader
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+_JOBS = itertools.count(1)
+IMPORTS = "import builtins, decimal, gc, json, logging, os, random, resource, signal, socket, subprocess, sys, warnings"
+STATEFUL = """
+import collections, functools, itertools
+NUMBER, NESTED, BYTES = 0, {"seen": []}, bytearray(2)
+IDS, COUNTS, LARGE = itertools.count(), collections.Counter(), list(range(50_000))
+class Config:
+    debug = False
+CONFIG = Config()
+def remember(seen=[]):
+    return seen
+@functools.cache
+def cached():
+    return []
+"""
+
+
+@pytest.fixture(scope="module")
+def agent_settings() -> dict[str, Any]:
+    return {"slots": 1}
+
+
+class Slot:
+    """Runs source text as tasks."""
+
+    def __init__(self, leader: FakeLeader, agent: AgentProcess) -> None:
+        self.leader, self.agent, self.job = leader, agent, 0
+
+    def module(self, name: str, source: str) -> None:
+        (self.agent.root / f"code/trees/0/{name}.py").write_text(source)
+
+    async def calls(self, spec: JobSpec, arguments: list[tuple[Any, ...]]) -> list[Any]:
+        self.job = job = next(_JOBS)
+        self.leader.job(job, spec)
+        tasks = [Assignment(job, n, 1, 1, pickle.dumps((None, each, {}))) for n, each in enumerate(arguments)]
+        values = []
+        for task in tasks:
+            await self.leader.assign(task)
+            report = await self.leader.report((job, task.task, 1))
+            assert report.outcome == "succeeded", report.error
+            assert report.result is not None
+            values.append(pickle.loads(report.result.inline))
+        return values
+
+    async def run(self, *sources: str, **fields: Any) -> list[Any]:
+        """Each source is a task of one job; its result is what it has assigned to `it`."""
+        texts = [f"exec({f'import os, sys; it = None; {source}'!r}) or it" for source in sources]
+        spec = JobSpec(kind="function", function="builtins:eval", **fields)
+        return await self.calls(spec, [(text, {}) for text in texts])
+
+
+@pytest.fixture(scope="module")
+def slot(pair: tuple[FakeLeader, AgentProcess]) -> Slot:
+    made = Slot(*pair)
+    made.module("stateful", STATEFUL)
+    return made
+
+
+PUT_BACK = {
+    "os.environ['API_KEY'] = 'x'": "os.environ.get('API_KEY')",
+    "os.environ.clear()": "sorted(os.environ)",
+    "os.putenv('API_KEY', 'x')": "subprocess.getoutput('echo $API_KEY')",
+    "os.chdir('/')": "os.getcwd()",
+    "os.umask(0o777)": "subprocess.getoutput('umask')",
+    "signal.signal(signal.SIGTERM, print)": "signal.getsignal(signal.SIGTERM)",
+    "signal.alarm(1000)": "signal.getitimer(signal.ITIMER_REAL)",
+    "resource.setrlimit(7, (50, resource.getrlimit(7)[1]))": "resource.getrlimit(7)",
+    "sys.stdout = None": "sys.stdout is sys.__stdout__",
+    "os.dup2(os.open('/dev/null', os.O_WRONLY), 1)": "os.readlink('/proc/self/fd/1')",
+    "os.close(1)": "os.path.exists('/proc/self/fd/1')",
+    "os.system('(setsid sleep 1107 &)')": "open(f'/proc/self/task/{os.getpid()}/children').read()",
+    "sys.path.insert(0, '/x')": "sys.path",
+    "sys.setrecursionlimit(200); gc.disable()": "sys.getrecursionlimit(), gc.isenabled()",
+    "warnings.simplefilter('error')": "str(warnings.filters)",
+    "logging.basicConfig(level=10)": "logging.root.level, len(logging.root.handlers)",
+    "socket.setdefaulttimeout(3)": "socket.getdefaulttimeout()",
+    "random.seed(0)": "random.getstate()[1][:-1] == random.Random(0).getstate()[1][:-1]",
+    "stateful.cached().append(1)": "stateful.cached()",
+}
+FOR_GOOD = {
+    "sys.stdout.close()": "sys.stdout.closed",
+    "sys.stdout = type(sys.stdout)(sys.stdout.detach())": "sys.stdout.line_buffering",
+    "os.close(0)": "os.path.exists('/proc/self/fd/0')",
+    "signal.pthread_sigmask(signal.SIG_BLOCK, [15])": "signal.pthread_sigmask(signal.SIG_BLOCK, [])",
+    "import threading; threading.Timer(1000, print).start()": "len(os.listdir('/proc/self/task'))",
+    "[os.dup(0) for _ in range(900)]": "len(os.listdir('/proc/self/fd')) > 100",
+    "json.dumps = repr": "json.dumps('')",
+    "builtins._left = 1": "hasattr(builtins, '_left')",
+    "sys.modules['made_up'] = os": "'made_up' in sys.modules",
+    "decimal.getcontext().prec = 3": "decimal.getcontext().prec",
+    "logging.getLogger('a').addHandler(logging.NullHandler())": "len(logging.getLogger('a').handlers)",
+    "stateful.NUMBER += 1": "stateful.NUMBER",
+    "stateful.NESTED['seen'].append(1)": "stateful.NESTED",
+    "stateful.COUNTS['a'] += 1; import colorsys": "stateful.COUNTS",
+    "stateful.LARGE.pop()": "len(stateful.LARGE)",
+    "stateful.BYTES[0] = 1": "stateful.BYTES",
+    "next(stateful.IDS)": "repr(stateful.IDS)",
+    "stateful.Config.debug = True": "stateful.CONFIG.debug",
+    "stateful.CONFIG.debug = True": "stateful.CONFIG.debug",
+    "stateful.remember().append(1)": "stateful.remember()",
+}
+
+
+@pytest.mark.parametrize(("change", "look"), (PUT_BACK | FOR_GOOD).items(), ids=list(PUT_BACK | FOR_GOOD))
+async def test_the_next_task_sees_nothing_of_it(slot: Slot, change: str, look: str) -> None:
+    looks = f"{IMPORTS}, stateful; print('hello'); it = ({look}), os.getpid()"
+    changes = f"{IMPORTS}, stateful; print('first'); {change}; it = {look}"
+
+    (before, pid), during, (after, later_pid) = await slot.run(looks, changes, looks)
+
+    assert before == after != during
+    assert (pid == later_pid) == (change in PUT_BACK), slot.agent.log.read_text()[-300:]
+    assert [(await slot.leader.ask_output((slot.job, n, 1))).data for n in (1, 2)] == [b"first\n", b"hello\n"]
+
+
+async def test_the_shortest_tasks_are_cleaned_up_after_too(slot: Slot) -> None:
+    assert 0o777 not in await slot.calls(JobSpec(kind="function", function="os:umask"), [(0o777,)] * 10)
+    assert not any(await slot.calls(JobSpec(kind="function", function="signal:alarm"), [(1000,)] * 10))
+
+
+async def test_a_seed_does_not_decide_the_numbers_of_the_next_task(slot: Slot) -> None:
+    drawn = await slot.run(*["import random; it = random.random(); random.seed(0)"] * 4)
+    assert len(set(drawn)) == 4
+
+
+async def test_what_the_importing_task_changes_is_seen_too(slot: Slot) -> None:
+    slot.module("counts", "SEEN = []")
+    assert await slot.run(*["import counts; counts.SEEN.append(1); it = counts.SEEN"] * 2) == [[1], [1]]
+    assert await slot.run("import sched; sched.left = 1", "import sched; it = hasattr(sched, 'left')") == [None, False]
+    assert "has changed 'sched.left'" in slot.agent.log.read_text()
+
+
+async def test_what_an_import_sets_up_stays_with_its_module(slot: Slot) -> None:
+    slot.module("sets_up", "import os, signal\nos.environ['READY'] = '1'\nsignal.signal(signal.SIGUSR1, print)")
+    looks = "import sets_up, signal; it = os.getenv('READY'), os.getenv('MINE'), signal.getsignal(10), os.getpid()"
+
+    first, second = await slot.run(f"os.environ['MINE'] = '1'; {looks}", looks)
+
+    assert second == ("1", None, print, first[3])
+
+
+async def test_ordinary_work_keeps_the_worker(slot: Slot) -> None:
+    work = (
+        "import asyncio, concurrent.futures as f, mimetypes, pickle, stateful, tempfile, uuid; it = os.getpid(); "
+        "asyncio.run(asyncio.sleep(0)); tempfile.TemporaryFile().close(); mimetypes.guess_type('a.txt'); "
+        "pickle.dumps(stateful.CONFIG); uuid.uuid4(); f.ThreadPoolExecutor().shutdown(); os.system('true')"
+    )
+    assert len(set(await slot.run(work, work, work))) == 1, slot.agent.log.read_text()[-300:]
+
+
+async def test_a_function_that_came_by_value_has_its_globals_as_they_were_sent(slot: Slot) -> None:
+    script: dict[str, Any] = {"__name__": "__main__"}
+    exec("n, seen = 0, []\ndef f():\n global n\n n += 1\n seen.append(n)\n return seen", script)
+    spec = JobSpec(kind="function", function_pickle=Payload(inline=cloudpickle.dumps(script["f"])))
+    assert await slot.calls(spec, [()] * 3) == [[1]] * 3
+
+
+async def test_a_job_may_ask_to_keep_its_state(slot: Slot) -> None:
+    counts = "import stateful; stateful.NUMBER += 1; it = stateful.NUMBER"
+    assert await slot.run(counts, counts, env={"DEPALMA_KEEP_STATE": "1"}) == [1, 2]
+    assert await slot.run(counts) == [1]
+
+
+async def test_people_and_environments_have_their_own_workers(slot: Slot) -> None:
+    slot.module("mode", "import os\nMODE = os.environ['MODE']")
+    looks = "import mode; it = mode.MODE, os.getpid()"
+    jobs = [("ann", "a"), ("bob", "a"), ("ann", "b"), ("ann", "a")]  # by the last, the first worker has made room
+
+    seen = [(await slot.run(looks, user=user, env={"MODE": mode}))[0] for user, mode in jobs]
+
+    assert [mode for mode, _ in seen] == [mode for _, mode in jobs]
+    assert len({pid for _, pid in seen[:3]}) == 3
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+async def test_a_module_reads_the_variables_of_its_own_task(slot: Slot, isolate: bool) -> None:
+    slot.module(f"rank{isolate}", "import os\nRANK = os.environ.get('DEPALMA_TASK_INDEX')")
+    assert await slot.run(*[f"from rank{isolate} import RANK as it"] * 3, isolate=isolate) == ["0", "1", "2"]
+
+
+async def test_isolated_tasks_have_fresh_random_state_and_working_threads(slot: Slot) -> None:
+    slot.module("dice", "import random\nFRESH, SEEDED = random.Random(), random.Random(1)")
+    slot.module("pool", "import concurrent.futures as f\nPOOL = f.ThreadPoolExecutor(1)\nPOOL.submit(int).result()")
+    slot.module("game", "from dice import *\nfrom pool import *")
+    plays = "from game import *; it = POOL.submit(FRESH.random).result(20), SEEDED.random(); sys.stdout.close()"
+
+    fresh, seeded = zip(*await slot.run(*[plays] * 8, isolate=True, user="cy"), strict=True)
+
+    assert (len(set(fresh)), len(set(seeded))) == (8, 1)
+    assert await slot.run("it = 'concurrent.futures' in sys.modules", isolate=True, user="cy") == [True]
+
+
+@pytest.mark.parametrize(
+    ("fields", "threads"),
+    [
+        ({"cpus": 0.5}, "1 1 1"),
+        ({"cpus": 3}, "3 3 3"),
+        ({"env": {"OMP_NUM_THREADS": "5", "MKL_NUM_THREADS": "2"}}, "5 5 2"),
+    ],
+)
+async def test_threads_match_cores(slot: Slot, fields: dict[str, Any], threads: str) -> None:
+    line = "echo -n $OMP_NUM_THREADS $OPENBLAS_NUM_THREADS $MKL_NUM_THREADS"
+    assert await slot.run(f"it = os.popen({line!r}).read()", **fields) == [threads]
+    job = next(_JOBS)
+    await slot.leader.run(JobSpec(kind="command", argv=("sh", "-c", line), **fields), job=job)
+    assert (await slot.leader.ask_output((job, 0, 1))).data.decode() == threads
