@@ -210,6 +210,13 @@ def unpack(source: bytes | Path, target: Path, limits: Limits = DEFAULT_LIMITS) 
         shutil.rmtree(building, ignore_errors=True)
 
 
+def top_level_names(source: Path) -> list[str]:
+    """Returns the names of the files and folders at the top of an archive. Errors: ArchiveError."""
+    with tempfile.TemporaryDirectory(prefix="depalma-archive-") as folder:
+        unpack(source, Path(folder) / "files")
+        return os.listdir(Path(folder) / "files")
+
+
 def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
     seen: dict[str, bool] = {}  #: folded path → is a folder
     count = size_bytes = 0

@@ -77,6 +77,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     open_job_idle_s: float = 86_400.0  #: an open job (an executor's) without work for this long is closed
     max_body_bytes: int = 8 * 1024 * 1024  #: of an API request; blobs are streamed and have their own limit
     max_blob_bytes: int = 2 * 1024 * 1024 * 1024
+    others: str = "read"  #: change, read or list: what users may do with other people's jobs
     on_cut_off: str = "rejoin"  #: exit or rejoin: what an agent does after it lost contact and killed its tasks
     snapshot_every_entries: int = 20_000
     output_limit_bytes: int = 256 * 1024 * 1024  #: captured output of one attempt and stream; more is cut
@@ -294,6 +295,8 @@ def _settings_problem(settings: Settings) -> str:
         value = getattr(settings, field)
         if not low <= value <= high:
             return f"settings.{field}: {value} given; allowed: {low:.16g} to {high:.16g}"
+    if settings.others not in ("change", "read", "list"):
+        return f"settings.others: {settings.others!r} given; allowed: change, read, list"
     if settings.on_cut_off not in ("exit", "rejoin"):
         return f"settings.on_cut_off: {settings.on_cut_off!r} given; allowed: exit, rejoin"
     if settings.api_tls not in API_TLS:

@@ -59,7 +59,7 @@ def local_agents() -> list[LocalAgent]:
     running = {folder for folder in map(_folder_of, Path("/proc").glob("[0-9]*")) if folder is not None}
     usual = set(Path("~/.local/state/depalma").expanduser().glob("agent-*"))
     return sorted(
-        LocalAgent(_host_of(folder), folder, folder in running) for folder in running | usual if folder.is_dir()
+        LocalAgent(_host_of(folder), folder, folder in running) for folder in running | usual if os.path.isdir(folder)
     )
 
 

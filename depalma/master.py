@@ -28,6 +28,7 @@ from depalma.api.app import make_app
 from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
+from depalma.audit.archive import AuditArchive
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.config import ClusterConfig, Secrets
@@ -46,6 +47,7 @@ from depalma.security.trust import Trust
 from depalma.state.cluster_state import Changes, ClusterState
 from depalma.state.commands import AddTasks, AnyCommand, Applied, ChangeMasters, SubmitGraph, SubmitJob, encode
 from depalma.state.commands import CommandRejected as RefusedCommand
+from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
 
@@ -142,6 +144,8 @@ class Master:
         grace_s = max(config.settings.blob_grace_s, 3 * config.settings.lease_s * (1 + config.settings.lease_margin))
         self._blob_upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest_version, grace_s)
         self._blob_upkeep_task: asyncio.Task[None] | None = None
+        self.audit = AuditArchive(directory / "audit", self.blobs)
+        self._audit_task: asyncio.Task[None] | None = None
         self._leader_duties = LeaderDuties(self)
         self.archive = JobArchive(
             master_id,
@@ -182,9 +186,9 @@ class Master:
         """Returns the free capacity of all hosts that are connected to this master."""
         return self._leader_duties.host_capacity.now()
 
-    async def execute(self, command: AnyCommand) -> Applied:
+    async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
-        outcome = await self.replica.propose(encode(command))
+        outcome = await self.replica.propose(with_origin(encode(command), origin))
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):
@@ -240,6 +244,8 @@ class Master:
         # All restored jobs; the API is not running yet, so nobody waits for their changes.
         self._blob_upkeep.referenced.changed(self.state.changes.jobs)
         self.state.changes.jobs.clear()
+        self.audit.take(self.state.changes.audited)
+        self.state.changes.audited.clear()
         self.event_loop_lag.start()
         self._runner = web.AppRunner(make_app(self), access_log=None, handle_signals=False, shutdown_timeout=1.0)
         await self._runner.setup()
@@ -248,6 +254,8 @@ class Master:
         plain = self.config.settings.api_tls != "on"
         self._listener = Listener(HttpServerConnections(self._runner.server), keys, plain=plain)
         await self._listener.start(self._own_config.host, self._own_config.port)
+        self._audit_task = asyncio.create_task(self.audit.run(), name="audit")
+        self._audit_task.add_done_callback(self._task_ended)
         self._blob_upkeep_task = asyncio.create_task(self._blob_upkeep.run(), name="blobs")
         self._blob_upkeep_task.add_done_callback(self._task_ended)
         self._archive_task = asyncio.create_task(self.archive.run(), name="archive")
@@ -262,6 +270,8 @@ class Master:
 
     async def stop(self) -> None:
         """Stops everything in order; a leader hands over leadership."""
+        if self._audit_task is not None:
+            self._audit_task.cancel()
         if self._blob_upkeep_task is not None:
             self._blob_upkeep_task.cancel()
         if self._archive_task is not None:
@@ -275,6 +285,7 @@ class Master:
         await self.archive.close()
         await self.blobs.close()
         await self.replica.stop()
+        await self.audit.close()
 
     def fail(self, error: BaseException) -> None:
         """Ends the process after an error that cannot be handled, as its state may be wrong."""
@@ -293,6 +304,7 @@ class Master:
     def _applied(self, applied_index: int) -> None:
         changes = self.machine.drain_changes()
         self._blob_upkeep.referenced.changed(changes.jobs)
+        self.audit.take(changes.audited, restored=changes.restored)
         self.archive.take(changes.forgotten)
         self.notifier.publish(_keys(changes))
         if changes.masters:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from depalma.api.auth import AGENT
 from depalma.api.context import Api
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.api.schemas import AgentGone, Empty
 from depalma.model import Report
 from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES
@@ -24,7 +23,7 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     host = request.headers.get(HOST_HEADER, "")
     if bad_name(HOST_HEADER, host) is not None:
         raise bad_field(HOST_HEADER, host, "the host's name, as a request header")
-    api.authorisation.check_host(request, host)
+    api.authentication.check_host(request, host)
     # Frames are small and many: compressing them would cost the leader more than it saves on a local network.
     websocket = web.WebSocketResponse(max_msg_size=MAX_FRAME_BYTES, compress=False, timeout=1.0)
     if not websocket.can_prepare(request):
@@ -40,7 +39,7 @@ async def gone(api: Api, request: web.Request) -> web.StreamResponse:
     wrong = bad_name("host", lost.host)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
-    api.authorisation.check_host(request, lost.host)
+    api.authentication.check_host(request, lost.host)
     for field in ("incarnation", "reason"):
         value = getattr(lost, field)
         if len(value) > 200:
@@ -55,7 +54,7 @@ async def gone(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/agent", connect, Mode.LEADER, "Connect an agent (WebSocket)", access=AGENT),
-    Route("POST", "/v1/agent/gone", gone, Mode.WRITE, "Report that an agent and all its tasks are dead", access=AGENT,
+    Route("GET", "/v1/agent", Right.AGENT, connect, Mode.LEADER, "Connect an agent (WebSocket)", other_statuses=(101,)),
+    Route("POST", "/v1/agent/gone", Right.AGENT, gone, Mode.WRITE, "Report that an agent and all its tasks are dead",
           body=_GONE, returns=Empty),
 )  # fmt: skip

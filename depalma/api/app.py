@@ -6,8 +6,11 @@ answer, and turns every error into a problem response.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import errno
 import logging
+from collections.abc import AsyncIterator
 from functools import partial
 
 from aiohttp import web
@@ -16,6 +19,7 @@ from aiohttp.typedefs import Handler, Middleware
 from depalma.api import (
     agents,
     archived_jobs,
+    audit,
     blobs,
     cluster,
     code,
@@ -31,14 +35,17 @@ from depalma.api import (
     metrics,
     openapi,
     order,
+    people,
     result_streams,
     schedules,
+    sign_ins,
     snapshot,
     steering,
     tasks,
     webhooks,
 )
-from depalma.api.context import Api
+from depalma.api.caller import SERVED
+from depalma.api.context import Api, now
 from depalma.api.forwarding import FORWARDED, Forwarder
 from depalma.api.job_totals import JobTotals
 from depalma.api.problems import Problem, shown
@@ -47,6 +54,7 @@ from depalma.api.result_streams import CompletionStreams
 from depalma.api.route import Mode, Route
 from depalma.api.services import Services
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
+from depalma.client.credential_headers import EXPIRES_HEADER, WARN_S
 from depalma.consensus import (
     CommandTooLarge,
     ConsensusError,
@@ -75,6 +83,9 @@ ROUTES: tuple[Route, ...] = (
     *code.ROUTES,
     *hosts.ROUTES,
     *masters.ROUTES,
+    *people.ROUTES,
+    *sign_ins.ROUTES,
+    *audit.ROUTES,
     *webhooks.ROUTES,
     *joining.ROUTES,
     *order.ROUTES,
@@ -109,10 +120,13 @@ def make_app(services: Services) -> web.Application:
         },
     )
     app[API] = api
+    own_heads = {route.path for route in ROUTES if route.method == "HEAD"}
     for route in ROUTES:
         handler = partial(route.handler, api)
         api.routes_by_handler[handler] = route
         app.router.add_route(route.method, route.path, handler, expect_handler=partial(_expect, api, route))
+        if route.method == "GET" and route.path not in own_heads:
+            app.router.add_route("HEAD", route.path, handler)
     app.on_response_prepare.append(partial(_add_headers, api))
 
     async def stop(_: web.Application) -> None:
@@ -124,6 +138,14 @@ def make_app(services: Services) -> web.Application:
     async def cleanup(_: web.Application) -> None:
         await forwarder.close()
 
+    async def noting_uses(_: web.Application) -> AsyncIterator[None]:
+        task = asyncio.create_task(people.keep_noting_uses(api), name="uses of tokens")
+        yield
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+
+    app.cleanup_ctx.append(noting_uses)
     app.on_shutdown.append(stop)
     app.on_cleanup.append(cleanup)
     return app
@@ -140,6 +162,11 @@ def _guard(api: Api) -> Middleware:
                 response = await handler(request)  # aiohttp's own, which raises: there is no such path or method
             else:
                 response = await _serve(api, route, request, handler)
+        except asyncio.CancelledError:
+            served, task = SERVED.get(None), asyncio.current_task()
+            if served is None or served.ended_by is None or task is None or task.uncancel():
+                raise
+            response = served.ended_by.response(api.leader_url())
         except ConnectionError:
             raise  # the client is gone, or the response was cut off: an error can no longer be sent
         except Exception as error:
@@ -156,29 +183,26 @@ async def _expect(api: Api, route: Route, request: web.Request) -> web.Response 
     try:
         if request.headers.get("Expect", "").lower() != "100-continue":
             raise Problem("bad_field", "Expect: allowed: 100-continue", status=417)
-        if route.access:
-            api.authorisation.check(request, route.access)
+        await api.access.admit(request, route.right, watch=False)
         settings = api.services.config.settings
         limit_bytes = settings.max_blob_bytes if route.raw_body else settings.max_body_bytes
         if (request.content_length or 0) > limit_bytes:
             raise too_large(limit_bytes, f"{request.content_length} bytes")
-    except Problem as problem:
-        return problem.response(api.leader_url())
+    except (Problem, ConsensusError) as error:
+        return _problem(error, request, None).response(api.leader_url())
     await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
     request.writer.output_size = 0  # the final response has not begun
     return None
 
 
 async def _serve(api: Api, route: Route, request: web.Request, handler: Handler) -> web.StreamResponse:
-    if route.access:
-        api.authorisation.check(request, route.access)
+    # A write is not cut off, which would leave its outcome unknown: its token is checked again when it is proposed.
+    await api.access.admit(request, route.right, watch=route.mode is not Mode.WRITE)
     stale = False
     if request.query_string:
         check_query(request, route.query)
         stale = query_choice(request, "consistency", _CONSISTENCY) == "stale"
-    if route.mode is Mode.LOCAL:
-        return await handler(request)
-    if not (stale or api.leads):
+    if not (route.mode is Mode.LOCAL or stale or api.leads):
         leader = await api.leader()
         if leader != api.services.master_id:
             _check_may_forward(api, route, request, leader)
@@ -187,6 +211,9 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
         if not stale:
             await api.services.barrier()
         await api.wait_for_index(request)
+        if api.caller.may_end:  # by the state that the response will show
+            api.access.confirm(api.caller, SERVED.get().token)
+    api.access.check_subject(route.right, request)
     return await handler(request)
 
 
@@ -237,16 +264,23 @@ def _unknown(error: Exception, route: Route | None) -> Problem:
 def _http_problem(error: web.HTTPException, request: web.Request) -> Problem:
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods))
-        return Problem("method_not_allowed", f"{request.method} given for {shown(request.path)}; allowed: {allowed}")
+        problem = Problem("method_not_allowed", f"{request.method} given for {shown(request.path)}; allowed: {allowed}")
+        problem.headers["Allow"] = allowed
+        return problem
     if isinstance(error, web.HTTPNotFound):
         return Problem("not_found", f"there is nothing at {shown(request.path)}; GET /v1/openapi.json lists the paths")
     return Problem("bad_field", error.reason, status=error.status)
 
 
 async def _add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
-    headers = response.headers
+    headers, caller = response.headers, api.caller
+    if (served := SERVED.get(None)) is not None:
+        served.answering = True
+    if caller.kind == "personal" and caller.expires_at is not None and caller.expires_at - now() < WARN_S:
+        headers[EXPIRES_HEADER] = str(int(caller.expires_at))
     # A forwarded response has the leader's own values, which stay.
-    headers.setdefault("Depalma-Index", str(api.state.version))
+    if "Depalma-Index" not in headers:
+        headers["Depalma-Index"] = str(api.state.version)
     headers.setdefault("Depalma-Leader", api.leader_url())
     headers.setdefault("Depalma-Master", api.services.master_id)
     headers.setdefault("Depalma-Masters", api.master_urls())

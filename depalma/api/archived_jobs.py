@@ -8,11 +8,12 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.api.auth import MASTER
+from depalma.api.caller import SERVED
 from depalma.api.context import Api
+from depalma.api.permissions import check_job
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Handler, Mode, Route
+from depalma.api.route import Handler, Mode, Right, Route
 from depalma.jobarchive.archive import ArchivePaused, ArchiveStatus
 from depalma.jobarchive.peers import KEEP_PATH, RECORDS_PATH, KeepAnswer, KeepRequest, RecordsRequest
 from depalma.jobarchive.record import Record
@@ -54,6 +55,10 @@ def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Await
             return await live(api, request)
         except ForgottenJob as forgotten:
             job = await _find(api, forgotten.job)
+        served = SERVED.get()
+        served.archived = job
+        if served.right is not Right.VIEW:
+            check_job(api.caller, served.right, job)
         return await archived(api, request, job)
 
     return handler
@@ -122,9 +127,9 @@ async def records(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/archive", status, Mode.LOCAL, "The archive of finished jobs of this master",
+    Route("GET", "/v1/archive", Right.VIEW, status, Mode.LOCAL, "The archive of finished jobs of this master",
           returns=ArchiveStatus),
-    Route("POST", KEEP_PATH, keep, Mode.LOCAL, "Archive jobs", access=MASTER, body=_KEEP, returns=KeepAnswer),
-    Route("POST", RECORDS_PATH, records, Mode.LOCAL, "Give archived jobs", access=MASTER, body=_RECORDS,
+    Route("POST", KEEP_PATH, Right.MASTER, keep, Mode.LOCAL, "Archive jobs", body=_KEEP, returns=KeepAnswer),
+    Route("POST", RECORDS_PATH, Right.MASTER, records, Mode.LOCAL, "Give archived jobs", body=_RECORDS,
           returns=list[Record]),
 )  # fmt: skip

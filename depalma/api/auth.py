@@ -1,67 +1,136 @@
-"""Authentication and authorisation of requests, by bearer token or by the certificate of a host."""
+"""Authentication: who sent a request, by its bearer token or by the certificate of a host."""
 
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
-from typing import Literal
+import re
+import time
+from typing import TYPE_CHECKING, cast
 
 from aiohttp import web
+from msgspec.structs import replace
 
+from depalma.api.caller import Caller
 from depalma.api.problems import Problem, shown
+from depalma.api.rights import Role
 from depalma.blobs.service import master_token
-from depalma.config import Secrets
+from depalma.model.people import SHARED
 from depalma.model.protocol import HOST_HEADER
 from depalma.security.joining import host_token
+from depalma.security.tokens import BROWSER, PERSONAL, TASK, browser_token, task_token, token_hash
 from depalma.security.trust import host_in
+from depalma.state.printable_text import moment
 
-Role = Literal["user", "agent", "master"]
+if TYPE_CHECKING:
+    from depalma.api.services import Services
 
-USER: frozenset[Role] = frozenset({"user"})
-AGENT: frozenset[Role] = frozenset({"agent"})
-USER_OR_AGENT: frozenset[Role] = frozenset({"user", "agent"})
-MASTER: frozenset[Role] = frozenset({"master"})
-#: No token is needed.
-ANYBODY: frozenset[Role] = frozenset()
+AGENT, MASTER = Caller("agent", "machine"), Caller("master", "machine")
+_BROWSER = re.compile(rf"{BROWSER}_([0-9a-z]+)_([0-9]{{1,11}})_[0-9a-f]{{64}}")
+_TASK = re.compile(rf"{TASK}_([0-9]{{1,18}})_[0-9a-f]{{64}}")
 
 
-class Authorisation:
-    """Checks requests against the tokens and hosts of one cluster."""
+class UnknownToken(Problem):
+    """One answer for a token that is mistyped, revoked, or of a person who never was."""
 
-    def __init__(self, secrets: Secrets, cluster: str, is_host: Callable[[str], bool]) -> None:
-        self._raft_secret = secrets.raft_secret
-        self._cluster = cluster
-        self._is_host = is_host
-        self._tokens: tuple[tuple[bytes, Role], ...] = (
-            (secrets.token.encode(), "user"),
-            (secrets.agent_token.encode(), "agent"),
-            (master_token(secrets.raft_secret).encode(), "master"),
-        )
+    def __init__(self, advice: str = "ask an administrator for a new one (depalmactl user token NAME)") -> None:
+        super().__init__("not_authenticated", f"the token is not valid for this cluster; {advice}")
 
-    def check(self, request: web.Request, allowed: frozenset[Role]) -> None:
-        """Returns if the request's token has one of the roles. Errors: Problem not_authenticated, not_authorised."""
-        header = request.headers.get("Authorization", "")
+
+class Authentication:
+    """Checks tokens against the secrets and the state of this master."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._secret = services.secrets.raft_secret
+        self._others = services.config.settings.others
+        self._shared_hash = token_hash(services.secrets.token)
+        # By hash, so that the time of a look-up reveals nothing about a token.
+        self._fixed = {
+            self._shared_hash: Caller("admin", "shared", SHARED, others=self._others),
+            token_hash(services.secrets.agent_token): AGENT,
+            token_hash(master_token(self._secret)): MASTER,
+        }
+        self.used_at: dict[str, float] = {}  #: when this master last saw each personal token, by id
+
+    def by_request(self, request: web.Request, token: str) -> Caller:
+        """Returns who sent a request with this token, which may be empty. Errors: Problem, of status 401."""
         certified = self._certified(request)
-        if certified and not header:
-            self._check_role("agent", request, allowed)
-            return
-        if not header.startswith("Bearer "):
+        if not token:
+            if certified and not request.headers.get("Authorization"):
+                return AGENT
             raise Problem("not_authenticated", "a token is needed: send the header `Authorization: Bearer TOKEN`")
-        given = header[7:].strip().encode("utf-8", "surrogateescape")
-        role: Role | None = None
-        for token, owner in self._tokens:  # always all of them, so that the time needed reveals nothing
-            if hmac.compare_digest(token, given):
-                role = owner
-        if role is None and self._has_own_token(request, given):
-            role = "agent"
-        if role is None:
-            raise Problem("not_authenticated", "the token is not valid for this cluster")
-        self._check_role(role, request, allowed)
+        try:
+            return self.by_token(token)
+        except UnknownToken:
+            if self._has_own_token(request, token):
+                return AGENT
+            raise
 
-    def _check_role(self, role: Role, request: web.Request, allowed: frozenset[Role]) -> None:
-        if role not in allowed:
-            owners = " or ".join(sorted(allowed))
-            raise Problem("not_authorised", f"{request.path} is for the {owners} token, not for the {role} token")
+    def by_token(self, token: str) -> Caller:
+        """Returns whose token this is, as far as this master knows. Errors: UnknownToken, Problem token_expired."""
+        hashed = token_hash(token)
+        if (caller := self._fixed.get(hashed)) is not None:
+            return caller
+        kind, _, rest = token.partition("_")
+        if kind == BROWSER:
+            return self._of_browser(token)
+        if kind == TASK:
+            return self._of_task(token)
+        token_id = rest.partition("_")[0]
+        if kind != PERSONAL or not hmac.compare_digest(self._hash_of(token_id), hashed):
+            raise UnknownToken
+        return self._of_person(token_id)
+
+    def for_browser(self, caller: Caller, expires_at: int) -> str:
+        """Returns a token that stands for the shared or a personal one until a time."""
+        return browser_token(self._secret, caller.token, self._hash_of(caller.token), expires_at)
+
+    def _hash_of(self, token_id: str) -> str:
+        person = self._services.machine.state.people.by_token.get(token_id)
+        return person.tokens[token_id].hash if person is not None else self._shared_hash if token_id == SHARED else ""
+
+    def _of_person(self, token_id: str) -> Caller:
+        person = self._services.machine.state.people.by_token[token_id]
+        expires_at, now = person.tokens[token_id].expires_at, time.time()
+        if now >= expires_at:
+            advice = f"ask an administrator for a new one (depalmactl user token {person.name})"
+            raise Problem("token_expired", f"the token expired at {moment(expires_at)}; {advice}")
+        self.used_at[token_id] = now
+        role = cast("Role", person.role)
+        return Caller(role, "personal", token_id, person.name, True, self._others, person.submits_for, expires_at)
+
+    def _of_browser(self, token: str) -> Caller:
+        match, advice = _BROWSER.fullmatch(token), "sign in again (depalmactl ui)"
+        if match is None or not (parent_hash := self._hash_of(match[1])):
+            raise UnknownToken(advice)
+        parent_id, expires_at = match[1], int(match[2])
+        if not hmac.compare_digest(browser_token(self._secret, parent_id, parent_hash, expires_at), token):
+            raise UnknownToken(advice)
+        parent = self._fixed[parent_hash] if parent_id == SHARED else self._of_person(parent_id)
+        if time.time() >= expires_at:
+            raise Problem("token_expired", f"the sign-in expired at {moment(expires_at)}; {advice}")
+        return replace(parent, kind="browser", token=f"{parent_id}/browser", expires_at=float(expires_at))
+
+    def _of_task(self, token: str) -> Caller:
+        state, match = self._services.machine.state, _TASK.fullmatch(token)
+        job = state.jobs.get(int(match[1])) if match else None
+        advice = "that of a task ends with its job, and with the tokens of its person"
+        if job is None or job.is_final or job.cancelled:
+            raise UnknownToken(advice)
+        if not hmac.compare_digest(task_token(self._secret, job.id, job.submitted_at), token):
+            raise UnknownToken(advice)
+        user, proven = job.spec.user, bool(job.submitted_by)
+        role: Role = "user"
+        if proven:
+            person, now = state.people.by_name.get(job.submitted_by), time.time()
+            if person is None or user not in (person.name, *person.submits_for):
+                raise UnknownToken(advice)
+            if all(each.expires_at <= now for each in person.tokens.values()):
+                raise UnknownToken(advice)
+            role = "viewer" if person.role == "viewer" else "user"
+        return Caller(role, "task", f"job/{job.id}", user, proven, self._others, job=job.id)
+
+    # ------------------------------------------------------------ hosts
 
     def check_host(self, request: web.Request, host: str) -> None:
         """Returns if an authenticated request may act for a host. Errors: Problem not_authorised."""
@@ -75,29 +144,35 @@ class Authorisation:
 
     def _hosts_of(self, request: web.Request) -> list[str]:
         """Returns the hosts that the certificate and the token belong to."""
-        given = request.headers.get("Authorization", "")[7:].strip().encode("utf-8", "surrogateescape")
-        named = request.headers.get(HOST_HEADER, "") if self._has_own_token(request, given) else ""
-        return [name for name in (certified_host(request, self._cluster), named) if name]
+        named = request.headers.get(HOST_HEADER, "") if self._has_own_token(request, bearer_token(request)) else ""
+        return [name for name in (certified_host(request, self._services.config.cluster), named) if name]
 
     def _certified(self, request: web.Request) -> str:
         """Returns the host whose certificate the client has. Errors: Problem not_authenticated if it was removed."""
-        host = certified_host(request, self._cluster)
+        host = certified_host(request, self._services.config.cluster)
         if host and not self._is_known(request, host):
             raise Problem("not_authenticated", f"host {host} was removed from the cluster")
         return host
 
     def _is_known(self, request: web.Request, host: str) -> bool:
         """Returns whether a host may send this request; a removed one may still connect, to be told to stop."""
-        return request.path.startswith("/v1/agent") or self._is_host(host)
+        return request.path.startswith("/v1/agent") or host in self._services.machine.state.hosts
 
-    def _has_own_token(self, request: web.Request, given: bytes) -> bool:
+    def _has_own_token(self, request: web.Request, token: str) -> bool:
         host = request.headers.get(HOST_HEADER, "")
-        if not host.isprintable() or not host or not self._is_known(request, host):
+        if not host.isprintable() or not host or not token.isascii() or not self._is_known(request, host):
             return False
-        return hmac.compare_digest(host_token(self._raft_secret, host).encode(), given)
+        return hmac.compare_digest(host_token(self._secret, host), token)
+
+
+def bearer_token(request: web.Request) -> str:
+    """Returns the token of a request; empty without one. The case of a scheme does not count (RFC 9110, 11.1)."""
+    header = request.headers.get("Authorization", "")
+    return header[7:].strip() if header[:7].lower() == "bearer " else ""
 
 
 def certified_host(request: web.Request, cluster: str) -> str:
     """Returns the host of the client certificate of this connection; empty without one."""
-    certificate = request.transport.get_extra_info("peercert") if request.transport is not None else None
+    transport = request.transport
+    certificate = transport.get_extra_info("peercert") if transport is not None else None
     return host_in(certificate, cluster) if certificate else ""

@@ -7,11 +7,10 @@ from collections.abc import AsyncIterator, Mapping
 
 from aiohttp import web
 
-from depalma.api.auth import MASTER, USER_OR_AGENT
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, query_choice, too_large
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
 
@@ -84,14 +83,14 @@ async def _read_on(request: web.Request) -> AsyncIterator[bytes]:
 
 
 def _routes(path: str, public: bool) -> tuple[Route, ...]:
-    access = USER_OR_AGENT if public else MASTER
+    right = Right.BLOBS if public else Right.MASTER
     scope = "a majority of masters" if public else "this master"
     return (
-        Route("PUT", path, put if public else put_here, Mode.LOCAL, f"Store a blob on {scope}", access=access,
-              raw_body=True, returns=BlobStored, status=201),
-        Route("GET", path, get if public else get_here, Mode.LOCAL, "Read a blob (supports ranges)", access=access,
-              query=frozenset({"check"}) if public else frozenset()),
-        Route("HEAD", path, get if public else get_here, Mode.LOCAL, "Check whether a blob exists", access=access),
+        Route("PUT", path, right, put if public else put_here, Mode.LOCAL, f"Store a blob on {scope}", raw_body=True,
+              returns=BlobStored, status=201, other_statuses=(200,)),
+        Route("GET", path, right, get if public else get_here, Mode.LOCAL, "Read a blob (supports ranges)",
+              query=frozenset({"check"}) if public else frozenset(), other_statuses=(206, 304)),
+        Route("HEAD", path, right, get if public else get_here, Mode.LOCAL, "Check whether a blob exists"),
     )  # fmt: skip
 
 

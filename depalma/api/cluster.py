@@ -4,49 +4,20 @@ from __future__ import annotations
 
 import asyncio
 
-import aiohttp
 import msgspec
 from aiohttp import web
 
-import depalma
-from depalma.api.auth import ANYBODY, MASTER
 from depalma.api.context import Api
 from depalma.api.hosts import view_of
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.master_status import ask_status, own_status
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Health, MasterStatus, Overview, RatesView
-from depalma.blobs.service import master_token
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress, MasterView
-from depalma.security.trust import verifying
 from depalma.state.queries.events import events_after, newest
 
-ASK_MASTER_S = 0.5
 #: A master with more committed entries than this still to apply is not ready.
 READY_BACKLOG = 1000
-_status = msgspec.json.Decoder(MasterStatus)
-
-
-def own_view(api: Api) -> MasterView:
-    """Returns this master as it sees itself."""
-    services = api.services
-    replica = services.replica
-    role = "leader" if replica.is_leader else "follower" if replica.leader_id is not None else "candidate"
-    return MasterView(
-        id=services.master_id,
-        url=services.config.url(services.config.master(services.master_id)),
-        role=role,  # type: ignore[arg-type]
-        term=replica.term,
-        commit_index=replica.commit_index,
-        applied_index=replica.applied_index,
-        state_hash=services.machine.state_hash,
-        last_contact_s=0.0,
-        version=depalma.__version__,
-    )
-
-
-def own_status(api: Api) -> MasterStatus:
-    """Returns what this master reports to the others."""
-    return MasterStatus(own_view(api), dict(api.services.replica.contacts()))
 
 
 async def status(api: Api, request: web.Request) -> web.StreamResponse:
@@ -55,9 +26,9 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def master_views(api: Api) -> list[MasterView]:
-    """Returns the status of all masters; one that does not answer within ASK_MASTER_S is unreachable."""
+    """Returns the status of all masters; one that does not answer in time is unreachable."""
     masters = known_masters(api.state, api.services.config)
-    answers = await asyncio.gather(*(_ask(api, master) for master in masters))
+    answers = await asyncio.gather(*(ask_status(api, master) for master in masters))
     contacts: dict[str, float | None] = {}
     term = -1
     for answer in answers:
@@ -69,21 +40,6 @@ async def master_views(api: Api) -> list[MasterView]:
         else msgspec.structs.replace(answer.view, last_contact_s=contacts.get(master.id, answer.view.last_contact_s))
         for master, answer in zip(masters, answers, strict=True)
     ]
-
-
-async def _ask(api: Api, master: MasterAddress) -> MasterStatus | None:
-    if master.id == api.services.master_id:
-        return own_status(api)
-    headers = {"Authorization": f"Bearer {master_token(api.services.secrets.raft_secret)}"}
-    timeout = aiohttp.ClientTimeout(total=ASK_MASTER_S)
-    try:
-        url = f"{api.services.config.url(master)}/internal/status"
-        async with api.forwarder.http().get(
-            url, headers=headers, timeout=timeout, allow_redirects=False, ssl=verifying(api.services.trust)
-        ) as answer:
-            return _status.decode(await answer.read()) if answer.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
-        return None
 
 
 def _unreachable(master: MasterAddress, url: str, last_contact_s: float | None) -> MasterView:
@@ -143,11 +99,11 @@ async def ready(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/overview", overview, Mode.READ, "Show a summary of the cluster", query=READ_QUERY,
+    Route("GET", "/v1/overview", Right.VIEW, overview, Mode.READ, "Show a summary of the cluster", query=READ_QUERY,
           returns=Overview),
-    Route("GET", "/healthz", healthy, Mode.LOCAL, "Check that the master is running", access=ANYBODY, returns=Health),
-    Route("GET", "/readyz", ready, Mode.LOCAL, "Check that the master can serve requests", access=ANYBODY,
-          returns=Health),
-    Route("GET", "/internal/status", status, Mode.LOCAL, "Status of this master, for the other masters", access=MASTER,
+    Route("GET", "/healthz", Right.ANYBODY, healthy, Mode.LOCAL, "Check that the master is running", returns=Health),
+    Route("GET", "/readyz", Right.ANYBODY, ready, Mode.LOCAL, "Check that the master can serve requests",
+          returns=Health, other_statuses=(503,)),
+    Route("GET", "/internal/status", Right.MASTER, status, Mode.LOCAL, "Status of this master, for the other masters",
           returns=MasterStatus),
 )  # fmt: skip

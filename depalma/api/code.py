@@ -7,7 +7,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import (
     CodeAdded,
     CodeList,
@@ -97,6 +97,7 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     for name in wanted.hosts:
         if name not in api.state.hosts:
             raise Problem("unknown_host", f"there is no host {name}")
+    await api.record("code.retry", ",".join(wanted.hosts))
     asked = api.services.sessions.retry_code(set(wanted.hosts))
     return api.reply(request, Retried(asked))
 
@@ -179,18 +180,19 @@ def _entry(api: Api, index: int) -> CodeEntry:
 
 
 ROUTES = (
-    Route("POST", "/v1/code", add, Mode.WRITE, "Append to the code log", body=_ADD, returns=CodeAdded, status=201),
-    Route("POST", "/v1/code/rollback", rollback, Mode.WRITE, "Append an entry that restores an earlier code tree",
-          body=_ROLLBACK, returns=CodeAdded, status=201),
-    Route("POST", "/v1/code/run", run, Mode.WRITE, "Append a command that every host runs once", body=_RUN,
+    Route("POST", "/v1/code", Right.SUBMIT, add, Mode.WRITE, "Append to the code log", body=_ADD, returns=CodeAdded,
+          status=201),
+    Route("POST", "/v1/code/rollback", Right.ADMIN, rollback, Mode.WRITE,
+          "Append an entry that restores an earlier code tree", body=_ROLLBACK, returns=CodeAdded, status=201),
+    Route("POST", "/v1/code/run", Right.ADMIN, run, Mode.WRITE, "Append a command that every host runs once", body=_RUN,
           returns=CodeAdded, status=201),
-    Route("POST", "/v1/code/retry", retry, Mode.WRITE, "Make hosts retry the entry at which they failed", body=_RETRY,
-          returns=Retried),
-    Route("GET", "/v1/code", listing, Mode.READ, "List the code log", query=READ_QUERY, returns=CodeList),
-    Route("GET", "/v1/code/status", status, Mode.READ, "Show every host's code index", query=READ_QUERY,
+    Route("POST", "/v1/code/retry", Right.ADMIN, retry, Mode.WRITE, "Make hosts retry the entry at which they failed",
+          body=_RETRY, returns=Retried),
+    Route("GET", "/v1/code", Right.VIEW, listing, Mode.READ, "List the code log", query=READ_QUERY, returns=CodeList),
+    Route("GET", "/v1/code/status", Right.VIEW, status, Mode.READ, "Show every host's code index", query=READ_QUERY,
           returns=CodeStatus),
-    Route("GET", "/v1/code/{index}", show, Mode.READ, "Show an entry, or wait until all live hosts have it",
+    Route("GET", "/v1/code/{index}", Right.VIEW, show, Mode.READ, "Show an entry, or wait until all live hosts have it",
           query=READ_QUERY | {"until"}, returns=CodeView),
-    Route("GET", "/v1/code/{index}/hosts", acknowledgements, Mode.READ, "Show each host's acknowledgement of an entry",
-          query=READ_QUERY, returns=HostAcknowledgements),
+    Route("GET", "/v1/code/{index}/hosts", Right.VIEW, acknowledgements, Mode.READ,
+          "Show each host's acknowledgement of an entry", query=READ_QUERY, returns=HostAcknowledgements),
 )  # fmt: skip

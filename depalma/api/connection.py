@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import time
 from typing import Any
 
@@ -13,6 +14,7 @@ log = logging.getLogger(__name__)
 
 #: Unreadable requests are logged at most this often: anybody can send them, and they must not fill the disk.
 LOG_EVERY_S = 10.0
+_QUOTED = re.compile(r"""\bb\\?['"].*""", re.DOTALL)
 
 
 class _ThrottledLog:
@@ -27,7 +29,8 @@ class _ThrottledLog:
         now_s = time.monotonic()
         if now_s >= self._next_s:
             self._next_s = now_s + LOG_EVERY_S
-            what = f"{type(error).__name__}: {error}"[:500]
+            # The parser quotes the line that it could not read, which may be that of a token or an environment.
+            what = _QUOTED.sub("…", f"{type(error).__name__}: {error}"[:500])
             log.warning("a request could not be read (%d so far): %r", self._count, what)
 
 

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 from aiohttp import web
 
-from depalma.api.auth import Authorisation
+from depalma.api.access import Access
+from depalma.api.auth import Authentication
+from depalma.api.caller import CALLER, SERVED, Caller
+from depalma.api.code_names import CodeNames
+from depalma.api.permissions import logins_of, permitted
 from depalma.api.problems import Problem
+from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import query_integer, query_wait_s, read_body
 from depalma.leader.change_notifier import ANY, LEADER, Key
 from depalma.leader.known_masters import known_masters, urls
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AnyCommand, Applied
+from depalma.state.commands import AddCode, AddSchedule, AnyCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
+from depalma.state.commands.origin import Origin
 
 if TYPE_CHECKING:
     from depalma.api.forwarding import Forwarder
@@ -23,7 +30,10 @@ if TYPE_CHECKING:
     from depalma.api.result_streams import CompletionStreams
     from depalma.api.route import Route
     from depalma.api.services import Services
+    from depalma.api.sign_ins import PendingSignIn
+    from depalma.state.jobs import Job
 
+T = TypeVar("T")
 LEADER_WAIT_S = 2.0
 POLL_S = 0.02
 _json = msgspec.json.Encoder()
@@ -48,16 +58,27 @@ class Api:
         self.routes = routes
         self.routes_by_handler: dict[Any, Route] = {}
         self.stopping = False  #: streams end now
-        self.authorisation = Authorisation(
-            services.secrets, services.config.cluster, lambda host: host in self.state.hosts
-        )
+        self.authentication = Authentication(services)
+        self.access = Access(self)
+        self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
+        self._code_names = CodeNames(services.blobs)
+        # Whose a name is must not change between the check of a command and its turn in the log.
+        code, schedules = asyncio.Lock(), asyncio.Lock()
+        self._locks: dict[type, asyncio.Lock] = {
+            AddCode: code, AppendCode: code, AddSchedule: schedules, RemoveSchedule: schedules,
+        }  # fmt: skip
         self.requests: dict[int, int] = {}  #: responses by status, for the metrics
-        self._master_urls: tuple[object, str] = (None, "")
+        self._known_urls: tuple[object, dict[str, str]] = (None, {})
 
     @property
     def state(self) -> ClusterState:
         """The replicated state."""
         return self.services.machine.state
+
+    @property
+    def caller(self) -> Caller:
+        """Who sent the request that is being served."""
+        return CALLER.get()
 
     @property
     def leads(self) -> bool:
@@ -66,14 +87,17 @@ class Api:
 
     def leader_url(self) -> str:
         """Returns the leader's base URL, or nothing."""
-        return urls(self.state, self.services.config).get(self.services.replica.leader_id or "", "")
+        return self._urls().get(self.services.replica.leader_id or "", "")
 
     def master_urls(self) -> str:
         """Returns the base URLs of all masters, separated by commas, so that running clients learn of new ones."""
+        return ",".join(self._urls().values())
+
+    def _urls(self) -> dict[str, str]:
         masters = self.state.masters
-        if masters is not self._master_urls[0]:
-            self._master_urls = masters, ",".join(urls(self.state, self.services.config).values())
-        return self._master_urls[1]
+        if masters is not self._known_urls[0]:
+            self._known_urls = masters, urls(self.state, self.services.config)
+        return self._known_urls[1]
 
     async def leader(self) -> str:
         """Returns the leader's id; waits up to LEADER_WAIT_S for an election. Errors: Problem no_leader."""
@@ -95,8 +119,53 @@ class Api:
         return await read_body(request, self.services.config.settings.max_body_bytes)
 
     async def execute(self, command: AnyCommand) -> Applied:
-        """Commits a command. Errors: Rejected, NotLeader, OutcomeUnknown."""
-        return await self.services.execute(command)
+        """Commits a command in the caller's name, if they may, and so puts it into the audit record.
+
+        Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
+        """
+        lock = self._locks.get(type(command))
+        if lock is None:
+            return await self.services.execute(self.permitted(command), self.origin(command))
+        async with lock:
+            if isinstance(command, AddCode | AppendCode) and self.caller.role != "admin":
+                await self._code_names.check(command, self.caller, self.state)
+            return await self.services.execute(self.permitted(command), self.origin(command))
+
+    def permitted(self, command: AnyCommand) -> AnyCommand:
+        """Returns a command as the caller may propose it now. Errors: Problem."""
+        caller, served = CALLER.get(), SERVED.get()
+        if caller.may_end:  # its body may have taken long
+            self.access.confirm(caller, served.token)
+        if caller.claims_names or caller.role == "agent":
+            return command
+        return permitted(command, caller, self.state, served.request)
+
+    def origin(self, command: Any = None, action: str = "", target: str = "") -> Origin:
+        """Returns who asks; of the shared token, the name that the command or the request claims."""
+        caller, request = CALLER.get(), SERVED.get().request
+        name = caller.name
+        if caller.claims_names:
+            spec = getattr(command, "spec", None) or next(iter(getattr(command, "specs", ())), None)
+            name = getattr(command, "by", "") or (spec and spec.user) or next(iter(logins_of(request)), "")
+        return Origin(name[:200], caller.proven, caller.token, self.forwarder.client_address(request), action, target)
+
+    async def record(self, action: str, target: str = "") -> None:
+        """Puts what has no command of its own into the audit record. Errors: NotLeader, OutcomeUnknown."""
+        # With a command that changes nothing, and that masters of every release know.
+        await self.services.execute(ForgetJobs((), now()), self.origin(None, action, target[:2000]))
+
+    def visible(self, value: T) -> T:
+        """Returns a value without what the caller may not see."""
+        kind: Any = type(value)
+        return Redaction(CALLER.get(), self._shown_job).of(value) if may_hold(kind) else value
+
+    def _shown_job(self, job_id: int | None) -> Job | None:
+        served = SERVED.get(None)
+        if served is not None and served.archived is not None and job_id in (None, served.archived.id):
+            return served.archived
+        if job_id is not None:
+            return self.state.jobs.get(job_id)
+        return None if served is None else self.access.job_in_path(served.request)
 
     async def wait_until(self, ready: Callable[[], bool], keys: Collection[Key], wait_s: float) -> bool:
         """Waits until a change makes `ready()` true; returns whether it did within `wait_s`.
@@ -132,7 +201,8 @@ class Api:
         version: int | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> web.Response:
-        """Returns `value` as JSON, or as msgpack if the request asks for it."""
+        """Returns what the caller may see of `value` as JSON, or as msgpack if the request asks for it."""
+        value = self.visible(value)
         # Set together with the value, so that a later change cannot make this response look newer than it is.
         given = {"Depalma-Index": str(self.state.version if version is None else version), **(headers or {})}
         if "msgpack" in request.headers.get("Accept", ""):

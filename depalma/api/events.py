@@ -11,7 +11,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_flag, query_integer, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.leader.change_notifier import ANY
 from depalma.model import EventView
 from depalma.model.views import EventPage
@@ -26,7 +26,7 @@ _encoder = msgspec.json.Encoder()
 
 def wants_stream(request: web.Request) -> bool:
     """Returns whether the request asks for a stream."""
-    return query_flag(request, "follow") and "ndjson" in request.headers.get("Accept", "")
+    return request.method == "GET" and query_flag(request, "follow") and "ndjson" in request.headers.get("Accept", "")
 
 
 async def events(api: Api, request: web.Request) -> web.StreamResponse:
@@ -43,7 +43,7 @@ async def events(api: Api, request: web.Request) -> web.StreamResponse:
     found = events_after(state, after, limit)
     if "ndjson" in request.headers.get("Accept", ""):
         headers = {"Content-Type": "application/x-ndjson", "Depalma-Index": str(state.version)}
-        return web.Response(body=_encoder.encode_lines(found), headers=headers)
+        return web.Response(body=_encoder.encode_lines(api.visible(found)), headers=headers)
     return api.reply(request, EventPage(found, oldest_kept(state), newest(state)))
 
 
@@ -67,7 +67,7 @@ async def _stream(api: Api, request: web.Request, after: int) -> web.StreamRespo
             if found:
                 after = found[-1].index
             async with asyncio.timeout(STUCK_S):
-                await response.write(_encoder.encode_lines(found) if found else b"\n")
+                await response.write(_encoder.encode_lines(api.visible(found)) if found else b"\n")
             await asyncio.sleep(0)
             await hub.wait_until(partial(_moved, api, after, led), (ANY,), KEEP_ALIVE_S)
         await response.write_eof()
@@ -81,8 +81,6 @@ def _moved(api: Api, after: int, led: bool) -> bool:
 
 
 ROUTES = (
-    Route(
-        "GET", "/v1/events", events, Mode.READ, "Read events after an index, or stream them",
-        query=READ_QUERY | {"after", "limit", "follow"}, returns=EventPage, endless=wants_stream,
-    ),
+    Route("GET", "/v1/events", Right.VIEW, events, Mode.READ, "Read events after an index, or stream them",
+          query=READ_QUERY | {"after", "limit", "follow"}, returns=EventPage, endless=wants_stream),
 )  # fmt: skip

@@ -13,7 +13,7 @@ from depalma.api.context import Api, now
 from depalma.api.jobs import find_job
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, plain_key
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.leader.exec_sessions import COME_WITHIN_S, ExecRequest
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
 from depalma.model.views import ExecGranted
@@ -49,15 +49,20 @@ async def start(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem(ref.code, ref.message)
     exec_sessions = api.services.sessions.exec_sessions
     exec_sessions.check(job.running[ref[1]].host)
-    command = ExecTask(key, job.id, wanted.task, wanted.argv, now(), wanted.by, wanted.tty)
+    command = ExecTask(api.caller.scoped(key), job.id, wanted.task, wanted.argv, now(), wanted.by, wanted.tty)
+    repeated = api.state.dedup.find("visit", command.request) is not None
     applied = await api.execute(command)
     ref = applied.value  # type: ignore[assignment]
+    if ref[0] != job.id:
+        raise bad_field("Idempotency-Key", key, "one that was not used for another job")
     attempt = job.running.get(ref[1])
     if attempt is None or attempt.number != ref[2]:
         raise Problem("not_running", f"task {job.id}.{ref[1]} has just ended")
+    if repeated:  # the state records a key once, but each request opens a session
+        await api.record("task.exec", f"{job.id}.{ref[1]}")
     come_by = exec_sessions.clock() + COME_WITHIN_S
     terminal = wanted.tty, wanted.rows, wanted.columns, wanted.terminal
-    exec_sessions.expect(key, ExecRequest(ref, attempt.host, wanted.argv, *terminal, come_by))
+    exec_sessions.expect(command.request, ExecRequest(ref, attempt.host, wanted.argv, *terminal, come_by))
     granted = ExecGranted(key, f"/v1/exec/{key}", f"{job.id}.{ref[1]}", ref[2], attempt.host)
     return api.reply(request, granted, version=applied.version)
 
@@ -82,7 +87,8 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     if not websocket.can_prepare(request):
         raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
     exec_sessions = api.services.sessions.exec_sessions
-    wanted = exec_sessions.take(request.match_info["visit"])
+    key = request.match_info["visit"]
+    wanted = exec_sessions.take(api.caller.scoped(key)) if key.isalnum() else None
     if wanted is None:
         raise Problem(
             "unknown_visit", "no exec session with this key is waiting: it has expired, or was opened already"
@@ -95,7 +101,8 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs/{job}/exec", start, Mode.WRITE,
+    Route("POST", "/v1/jobs/{job}/exec", Right.ENTER, start, Mode.WRITE,
           "Request an exec session: a command, or a shell, in a running task", body=_EXEC, returns=ExecGranted),
-    Route("GET", "/v1/exec/{visit}", connect, Mode.LEADER, "Connect to an exec session (WebSocket)"),
+    Route("GET", "/v1/exec/{visit}", Right.ENTER, connect, Mode.LEADER, "Connect to an exec session (WebSocket)",
+          other_statuses=(101,)),
 )  # fmt: skip

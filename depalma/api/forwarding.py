@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hmac
 import io
 from collections.abc import Mapping
 
@@ -10,21 +11,28 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
+from depalma.api.caller import SERVED
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_wait_s, read_body
+from depalma.api.route import PUBLIC_BODY_BYTES
 from depalma.api.services import Services
+from depalma.client.credential_headers import LOGIN_HEADER
 from depalma.client.request_trace import RequestTrace, noting
 from depalma.leader.known_masters import urls
 from depalma.model.protocol import HOST_HEADER
+from depalma.security.tokens import proof
 from depalma.security.trust import verifying
 
 FORWARDED = "Depalma-Forwarded"
+#: The client's address, and the proof that a master says so.
+FORWARDED_FOR = "Depalma-Forwarded-For"
 #: Request headers that the leader uses; no others are forwarded.
 _PASSED_ON = (
     "Accept",
     "Authorization",
     "Content-Type",
     HOST_HEADER,
+    LOGIN_HEADER,
     "Depalma-Seen",
     "Depalma-Session",
     "Idempotency-Key",
@@ -70,13 +78,26 @@ class Forwarder:
             self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False, trace_configs=[noting()])
         return self._session
 
+    def client_address(self, request: web.Request) -> str:
+        """Returns where a request came from, also if another master has forwarded it."""
+        forwarded = request.headers.get(FORWARDED_FOR)
+        if forwarded is not None and forwarded.isascii():
+            address = forwarded.partition(" ")[0]
+            if hmac.compare_digest(forwarded, self._signed(address)):
+                return address
+        return request.remote or ""
+
+    def _signed(self, address: str) -> str:
+        return f"{address} {proof(self._services.secrets.raft_secret, f'forwarded {address}')}"
+
     async def forward(self, request: web.Request, leader: str, *, write: bool) -> web.StreamResponse:
         """Returns the leader's response.
 
         Errors: Problem no_leader (nothing was changed), outcome_unknown (a write may have been applied).
         """
         services = self._services
-        body = await read_body(request, services.config.settings.max_body_bytes)
+        limit_bytes = services.config.settings.max_body_bytes if SERVED.get().right.roles else PUBLIC_BODY_BYTES
+        body = await read_body(request, limit_bytes)
         base = urls(services.machine.state, services.config).get(leader)
         if base is None:
             raise Problem(
@@ -86,6 +107,7 @@ class Forwarder:
         url = URL(base + request.rel_url.raw_path_qs, encoded=True)
         headers = {name: request.headers[name] for name in _PASSED_ON if name in request.headers}
         headers[FORWARDED] = "1"
+        headers[FORWARDED_FOR] = self._signed(request.remote or "")
         timeout = aiohttp.ClientTimeout(sock_connect=_CONNECT_S, sock_read=query_wait_s(request) + _ANSWER_S)
         response: web.StreamResponse | None = None
         sent = RequestTrace()

@@ -8,7 +8,7 @@ from msgspec import Struct
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.api.submission import prepare_spec
 from depalma.model import JobSpec
 from depalma.state.commands import SubmitGraph
@@ -39,6 +39,6 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/graphs", submit, Mode.WRITE, "Submit jobs that depend on each other, all or none", body=_GRAPH,
-          returns=GraphCreated, status=201),
+    Route("POST", "/v1/graphs", Right.SUBMIT, submit, Mode.WRITE, "Submit jobs that depend on each other, all or none",
+          body=_GRAPH, returns=GraphCreated, status=201),
 )  # fmt: skip

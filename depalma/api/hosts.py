@@ -7,9 +7,11 @@ from aiohttp import web
 
 from depalma.api.context import Api, now
 from depalma.api.jobs import find_job
+from depalma.api.people import known_person, require_people_known
+from depalma.api.permissions import check_job
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import (
     DrainToBegin,
     GroupChanged,
@@ -20,6 +22,7 @@ from depalma.api.schemas import (
     HostToAdd,
     LoadList,
     OwnerChange,
+    PauseToBegin,
 )
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
@@ -29,12 +32,15 @@ from depalma.state.commands import (
     AddToGroup,
     Applied,
     DrainHost,
+    PauseHost,
     RemoveGroup,
     RemoveHost,
     SetGroup,
     SetHost,
+    SetHostPerson,
     SetOwner,
     UndrainHost,
+    UnpauseHost,
 )
 from depalma.state.handlers.groups import members
 from depalma.state.handlers.validation import bad_range
@@ -48,6 +54,7 @@ MAX_DEADLINE_S = 366 * 86_400.0
 _ADD = BodyDecoder(HostToAdd)
 _CHANGE = BodyDecoder(HostChange)
 _DRAIN = BodyDecoder(DrainToBegin)
+_PAUSE = BodyDecoder(PauseToBegin)
 _HOSTS = BodyDecoder(GroupHosts)
 _OWNER = BodyDecoder(OwnerChange)
 
@@ -132,6 +139,8 @@ async def processes(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the processes of tasks, as their hosts report them."""
     text = request.query.get("job")
     job = find_job(api, text).id if text is not None else None
+    if job is not None:
+        check_job(api.caller, Right.OUTPUT, api.state.jobs[job])
     found, missing = await api.services.sessions.queries.processes(job, ASK_S)
     return api.reply(request, Processes(tuple(found), tuple(missing)))
 
@@ -156,12 +165,16 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     labels = {key: value for key, value in wanted.labels.items() if value is not None}
     _check_labels(labels)
     dropped = tuple(key for key, value in wanted.labels.items() if value is None)
-    applied = await api.execute(
-        SetHost(
-            idempotency_key(request), name, now(), wanted.groups, wanted.priority, wanted.slots, wanted.gpus, labels,
-            dropped, wanted.resources,
+    if wanted.person:
+        known_person(api, wanted.person, "person")  # before anything else is changed
+    key, applied = idempotency_key(request), Applied(None, api.state.version)
+    if wanted.person is None or wanted != HostChange(person=wanted.person):
+        numbers = wanted.priority, wanted.slots, wanted.gpus
+        applied = await api.execute(
+            SetHost(key, name, now(), wanted.groups, *numbers, labels, dropped, wanted.resources)
         )
-    )  # fmt: skip
+    if wanted.person is not None and api.state.people.by_name:
+        applied = await api.execute(SetHostPerson(key, name, wanted.person, now()))
     return _host(api, request, name, applied)
 
 
@@ -204,6 +217,25 @@ async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
     """Gives a host work again."""
     name = request.match_info["host"]
     return _host(api, request, name, await api.execute(UndrainHost(idempotency_key(request), name, now())))
+
+
+async def pause(api: Api, request: web.Request) -> web.StreamResponse:
+    """Has a host make way as if its owner were there."""
+    name = request.match_info["host"]
+    wanted: PauseToBegin = _PAUSE.decode(request, await api.body(request) or b"{}")
+    if wrong := bad_range("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
+        raise Problem(wrong.code, wrong.message)
+    await require_people_known(api)
+    at = now()
+    until = None if wanted.for_s is None else at + wanted.for_s
+    return _host(api, request, name, await api.execute(PauseHost(idempotency_key(request), name, until, at, wanted.by)))
+
+
+async def unpause(api: Api, request: web.Request) -> web.StreamResponse:
+    """Ends the pause that a host got through the masters."""
+    name = request.match_info["host"]
+    await require_people_known(api)
+    return _host(api, request, name, await api.execute(UnpauseHost(idempotency_key(request), name, now())))
 
 
 def _host(
@@ -257,31 +289,37 @@ def _group_changed(api: Api, request: web.Request, name: str, applied: Applied) 
 
 
 ROUTES = (
-    Route("GET", "/v1/hosts", listing, Mode.READ, "List the hosts", query=READ_QUERY, returns=HostList),
-    Route("GET", "/v1/hosts/{host}", show, Mode.READ, "Show a host, or wait until it is drained",
+    Route("GET", "/v1/hosts", Right.VIEW, listing, Mode.READ, "List the hosts", query=READ_QUERY, returns=HostList),
+    Route("GET", "/v1/hosts/{host}", Right.VIEW, show, Mode.READ, "Show a host, or wait until it is drained",
           query=READ_QUERY | {"until"}, returns=HostView),
-    Route("GET", "/v1/groups", groups, Mode.READ, "List the groups", query=READ_QUERY, returns=GroupList),
-    Route("GET", "/v1/groups/{group}", group, Mode.READ, "Show a group", query=READ_QUERY, returns=GroupView),
-    Route("GET", "/v1/load", load, Mode.READ, "Show the load of hosts, now or also of the last minutes",
+    Route("GET", "/v1/groups", Right.VIEW, groups, Mode.READ, "List the groups", query=READ_QUERY, returns=GroupList),
+    Route("GET", "/v1/groups/{group}", Right.VIEW, group, Mode.READ, "Show a group", query=READ_QUERY,
+          returns=GroupView),
+    Route("GET", "/v1/load", Right.VIEW, load, Mode.READ, "Show the load of hosts, now or also of the last minutes",
           query=READ_QUERY | {"host", "history"}, returns=LoadList),
-    Route("GET", "/v1/ps", processes, Mode.READ, "Show the processes of tasks, as their hosts report them",
-          query=READ_QUERY | {"job"}, returns=Processes),
-    Route("POST", "/v1/hosts", add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView, status=201),
-    Route("PATCH", "/v1/hosts/{host}", change, Mode.WRITE, "Change groups, labels, priority, slots or GPUs of a host",
-          body=_CHANGE, returns=HostView),
-    Route("DELETE", "/v1/hosts/{host}", remove, Mode.WRITE, "Remove a host", query=frozenset({"force", "by"}),
-          returns=HostRemoval),
-    Route("POST", "/v1/hosts/{host}/drain", drain, Mode.WRITE, "Stop giving work to a host", body=_DRAIN,
+    Route("GET", "/v1/ps", Right.OUTPUT, processes, Mode.READ,
+          "Show the processes of tasks, as their hosts report them", query=READ_QUERY | {"job"}, returns=Processes),
+    Route("POST", "/v1/hosts", Right.ADMIN, add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView, status=201),
+    Route("PATCH", "/v1/hosts/{host}", Right.ADMIN, change, Mode.WRITE,
+          "Change groups, labels, priority, slots, GPUs or the person of a host", body=_CHANGE, returns=HostView),
+    Route("DELETE", "/v1/hosts/{host}", Right.ADMIN, remove, Mode.WRITE, "Remove a host",
+          query=frozenset({"force", "by"}), returns=HostRemoval),
+    Route("POST", "/v1/hosts/{host}/drain", Right.HOST, drain, Mode.WRITE, "Stop giving work to a host", body=_DRAIN,
           returns=HostView),
-    Route("POST", "/v1/hosts/{host}/undrain", undrain, Mode.WRITE, "Give a host work again", returns=HostView),
-    Route("PATCH", "/v1/hosts/{host}/owner", set_owner, Mode.WRITE, "Change the owner policy of a host",
+    Route("POST", "/v1/hosts/{host}/undrain", Right.HOST, undrain, Mode.WRITE, "Give a host work again",
+          returns=HostView),
+    Route("POST", "/v1/hosts/{host}/pause", Right.HOST, pause, Mode.WRITE, "Have the tasks of a host make way at once",
+          body=_PAUSE, returns=HostView),
+    Route("POST", "/v1/hosts/{host}/unpause", Right.HOST, unpause, Mode.WRITE, "End the pause of a host",
+          returns=HostView),
+    Route("PATCH", "/v1/hosts/{host}/owner", Right.HOST, set_owner, Mode.WRITE, "Change the owner policy of a host",
           body=_OWNER, returns=HostView),
-    Route("DELETE", "/v1/hosts/{host}/owner", reset_owner, Mode.WRITE, "Remove the owner policy of a host",
+    Route("DELETE", "/v1/hosts/{host}/owner", Right.HOST, reset_owner, Mode.WRITE, "Remove the owner policy of a host",
           returns=HostView),
-    Route("PUT", "/v1/groups/{group}", set_group, Mode.WRITE, "Set the hosts of a group", body=_HOSTS,
+    Route("PUT", "/v1/groups/{group}", Right.ADMIN, set_group, Mode.WRITE, "Set the hosts of a group", body=_HOSTS,
           returns=GroupChanged),
-    Route("POST", "/v1/groups/{group}/hosts", add_to_group, Mode.WRITE, "Add hosts to a group", body=_HOSTS,
-          returns=GroupChanged),
-    Route("DELETE", "/v1/groups/{group}", remove_group, Mode.WRITE, "Remove hosts from a group, or the whole group",
-          query=frozenset({"force", "hosts"}), returns=GroupChanged),
+    Route("POST", "/v1/groups/{group}/hosts", Right.ADMIN, add_to_group, Mode.WRITE, "Add hosts to a group",
+          body=_HOSTS, returns=GroupChanged),
+    Route("DELETE", "/v1/groups/{group}", Right.ADMIN, remove_group, Mode.WRITE,
+          "Remove hosts from a group, or the whole group", query=frozenset({"force", "hosts"}), returns=GroupChanged),
 )  # fmt: skip

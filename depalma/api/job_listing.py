@@ -7,11 +7,9 @@ Each request searches a bounded number of jobs, so a page may be short or empty 
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from datetime import UTC
 from itertools import islice
 from typing import TypeVar, get_args
 
@@ -19,16 +17,14 @@ from aiohttp import web
 
 from depalma.accounting import AccountingPage, JobUse
 from depalma.api.context import Api, now
-from depalma.api.problems import Problem, bad_field
-from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import JobList
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.search import JobQuery
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import TaskState
-from depalma.model.quantities import Ambiguous
-from depalma.model.times import is_compact_date, parse_past
 from depalma.state.jobs import Job
 from depalma.state.queries.views import job_view
 
@@ -44,7 +40,7 @@ async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists jobs, newest first."""
     limit = query_integer(request, "limit", 100, least=1, most=MAX_PAGE)
     before = query_integer(request, "before", MAX_INTEGER)
-    since, until = _moment(request, "since"), _moment(request, "until")
+    since, until = query_moment(request, "since"), query_moment(request, "until")
     with_archive = query_flag(request, "all") or since is not None
     wanted = _wanted(request, ended_since=since if with_archive else now() - RECENT_S, submitted_before=until)
     state = api.state
@@ -66,7 +62,7 @@ async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns what jobs used, newest first: those that ended in a period, and on request unfinished ones too."""
     limit = query_integer(request, "limit", MAX_ROWS, least=1, most=MAX_ROWS)
     before = query_integer(request, "before", MAX_INTEGER)
-    since, until = _moment(request, "since"), _moment(request, "until")
+    since, until = query_moment(request, "since"), query_moment(request, "until")
     unfinished = query_flag(request, "unfinished")
     if unfinished and until is not None:
         raise bad_field("unfinished", "1", "only without `until`, as unfinished jobs have no end")
@@ -139,28 +135,12 @@ def _states(text: str | None) -> frozenset[str]:
     return states
 
 
-def _moment(request: web.Request, field: str) -> float | None:
-    """Returns a time, in seconds since the epoch."""
-    text = request.query.get(field)
-    if text is None:
-        return None
-    try:
-        is_number = re.fullmatch(r"-?[0-9]*\.?[0-9]*(?:[eE][-+]?[0-9]+)?", text) and not is_compact_date(text)
-        at = float(text) if is_number else parse_past(text, now(), UTC)
-    except Ambiguous as error:
-        raise Problem("bad_field", f"{field}: {error}") from None
-    except ValueError:
-        at = -1.0
-    if not 0 <= at <= 1e11:
-        raise bad_field(field, text, "seconds since the epoch, or a time such as 2026-11-27T03:00Z or 2d")
-    return at
-
-
 _LIST_QUERY = frozenset({"state", "tag", "name", "user", "all", "since", "until", "limit", "before"}) | READ_QUERY
 _USE_QUERY = frozenset({"tag", "name", "user", "state", "since", "until", "unfinished", "limit", "before"}) | READ_QUERY
 
 ROUTES = (
-    Route("GET", "/v1/jobs", jobs, Mode.READ, "List jobs, newest first", query=_LIST_QUERY, returns=JobList),
-    Route("GET", "/v1/accounting", accounting, Mode.READ, "Show what jobs used, newest first", query=_USE_QUERY,
-          returns=AccountingPage),
+    Route("GET", "/v1/jobs", Right.VIEW, jobs, Mode.READ, "List jobs, newest first", query=_LIST_QUERY,
+          returns=JobList),
+    Route("GET", "/v1/accounting", Right.VIEW, accounting, Mode.READ, "Show what jobs used, newest first",
+          query=_USE_QUERY, returns=AccountingPage),
 )  # fmt: skip

@@ -7,9 +7,10 @@ from aiohttp import web
 from depalma.api.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
 from depalma.api.context import Api, now
 from depalma.api.job_listing import MAX_PAGE
+from depalma.api.permissions import permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.submission import prepare_items, prepare_spec
 from depalma.leader.dry_run import trial
@@ -32,12 +33,15 @@ _CANCEL = BodyDecoder(JobsToCancel)
 
 
 def find_job(api: Api, text: str) -> Job:
-    """Returns the job with an id, or the newest for `last`. Errors: Problem unknown_job, bad_field; ForgottenJob."""
+    """Returns the job with an id, or the caller's newest for `last`.
+
+    Errors: Problem unknown_job, bad_field; ForgottenJob.
+    """
     jobs = api.state.jobs
     if text == "last":
-        if not jobs:
-            raise Problem("unknown_job", "last: there is no job yet")
-        return jobs[next(reversed(jobs))]
+        if (last := api.access.last_job()) is None:
+            raise Problem("unknown_job", f"last: there is no job {'of yours ' if jobs else ''}yet")
+        return last
     job_id = integer(text, "job", least=1)
     job = jobs.get(job_id)
     if job is None:
@@ -63,7 +67,7 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job would start, without submitting it."""
-    spec: JobSpec = _SPEC.decode(request, await api.body(request))
+    spec = permitted_spec(_SPEC.decode(request, await api.body(request)), api.caller, request)
     if wrong := bad_spec(spec):
         raise Problem(wrong.code, wrong.message)
     if not -1 <= spec.code_index <= api.state.code_index:
@@ -144,19 +148,18 @@ async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamRe
 
 
 ROUTES = (
-    Route(
-        "POST", "/v1/jobs", submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated, status=201
-    ),
-    Route("POST", "/v1/trials", dry_run, Mode.WRITE, "Predict where and when a job would start", body=_SPEC,
-          returns=TrialView),
-    Route("POST", "/v1/jobs/cancel", cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL, returns=JobsCancelled),
-    Route(
-        "GET", "/v1/jobs/{job}", or_archived(show, show_archived), Mode.READ, "Show a job, or wait for it",
-        query=READ_QUERY | {"until"}, returns=JobView,
-    ),
-    Route("POST", "/v1/jobs/{job}/tasks", add_tasks, Mode.WRITE, "Add tasks to an open job", body=_ADD,
+    Route("POST", "/v1/jobs", Right.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
+          status=201),
+    Route("POST", "/v1/trials", Right.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
+          body=_SPEC, returns=TrialView),
+    Route("POST", "/v1/jobs/cancel", Right.STEER, cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL,
+          returns=JobsCancelled),
+    Route("GET", "/v1/jobs/{job}", Right.VIEW, or_archived(show, show_archived), Mode.READ,
+          "Show a job, or wait for it", query=READ_QUERY | {"until"}, returns=JobView),
+    Route("POST", "/v1/jobs/{job}/tasks", Right.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job", body=_ADD,
           returns=TasksAdded),
-    Route("POST", "/v1/jobs/{job}/close", close, Mode.WRITE, "Close an open job: it gets no more tasks", returns=Empty),
-    Route("GET", "/v1/jobs/{job}/explain", or_archived(why, why_archived), Mode.READ,
+    Route("POST", "/v1/jobs/{job}/close", Right.STEER, close, Mode.WRITE, "Close an open job: it gets no more tasks",
+          returns=Empty),
+    Route("GET", "/v1/jobs/{job}/explain", Right.VIEW, or_archived(why, why_archived), Mode.READ,
           "Explain the state of a job", query=READ_QUERY, returns=Lines),
 )  # fmt: skip

@@ -12,13 +12,12 @@ from contextlib import contextmanager
 import msgspec
 from aiohttp import WSMsgType, web
 
-from depalma.api.auth import AGENT, ANYBODY
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, read_body
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.api.schemas import InvitationToMake, Invited
-from depalma.config import ClusterConfig, HostConfig, MasterConfig
+from depalma.config import ClusterConfig, HostConfig, MasterConfig, Settings
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import ConfigError, Rejected
 from depalma.leader.known_masters import known_masters, urls
@@ -34,6 +33,7 @@ from depalma.security.joining import (
 )
 from depalma.security.tls_tunnel import MESSAGE_BYTES, TlsTunnel, TunnelFailed
 from depalma.state.commands import InviteHost, JoinHost
+from depalma.state.commands.origin import Origin
 
 log = logging.getLogger(__name__)
 
@@ -137,7 +137,7 @@ async def join_by_tls(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def renew_certificate(api: Api, request: web.Request) -> web.StreamResponse:
     """Issues a new certificate to a host that proves itself by the old one, or by its token if that has expired."""
-    host = api.authorisation.proven_host(request)
+    host = api.authentication.proven_host(request)
     if not host or request.scheme != "https":
         raise Problem("tls_needed", f"{request.path} needs https, and is for hosts that joined with a string")
     if host not in api.state.hosts:
@@ -181,7 +181,8 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
         # for hosts.
         if join_request.certificate_request and (api.services.secrets.folder / HOSTS_KEY_FILE).exists():
             certificate = await _certificate(api, host, join_request.certificate_request)
-        await api.execute(JoinHost(join_request.id, secret_hash, address, now()))
+        origin = Origin("", False, "invitation", address, "host.join", host)
+        await api.services.execute(JoinHost(join_request.id, secret_hash, address, now()), origin)
     except (Rejected, Problem) as error:
         return JoinAnswer(problem=str(error))
     except (NotLeader, OutcomeUnknown) as error:
@@ -189,11 +190,19 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
     secrets = api.services.secrets
     own_token = host_token(secrets.raft_secret, host)
     return JoinAnswer(
-        cluster_file=msgspec.yaml.encode(_config_for(api, host)).decode(),
+        cluster_file=_as_file(_config_for(api, host)),
         agent_token=own_token if join_request.certificate_request else secrets.agent_token,
         authority=bundle.decode(),
         certificate=certificate,
     )
+
+
+def _as_file(config: ClusterConfig) -> str:
+    """Returns the text without the settings that the agent can do without: an older one refuses those it lacks."""
+    raw, defaults = msgspec.to_builtins(config), msgspec.to_builtins(Settings())
+    del raw["settings"]["others"]
+    raw["settings"] = {key: value for key, value in raw["settings"].items() if value != defaults[key]}
+    return msgspec.yaml.encode(raw).decode()
 
 
 def _config_for(api: Api, host: str) -> ClusterConfig:
@@ -210,12 +219,14 @@ def _config_for(api: Api, host: str) -> ClusterConfig:
 
 
 ROUTES = (
-    Route("POST", "/v1/invitations", invite, Mode.WRITE, "Invite a machine to join as a host, once", body=_INVITE,
-          returns=Invited, status=201),
-    Route("GET", "/v1/authority", authority, Mode.LOCAL, "Show the certificates of the cluster's authority (PEM)",
-          access=ANYBODY),
-    Route("GET", "/v1/join", join, Mode.LEADER, "Join with an invitation (TLS inside a WebSocket)", access=ANYBODY),
-    Route("POST", "/v1/join", join_by_tls, Mode.LEADER, "Join with an invitation, by https", access=ANYBODY),
-    Route("POST", "/v1/agent/certificate", renew_certificate, Mode.LOCAL, "Renew the certificate of an agent",
-          access=AGENT, body=_RENEW, returns=CertificateAnswer),
+    Route("POST", "/v1/invitations", Right.ADMIN, invite, Mode.WRITE, "Invite a machine to join as a host, once",
+          body=_INVITE, returns=Invited, status=201),
+    Route("GET", "/v1/authority", Right.ANYBODY, authority, Mode.LOCAL,
+          "Show the certificates of the cluster's authority (PEM)", media="application/x-pem-file"),
+    Route("GET", "/v1/join", Right.ANYBODY, join, Mode.LEADER, "Join with an invitation (TLS inside a WebSocket)",
+          other_statuses=(101,)),
+    Route("POST", "/v1/join", Right.ANYBODY, join_by_tls, Mode.LEADER, "Join with an invitation, by https",
+          media="application/json"),
+    Route("POST", "/v1/agent/certificate", Right.AGENT, renew_certificate, Mode.LOCAL,
+          "Renew the certificate of an agent", body=_RENEW, returns=CertificateAnswer),
 )  # fmt: skip

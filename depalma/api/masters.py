@@ -11,13 +11,14 @@ from depalma.api.cluster import master_views
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.api.schemas import LeaderView, MasterList, MasterPlace, MasterPlaces, MasterToAdd, MasterToMove
 from depalma.consensus import Member, MembershipRefused
 from depalma.leader.change_notifier import LEADER
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress
 from depalma.state.commands import ChangeMasters, encode
+from depalma.state.commands.origin import with_origin
 from depalma.state.handlers.validation import bad_name
 
 #: How long one request waits for a joining master to catch up; the client repeats it.
@@ -88,6 +89,7 @@ async def transfer(api: Api, request: web.Request) -> web.StreamResponse:
     target = _find(api, request).id
     replica = api.services.replica
     if target != api.services.master_id:
+        await api.record("master.transfer", target)
         await replica.hand_over(target)
         deadline = time.monotonic() + SEE_LEADER_S
         while replica.leader_id != target:
@@ -100,7 +102,8 @@ async def transfer(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def _change(api: Api, request: web.Request, masters: dict[str, MasterAddress], wait_s: float) -> None:
     members = tuple(Member(id=m.id, host=m.host, raft_port=m.raft_port, port=m.port) for m in masters.values())
-    command = encode(ChangeMasters(idempotency_key(request), tuple(masters.values()), now()))
+    change = ChangeMasters(idempotency_key(request), tuple(masters.values()), now())
+    command = with_origin(encode(api.permitted(change)), api.origin())
     deadline = time.monotonic() + wait_s
     while True:
         left_s = max(0.0, deadline - time.monotonic())
@@ -156,12 +159,13 @@ def _places(api: Api) -> MasterPlaces:
 _LIST_QUERY = frozenset({"consistency"})  #: no `wait` and `index`: the list does not belong to one version of the state
 
 ROUTES = (
-    Route("GET", "/v1/masters", listing, Mode.LOCAL, "List the masters", query=_LIST_QUERY, returns=MasterList),
-    Route("POST", "/v1/masters", add, Mode.WRITE, "Add a master that was started with --join", body=_ADD,
+    Route("GET", "/v1/masters", Right.VIEW, listing, Mode.LOCAL, "List the masters", query=_LIST_QUERY,
+          returns=MasterList),
+    Route("POST", "/v1/masters", Right.ADMIN, add, Mode.WRITE, "Add a master that was started with --join", body=_ADD,
           returns=MasterPlaces, status=201),
-    Route("PATCH", "/v1/masters/{master}", move, Mode.WRITE, "Change the address of a master", body=_MOVE,
+    Route("PATCH", "/v1/masters/{master}", Right.ADMIN, move, Mode.WRITE, "Change the address of a master", body=_MOVE,
           returns=MasterPlaces),
-    Route("DELETE", "/v1/masters/{master}", remove, Mode.WRITE, "Remove a master", returns=MasterPlaces),
-    Route("POST", "/v1/masters/{master}/transfer", transfer, Mode.WRITE, "Transfer leadership to this master",
-          returns=LeaderView),
+    Route("DELETE", "/v1/masters/{master}", Right.ADMIN, remove, Mode.WRITE, "Remove a master", returns=MasterPlaces),
+    Route("POST", "/v1/masters/{master}/transfer", Right.ADMIN, transfer, Mode.WRITE,
+          "Transfer leadership to this master", returns=LeaderView),
 )  # fmt: skip

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.event_loop_lag import BOUNDS_S, EventLoopLag
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 
 
 async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
@@ -75,4 +75,6 @@ def _add_stalls(lines: list[str], lag: EventLoopLag) -> None:
     lines.append(f"{name}_sum {lag.total_s:.4f}\n{name}_count {sum(lag.counts)}\n")
 
 
-ROUTES = (Route("GET", "/metrics", metrics, Mode.LOCAL, "Prometheus metrics of this master"),)
+ROUTES = (
+    Route("GET", "/metrics", Right.VIEW, metrics, Mode.LOCAL, "Prometheus metrics of this master", media="text/plain"),
+)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from http import HTTPStatus
 from typing import Any
 
 import msgspec
@@ -12,9 +13,10 @@ from aiohttp import web
 import depalma
 from depalma.api.context import Api
 from depalma.api.problems import ProblemView
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 
 _BYTES = {"schema": {"type": "string", "format": "binary"}}
+_SCHEMAS = {"application/octet-stream": _BYTES, "application/json": {"schema": {"type": "object"}}}
 _PROBLEM = "application/problem+json"
 
 
@@ -42,15 +44,12 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 
 
 def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
-    answer = {"application/json": {"schema": schema_of[route.returns]}} if route.returns else {
-        "application/octet-stream": _BYTES
-    }  # fmt: skip
     operation: dict[str, Any] = {
         "summary": route.summary,
-        "description": f"Answered {route.mode.value}.",
+        "description": f"For {route.right.who}. Answered {route.mode.value}.",
         "parameters": _parameters(route),
         "responses": {
-            str(route.status): {"description": "success", "content": answer},
+            **{str(status): _response(route, status, schema_of) for status in (route.status, *route.other_statuses)},
             "default": {"description": "error", "content": {_PROBLEM: {"schema": schema_of[ProblemView]}}},
         },
     }
@@ -60,9 +59,18 @@ def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
         operation["requestBody"] = {"required": True, "content": content}
     elif route.raw_body:
         operation["requestBody"] = {"required": True, "content": {"application/octet-stream": _BYTES}}
-    if not route.access:
+    if not route.right.roles:
         operation["security"] = []
     return operation
+
+
+def _response(route: Route, status: int, schema_of: dict[Any, Any]) -> dict[str, Any]:
+    response: dict[str, Any] = {"description": HTTPStatus(status).phrase}
+    if status in (HTTPStatus.SWITCHING_PROTOCOLS, HTTPStatus.NOT_MODIFIED):
+        return response
+    if route.returns:
+        return {**response, "content": {"application/json": {"schema": schema_of[route.returns]}}}
+    return {**response, "content": {route.media: _SCHEMAS.get(route.media, {"schema": {"type": "string"}})}}
 
 
 def _parameters(route: Route) -> list[dict[str, Any]]:
@@ -81,4 +89,6 @@ async def openapi(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, document(api.routes))
 
 
-ROUTES = (Route("GET", "/v1/openapi.json", openapi, Mode.LOCAL, "Show this document"),)
+ROUTES = (
+    Route("GET", "/v1/openapi.json", Right.VIEW, openapi, Mode.LOCAL, "Show this document", media="application/json"),
+)

@@ -7,7 +7,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty, LimitToSet, OrderChange, QuotaToSet, ShareToSet
 from depalma.model.names import normalised
 from depalma.model.order_views import LimitView, OrderView, QuotaView, ShareView
@@ -112,14 +112,16 @@ async def set_share(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/order", show, Mode.READ, "Show limits, shares and ageing", query=READ_QUERY, returns=OrderView),
-    Route("PATCH", "/v1/order", change, Mode.WRITE, "Change the half-life of usage, and ageing", body=_ORDER,
-          returns=Empty),
-    Route("PUT", "/v1/limits/{kind}/{name}", set_limit, Mode.WRITE, "Limit the tasks of a tag, a user or a group",
-          body=_LIMIT, returns=Empty),
-    Route("DELETE", "/v1/limits/{kind}/{name}", remove_limit, Mode.WRITE, "Remove a limit", returns=Empty),
-    Route("PUT", "/v1/quotas/{kind}/{name}", set_quota, Mode.WRITE,
+    Route("GET", "/v1/order", Right.VIEW, show, Mode.READ, "Show limits, shares and ageing", query=READ_QUERY,
+          returns=OrderView),
+    Route("PATCH", "/v1/order", Right.ADMIN, change, Mode.WRITE, "Change the half-life of usage, and ageing",
+          body=_ORDER, returns=Empty),
+    Route("PUT", "/v1/limits/{kind}/{name}", Right.ADMIN, set_limit, Mode.WRITE,
+          "Limit the tasks of a tag, a user or a group", body=_LIMIT, returns=Empty),
+    Route("DELETE", "/v1/limits/{kind}/{name}", Right.ADMIN, remove_limit, Mode.WRITE, "Remove a limit", returns=Empty),
+    Route("PUT", "/v1/quotas/{kind}/{name}", Right.ADMIN, set_quota, Mode.WRITE,
           "Limit the resources that tasks of a tag, a user or a group use together", body=_QUOTA, returns=Empty),
-    Route("DELETE", "/v1/quotas/{kind}/{name}", remove_quota, Mode.WRITE, "Remove a quota", returns=Empty),
-    Route("PUT", "/v1/shares/{user}", set_share, Mode.WRITE, "Set the weight of a user", body=_SHARE, returns=Empty),
+    Route("DELETE", "/v1/quotas/{kind}/{name}", Right.ADMIN, remove_quota, Mode.WRITE, "Remove a quota", returns=Empty),
+    Route("PUT", "/v1/shares/{user}", Right.ADMIN, set_share, Mode.WRITE, "Set the weight of a user", body=_SHARE,
+          returns=Empty),
 )  # fmt: skip

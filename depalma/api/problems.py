@@ -15,6 +15,7 @@ STATUS: dict[str, int] = {
     "bad_digest": 400,
     "tls_needed": 400,
     "not_authenticated": 401,
+    "token_expired": 401,
     "not_authorised": 403,
     "not_found": 404,
     "unknown_job": 404,
@@ -24,6 +25,8 @@ STATUS: dict[str, int] = {
     "unknown_master": 404,
     "unknown_group": 404,
     "unknown_webhook": 404,
+    "unknown_user": 404,
+    "unknown_token": 404,
     "unknown_visit": 404,
     "unknown_code": 404,
     "unknown_blob": 404,
@@ -44,6 +47,7 @@ STATUS: dict[str, int] = {
     "no_leader": 503,
     "no_majority": 503,
     "outcome_unknown": 503,
+    "rights_changed": 503,
     "disk_full": 507,
 }
 _RETRY_AFTER_S = {"no_leader": 0.1, "outcome_unknown": 0.05, "no_majority": 0.5}
@@ -71,6 +75,7 @@ class Problem(Exception):
         self.status = status or STATUS.get(code, 409)
         self.detail = detail
         self.oldest = oldest
+        self.headers: dict[str, str] = {}
 
     def view(self, leader: str) -> ProblemView:
         """Returns the body; `leader` is the leader's base URL as far as known."""
@@ -86,7 +91,7 @@ class Problem(Exception):
 
     def response(self, leader: str) -> web.Response:
         """Returns the HTTP response."""
-        headers = {"Content-Type": "application/problem+json"}
+        headers = {"Content-Type": "application/problem+json", **self.headers}
         if self.status == 401:
             headers["WWW-Authenticate"] = 'Bearer realm="depalma"'
         if self.code in _RETRY_AFTER_S:

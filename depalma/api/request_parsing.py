@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 import uuid
 from collections.abc import Sequence
+from datetime import UTC
+from itertools import islice
 from typing import Any, TypeVar
 
 import msgspec
 from aiohttp import web
 
+from depalma.api.caller import CALLER
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.model.names import with_normalised_names
+from depalma.model.people import HIDDEN
 from depalma.model.quantities import Ambiguous, parse_duration
+from depalma.model.times import is_compact_date, parse_past
 from depalma.state.request_dedup import with_seen
 
 T = TypeVar("T")
@@ -34,7 +40,10 @@ async def read_body(request: web.Request, limit_bytes: int) -> bytes:
         raise too_large(limit_bytes, f"{length} bytes")
     try:
         if request.content.is_eof():  # the usual case: the body arrived with the headers, and no timer is needed
-            return await _read_all(request, limit_bytes)
+            body = request.content.read_nowait()
+            if len(body) > limit_bytes:
+                raise too_large(limit_bytes, "more")
+            return body
         async with asyncio.timeout(BODY_TIMEOUT_S):
             return await _read_all(request, limit_bytes)
     except TimeoutError:
@@ -116,8 +125,21 @@ def _explain(message: str, raw: Any, type_: type) -> str:
         return f"{name}: {_lower(what)}"
     if isinstance(allowed, msgspec.inspect.LiteralType):
         return f"{name}: {shown(value)} given; allowed: {', '.join(map(str, allowed.values))}"
-    given = "" if raw is None else f"; {shown(value)} given"
+    given = "" if raw is None or "env" in path else f"; {shown(_without_env(value))} given"
     return f"{name}: {_lower(what)}{given}"
+
+
+def _without_env(value: Any, depth: int = 4) -> Any:
+    """Returns the beginning of a value for a message, without the environments in it: they hold secrets."""
+    if isinstance(value, str):
+        return HIDDEN if '"env"' in value else value  # a job that was encoded twice
+    if not isinstance(value, list | dict):
+        return value
+    if not depth:
+        return HIDDEN
+    if isinstance(value, list):
+        return [_without_env(each, depth - 1) for each in value[:50]]
+    return {key: HIDDEN if key == "env" else _without_env(value[key], depth - 1) for key in islice(value, 50)}
 
 
 def _lower(text: str) -> str:
@@ -185,6 +207,23 @@ def query_choice(request: web.Request, field: str, choices: Sequence[str], defau
     return text
 
 
+def query_moment(request: web.Request, field: str) -> float | None:
+    """Returns a time, in seconds since the epoch."""
+    text = request.query.get(field)
+    if text is None:
+        return None
+    try:
+        is_number = re.fullmatch(r"-?[0-9]*\.?[0-9]*(?:[eE][-+]?[0-9]+)?", text) and not is_compact_date(text)
+        at = float(text) if is_number else parse_past(text, time.time(), UTC)
+    except Ambiguous as error:
+        raise Problem("bad_field", f"{field}: {error}") from None
+    except ValueError:
+        at = -1.0
+    if not 0 <= at <= 1e11:
+        raise bad_field(field, text, "seconds since the epoch, or a time such as 2026-11-27T03:00Z or 2d")
+    return at
+
+
 def query_flag(request: web.Request, field: str) -> bool:
     """Returns whether `?field=1` (or true) is given."""
     return query_choice(request, field, ("1", "true", "0", "false"), "0") in ("1", "true")
@@ -209,8 +248,8 @@ def plain_key(request: web.Request) -> str:
 
 
 def idempotency_key(request: web.Request) -> str:
-    """Returns the request id of a write: its key, and the version that the client knew when it first sent it."""
-    key, seen = plain_key(request), request.headers.get("Depalma-Seen")
+    """Returns the request id of a write: whose it is, its key, and the version known when it was first sent."""
+    key, seen = CALLER.get().scoped(plain_key(request)), request.headers.get("Depalma-Seen")
     if seen is None:
         return key
     if not (seen.isascii() and seen.isdigit() and len(seen) <= _MOST_DIGITS):

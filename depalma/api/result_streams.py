@@ -12,10 +12,12 @@ from functools import partial
 
 from aiohttp import web
 
+from depalma.api.caller import CALLER
 from depalma.api.context import Api
+from depalma.api.permissions import check_job
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.api.services import Services
 from depalma.client.wire import (
     BATCH_BYTES,
@@ -67,8 +69,8 @@ class CompletionStreams:
             del self._by_session[session]
 
     def attach(self, session: str, job: int) -> bool:
-        """Adds a new job to the session's stream; returns whether there is one here."""
-        stream = self._by_session.get(session)
+        """Adds a new job to the stream of the caller's session; returns whether there is one here."""
+        stream = self._by_session.get(CALLER.get().scoped(session))
         if stream is None:
             return False
         stream.add(job, 0)
@@ -85,6 +87,7 @@ class CompletionStream:
 
     def __init__(self, services: Services, cursors: Mapping[int, int]) -> None:
         self._services = services
+        self._caller = CALLER.get()
         self._hub = services.notifier
         self._jobs: dict[int, int] = {}  #: job → cursor
         self._begun: set[int] = set()  #: jobs that have had a batch
@@ -163,7 +166,7 @@ class CompletionStream:
         if cursor is None:
             return None
         job = self._services.machine.state.jobs.get(job_id)
-        if job is None:
+        if job is None or not self._caller.may_read(job):  # it may have been named before it was submitted
             self._drop(job_id)
             return ResultBatch(job_id, cursor, (), "unknown", True)
         results = _results(job, cursor, room)
@@ -241,9 +244,12 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
             raise bad_field(f"cursors.{job}", cursor, "0 or more")
     # Without it, a new leader could report a job as unknown that it has not applied yet.
     await api.services.barrier()
+    for known in filter(None, map(api.state.jobs.get, cursors)):
+        check_job(api.caller, Right.OUTPUT, known)
+    session = wanted.session and api.caller.scoped(wanted.session)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
     response.enable_chunked_encoding()
-    results = api.streams.open(wanted.session, cursors)
+    results = api.streams.open(session, cursors)
     try:
         await response.prepare(request)
         await results.run(response, follow=wanted.follow)
@@ -251,7 +257,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     except ConnectionError:
         pass  # the reader went away; it reconnects with its cursors, here or elsewhere
     finally:
-        api.streams.forget(wanted.session, results)
+        api.streams.forget(session, results)
     return response
 
 
@@ -259,6 +265,7 @@ ROUTES = (
     Route(
         "POST",
         "/v1/results",
+        Right.OUTPUT,
         stream,
         Mode.LEADER,
         "Stream results as tasks end (frames of wire.py)",

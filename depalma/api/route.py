@@ -1,4 +1,4 @@
-"""`Route`, a row of the route table: method and path, handler, access, query parameters, and types."""
+"""`Route`, a row of the route table: method and path, right, handler, query parameters, and types."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
-from depalma.api.auth import USER, Role
 from depalma.api.request_parsing import BodyDecoder
+from depalma.api.rights import Right
 
 if TYPE_CHECKING:
     from depalma.api.context import Api
+
+__all__ = ["PUBLIC_BODY_BYTES", "READ_QUERY", "Handler", "Mode", "Right", "Route"]
 
 Handler = Callable[["Api", web.Request], Awaitable[web.StreamResponse]]
 
@@ -27,6 +29,8 @@ class Mode(enum.Enum):
     LEADER = "by the leader only; other masters respond with 421 and its address"
 
 
+#: The largest body that is read, or forwarded, without a token.
+PUBLIC_BODY_BYTES = 64 * 1024
 #: Query parameters that every READ has.
 READ_QUERY = frozenset({"consistency", "wait", "index"})
 
@@ -37,13 +41,15 @@ class Route:
 
     method: str
     path: str
+    right: Right
     handler: Handler
     mode: Mode
     summary: str
-    access: frozenset[Role] = USER
     query: frozenset[str] = frozenset()
     body: BodyDecoder | None = None  #: None: no body, or raw bytes
     raw_body: bool = False
     returns: Any = None  #: type of the response, for the OpenAPI document; None = bytes or a stream
+    media: str = "application/octet-stream"  #: of a response without `returns`
     status: int = 200
+    other_statuses: tuple[int, ...] = ()  #: with the same kind of body
     endless: Callable[[web.Request], bool] | None = None  #: whether the response is an endless stream: not forwarded

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_spec
 from depalma.leader.timers import zone_of
@@ -115,10 +115,12 @@ def _view(schedule: Schedule) -> ScheduleView:
 
 
 ROUTES = (
-    Route("POST", "/v1/schedules", add, Mode.WRITE, "Submit a job at fixed times", body=_ADD, returns=ScheduleView,
-          status=201),
-    Route("GET", "/v1/schedules", listing, Mode.READ, "List schedules", query=READ_QUERY, returns=ScheduleList),
-    Route("GET", "/v1/schedules/{schedule}", show, Mode.READ, "Show a schedule", query=READ_QUERY,
+    Route("POST", "/v1/schedules", Right.SUBMIT, add, Mode.WRITE, "Submit a job at fixed times", body=_ADD,
+          returns=ScheduleView, status=201),
+    Route("GET", "/v1/schedules", Right.VIEW, listing, Mode.READ, "List schedules", query=READ_QUERY,
+          returns=ScheduleList),
+    Route("GET", "/v1/schedules/{schedule}", Right.VIEW, show, Mode.READ, "Show a schedule", query=READ_QUERY,
           returns=ScheduleView),
-    Route("DELETE", "/v1/schedules/{schedule}", remove, Mode.WRITE, "Remove a schedule; its jobs stay", returns=Empty),
+    Route("DELETE", "/v1/schedules/{schedule}", Right.STEER, remove, Mode.WRITE, "Remove a schedule; its jobs stay",
+          returns=Empty),
 )  # fmt: skip

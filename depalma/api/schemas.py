@@ -163,6 +163,7 @@ class HostChange(Struct, frozen=True, forbid_unknown_fields=True):
     slots: int | None = None
     gpus: int | None = None
     resources: dict[str, int] = {}
+    person: str | None = None  #: whose workstation it is; empty = nobody's
 
 
 class OwnerChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -199,6 +200,11 @@ class OrderChange(Struct, frozen=True, forbid_unknown_fields=True):
 class DrainToBegin(Struct, frozen=True, forbid_unknown_fields=True):
     deadline_s: float | None = None  #: from now; then what still runs is moved. None = it may end by itself
     reason: str = ""
+    by: str = ""
+
+
+class PauseToBegin(Struct, frozen=True, forbid_unknown_fields=True):
+    for_s: float | None = None  #: None = until it is taken back
     by: str = ""
 
 
@@ -252,6 +258,8 @@ class MasterStatus(Struct, frozen=True):
 
     view: MasterView
     contacts: dict[str, float | None]
+    commands: tuple[str, ...] = ()  #: the kinds that it knows; the first release does not say
+    token_uses: dict[str, float] = {}  #: when it last saw personal tokens, by id
 
 
 class WebhookList(Struct, frozen=True):

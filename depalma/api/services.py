@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from depalma.api.event_loop_lag import EventLoopLag
+from depalma.audit.archive import AuditArchive
 from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Replica
@@ -15,6 +16,7 @@ from depalma.leader.rates import Rates
 from depalma.scheduler.placement import HostOffer
 from depalma.security.trust import Trust
 from depalma.state.commands import AnyCommand, Applied
+from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
 
 
@@ -26,6 +28,7 @@ class Services(Protocol):
     secrets: Secrets  #: never shown, never logged
     replica: Replica
     machine: ClusterStateMachine  #: holds the replicated state; read it on the event loop's thread only
+    audit: AuditArchive  #: this master's own
     blobs: BlobService
     archive: JobArchive  #: this master's own
     notifier: ChangeNotifier
@@ -43,7 +46,7 @@ class Services(Protocol):
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""
 
-    async def execute(self, command: AnyCommand) -> Applied:
+    async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Returns when the command is committed and applied here.
 
         Errors: Rejected (by the state), NotLeader (not proposed), OutcomeUnknown (ask again, same request id).

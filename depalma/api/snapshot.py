@@ -9,7 +9,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.consensus import SnapshotFailed
 from depalma.consensus.snapshot_format import SnapshotReader
 
@@ -22,7 +22,10 @@ BLOBS_HELD_S = 3600.0
 
 async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a snapshot with everything that was acknowledged before the request."""
+    if request.method == "HEAD":
+        return web.Response(content_type="application/octet-stream")
     await api.services.barrier()
+    await api.record("snapshot.save")
     api.services.blobs.hold(BLOBS_HELD_S)  # the client fetches the blobs after the snapshot
     try:
         path = await api.services.replica.snapshot()
@@ -60,4 +63,13 @@ async def _send(request: web.Request, descriptor: int, path: str) -> web.StreamR
     return response
 
 
-ROUTES = (Route("GET", "/v1/snapshot", snapshot, Mode.LEADER, "Save the whole state as a file for `snapshot restore`"),)
+ROUTES = (
+    Route(
+        "GET",
+        "/v1/snapshot",
+        Right.ADMIN,
+        snapshot,
+        Mode.LEADER,
+        "Save the whole state as a file for `snapshot restore`",
+    ),
+)

@@ -10,7 +10,7 @@ from msgspec import Struct
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Route
+from depalma.api.route import Mode, Right, Route
 from depalma.state.commands import AnyCommand, HoldJobs, ReleaseJobs, ResumeJobs, RetryJobs, SetJobs, SuspendJobs
 
 #: Jobs of one request.
@@ -106,14 +106,15 @@ async def _done(api: Api, request: web.Request, command: AnyCommand) -> web.Stre
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs/hold", hold, Mode.WRITE, "Hold jobs", body=_STEER, returns=JobsChanged),
-    Route("POST", "/v1/jobs/release", release, Mode.WRITE, "Release held jobs", body=_STEER, returns=JobsChanged),
-    Route("POST", "/v1/jobs/suspend", suspend, Mode.WRITE, "Suspend running jobs", body=_SUSPEND,
+    Route("POST", "/v1/jobs/hold", Right.STEER, hold, Mode.WRITE, "Hold jobs", body=_STEER, returns=JobsChanged),
+    Route("POST", "/v1/jobs/release", Right.STEER, release, Mode.WRITE, "Release held jobs", body=_STEER,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/resume", resume, Mode.WRITE, "Resume suspended jobs", body=_STEER,
+    Route("POST", "/v1/jobs/suspend", Right.STEER, suspend, Mode.WRITE, "Suspend running jobs", body=_SUSPEND,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/retry", retry, Mode.WRITE, "Run failed tasks of jobs again", body=_STEER,
+    Route("POST", "/v1/jobs/resume", Right.STEER, resume, Mode.WRITE, "Resume suspended jobs", body=_STEER,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/set", change, Mode.WRITE, "Change priority, name or tags of jobs", body=_SET,
+    Route("POST", "/v1/jobs/retry", Right.STEER, retry, Mode.WRITE, "Run failed tasks of jobs again", body=_STEER,
+          returns=JobsChanged),
+    Route("POST", "/v1/jobs/set", Right.STEER, change, Mode.WRITE, "Change priority, name or tags of jobs", body=_SET,
           returns=JobsChanged),
 )  # fmt: skip

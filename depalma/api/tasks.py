@@ -13,7 +13,7 @@ from depalma.api.job_listing import MAX_PAGE, STATES
 from depalma.api.jobs import find_job
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Lines, TaskList
 from depalma.model import TaskState, TaskView
 from depalma.scheduler.preemption import ending_lines
@@ -116,12 +116,12 @@ async def no_logs(api: Api, request: web.Request, job: Job) -> web.StreamRespons
 _LIST_QUERY = READ_QUERY | {"state", "after", "limit"}
 
 ROUTES = (
-    Route("GET", "/v1/jobs/{job}/tasks", or_archived(of_job, of_archived), Mode.READ,
+    Route("GET", "/v1/jobs/{job}/tasks", Right.VIEW, or_archived(of_job, of_archived), Mode.READ,
           "List tasks of a job, by index", query=_LIST_QUERY, returns=TaskList),
-    Route("GET", "/v1/tasks/{task}", or_archived(show, show_archived), Mode.READ, "Show a task, or wait for its end",
-          query=READ_QUERY | {"until"}, returns=TaskView),
-    Route("GET", "/v1/tasks/{task}/explain", or_archived(why, why_archived), Mode.READ,
+    Route("GET", "/v1/tasks/{task}", Right.VIEW, or_archived(show, show_archived), Mode.READ,
+          "Show a task, or wait for its end", query=READ_QUERY | {"until"}, returns=TaskView),
+    Route("GET", "/v1/tasks/{task}/explain", Right.VIEW, or_archived(why, why_archived), Mode.READ,
           "Explain the state of a task", query=READ_QUERY, returns=Lines),
-    Route("GET", "/v1/tasks/{task}/result", or_archived(result, no_result), Mode.READ,
-          "Read the result bytes of a task", query=READ_QUERY),
+    Route("GET", "/v1/tasks/{task}/result", Right.OUTPUT, or_archived(result, no_result), Mode.READ,
+          "Read the result bytes of a task", query=READ_QUERY, other_statuses=(206, 304)),
 )  # fmt: skip

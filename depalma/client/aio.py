@@ -31,6 +31,7 @@ from depalma.client.job import TaskOutcome
 from depalma.client.job_methods import HasId, JobHandleMethods, JobMethods, ids_of
 from depalma.client.job_results import JobResults
 from depalma.client.order_methods import OrderMethods
+from depalma.client.people_methods import PeopleMethods
 from depalma.client.request_trace import RequestTrace, noting
 from depalma.client.specs import JobOptions
 from depalma.client.task_outcome import error_of, unpack_outputs, value_of
@@ -45,7 +46,7 @@ from depalma.security.trust import verifying
 T = TypeVar("T")
 
 
-class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMethods, AsyncCaller):
+class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, WebhookMethods, AsyncCaller):
     """A connection to one cluster for asyncio; arguments and guarantees are those of `Client`.
 
     Use it as `async with AsyncClient() as client`. It may outlive an event loop, and go on in the next.

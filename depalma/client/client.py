@@ -26,6 +26,7 @@ from depalma.client.job import JobHandle
 from depalma.client.job_methods import HasId, JobMethods, ids_of
 from depalma.client.job_results import JobResults
 from depalma.client.order_methods import OrderMethods
+from depalma.client.people_methods import PeopleMethods
 from depalma.client.single_calls import SingleCalls
 from depalma.client.specs import JobOptions
 from depalma.client.stream import ResultStream
@@ -40,7 +41,7 @@ _FETCHERS = 4
 _CLOSE_S = 5.0  #: after this time a closed client gives up background work that waits for a master
 
 
-class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, WebhookMethods, Caller):
+class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, WebhookMethods, Caller):
     """A connection to one cluster; it follows the leader, and is thread-safe.
 
     Without arguments it connects to the cluster of `DEPALMA_MASTERS`, `DEPALMA_CONTEXT` or the current context. Masters

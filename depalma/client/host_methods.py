@@ -25,6 +25,7 @@ class HostOptions(TypedDict, total=False):
     slots: int  #: tasks at once; 0 = what its agent reports
     gpus: int  #: 0 = what its agent reports
     resources: Mapping[str, int]  #: countable resources, set one by one; 0 removes one
+    person: str  #: whose workstation it is (of a host that exists); empty = nobody's
 
 
 class HostMethods:

@@ -10,13 +10,14 @@ from __future__ import annotations
 import errno
 import os
 import ssl
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
 import msgspec
 from msgspec import Struct, structs
 
+from depalma.client.credential_headers import LOGIN_HEADER, expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, NoLeader, Rejected
 
 JSON = "application/json"
@@ -119,6 +120,8 @@ class Endpoints:
         self._scheme = self.urls[0].partition("://")[0]
         self.leader = ""
         self.seen = 0  #: version of the state, as last reported by a master
+        self.logins = logins()
+        self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
         self._configured = self.urls
         self._masters = ""
         self._preferred = 0
@@ -129,6 +132,9 @@ class Endpoints:
         self._avoid_until.pop(url, None)
         if leader := headers.get("depalma-leader", ""):
             self.leader = self._ours(leader)
+        if (expires := headers.get("depalma-token-expires")) and (warn := self.warn) is not None:
+            self.warn = None
+            warn(expiry_warning(expires))
         index = headers.get("depalma-index", "")
         if index.isascii() and index.isdigit():
             self.seen = int(index)  # not the highest one: a cluster that was restored counts from an earlier one
@@ -199,7 +205,7 @@ class Exchange:
     def headers(self) -> list[tuple[str, str]]:
         """What to send with the next attempt."""
         request = self.request
-        headers = [("Accept", request.accept), *request.headers]
+        headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
         if request.content_type:
             headers.append(("Content-Type", request.content_type))
         if request.key:

@@ -104,6 +104,7 @@ def host_add(
     "set",
     examples=(
         "depalmactl host set h1 --slots 8",
+        "depalmactl host set ws17 --person ann",
         "depalmactl host set h1 --label disk=ssd --remove-label old --priority 20",
         "depalmactl host set h1 --group render --group night    # these groups, and no other",
         "depalmactl host set h1 --owner idle_s=15m --owner cpu_percent=20 --owner suspend_s=0",
@@ -125,6 +126,7 @@ def host_add(
     callback=owner_fields,
     help="A field of its owner policy (docs/configuration.md); repeatable.",
 )
+@click.option("--person", metavar="NAME", help="Who may drain and pause it and set its owner policy ('': nobody).")
 @click.option("--no-owner", is_flag=True, help="Remove its owner policy.")
 @_RESOURCES
 @_NAME
@@ -141,6 +143,7 @@ def host_set(
     gpus: int | None,
     owner: dict[str, Any],
     no_owner: bool,
+    person: str | None,
     resources: dict[str, int],
 ) -> None:
     """Change the given settings of a host; the others stay.
@@ -159,6 +162,8 @@ def host_set(
         body["groups"] = groups
     if labels or dropped:
         body["labels"] = {**dict.fromkeys(dropped), **labels}
+    if person is not None:
+        body["person"] = person
     if resources:
         body["resources"] = resources
     if owner or no_owner:

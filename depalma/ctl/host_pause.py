@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -60,6 +61,7 @@ _DIR = click.option(
     metavar="DIR",
     help="The agent's folder (default: every agent that is found here).",
 )
+_REMOTE = click.option("--remote", is_flag=True, help="Ask the masters, even if the agent of HOST is yours and here.")
 _HERE = click.argument("name", metavar="[HOST]", required=False)
 
 
@@ -74,6 +76,33 @@ def _agents(name: str | None, folder: Path | None) -> list[LocalAgent]:
         message = f"no agent {f'of host {name} ' if name else ''}on this machine; there are: {there}"
         raise failures.Failure(message, exit_code=failures.NOT_FOUND, code="unknown_host")
     return chosen
+
+
+def _remote_host(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> str | None:
+    """Returns the host for which the masters are asked: one whose agent's folder is not ours to write."""
+    from depalma import host_pause
+
+    if remote and (name is None or folder is not None):
+        raise click.UsageError("--remote needs HOST, and no --dir")
+    if remote or name is None or folder is not None:
+        return name if remote else None
+    if any(agent.host == name and os.access(agent.folder, os.W_OK) for agent in host_pause.local_agents()):
+        return None
+    try:
+        return name if session.connection.masters else None
+    except failures.Failure:  # no cluster is set, so an agent here was meant
+        return None
+
+
+def _ask_masters(session: CliSession, name: str, action: str, body: object = None) -> None:
+    from depalma.client.transport import segment
+
+    view = session.post(f"/v1/hosts/{segment(name)}/{action}", body)
+    until, state = (view["pause"]["until"], "paused") if view["pause"] else (None, "not paused")
+    if session.structured or session.output == "name":
+        row = {"host": name, "dir": "", "runs": view["state"] not in ("down", "lost"), "until": until, "state": state}
+        show_rows(session, [row], (), key="host")
+    session.narrate(f"host {name}: {state}{f' until {moment(until)}' if until is not None else ''}")
 
 
 def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None, state: str) -> None:
@@ -97,17 +126,23 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
     "--for", "for_s", type=DURATION, metavar="TIME", help="End the pause after this time (default: with `unpause`)."
 )
 @_DIR
+@_REMOTE
 @_HERE
 @click.pass_obj
-def pause(session: CliSession, name: str | None, for_s: float | None, folder: Path | None) -> None:
+def pause(session: CliSession, name: str | None, for_s: float | None, folder: Path | None, remote: bool) -> None:
     """Have the agent on THIS machine make way at once: you need the machine for yourself.
 
     It works without any master. Tasks get the lowest CPU priority, are suspended, and move elsewhere, when and as the
     owner policy of the host says (`host show`). The pause survives restarts of the agent and of the machine.
+
+    A HOST elsewhere, or under another account, is paused through the masters: by its person or an administrator.
     """
     from depalma import host_pause
     from depalma.model.owner_policy import HostPause
 
+    if (asked := _remote_host(session, name, folder, remote)) is not None:
+        _ask_masters(session, asked, "pause", {"for_s": for_s, "by": login_name()})
+        return
     now = time.time()
     until = None if for_s is None else now + for_s
     agents = _agents(name, folder)
@@ -121,12 +156,19 @@ def pause(session: CliSession, name: str | None, for_s: float | None, folder: Pa
 
 @host.command("unpause", examples=("depalmactl host unpause",))
 @_DIR
+@_REMOTE
 @_HERE
 @click.pass_obj
-def unpause(session: CliSession, name: str | None, folder: Path | None) -> None:
-    """End `host pause`: the agent on THIS machine works again, as far as the owner policy of the host allows."""
+def unpause(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> None:
+    """End `host pause`: the agent on THIS machine works again, as far as the owner policy of the host allows.
+
+    A pause that came through the masters is ended through them, as in `host pause`.
+    """
     from depalma import host_pause
 
+    if (asked := _remote_host(session, name, folder, remote)) is not None:
+        _ask_masters(session, asked, "unpause")
+        return
     agents = _agents(name, folder)
     for agent in agents:
         try:
@@ -138,5 +180,5 @@ def unpause(session: CliSession, name: str | None, folder: Path | None) -> None:
 
 def _denied(agent: LocalAgent, error: OSError) -> failures.Failure:
     return failures.Failure(
-        f"{agent.folder}: {error.strerror}; give the command as the user of the agent", code="denied"
+        f"{agent.folder}: {error.strerror}; give the command as the user of the agent, or name HOST", code="denied"
     )

@@ -89,6 +89,7 @@ def host_show(session: CliSession, name: str) -> None:
         ("Since", f"{moment(view['since'])} ({ago(view['since'])})"),
         ("Reason", view.get("reason")),
         ("Moves at", moment(view["deadline_at"]) if view.get("deadline_at") else None),
+        *([("Person", view["person"])] if view.get("person") else []),
         ("Owner", _owner_rules(view)),
         ("Slots", slots(view["running"], view["slots"])),
         ("Resources", _resources(view)),

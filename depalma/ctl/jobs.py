@@ -228,6 +228,7 @@ def _job_lines(job: Row) -> list[tuple[str, object]]:
         ("Exit code", job.get("exit_code")),
         ("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else "")),
         ("User", job["user"]),
+        *([("Token of", job["submitted_by"])] if job.get("submitted_by") else []),
         ("Kind", job["kind"]),
         ("Command", job.get("command")),
         ("Priority", job["priority"]),

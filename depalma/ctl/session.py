@@ -73,7 +73,7 @@ class CliSession:
             click.echo(text, err=True)
 
     def warn(self, text: str) -> None:
-        """Prints a line on stderr that -q does not silence: data is missing from what was asked for."""
+        """Prints a line on stderr that -q does not silence: data is missing, or something needs to be done."""
         click.echo(f"warning: {text}", err=True)
 
     # ------------------------------------------------------------ the cluster
@@ -105,8 +105,10 @@ class CliSession:
             from depalma.client.transport import Endpoints
 
             connection = self.connection
+            endpoints = Endpoints(connection.masters)
+            endpoints.warn = self.warn
             self._connections = ConnectionPool(
-                Endpoints(connection.masters), connection.token, deadline_s=self.timeout_s, trust=connection.trust
+                endpoints, connection.token, deadline_s=self.timeout_s, trust=connection.trust
             )
         return self._connections
 

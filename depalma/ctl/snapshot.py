@@ -55,9 +55,10 @@ def snapshot() -> None:
 )
 @click.argument("file", type=_FILE, metavar="FILE")
 @click.option("--blobs", is_flag=True, help="Include the blobs: code archives, large arguments and results.")
+@click.option("--for-others", is_flag=True, help="Leave out all that may be secret; it cannot be restored then.")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.pass_obj
-def save(session: CliSession, file: Path, blobs: bool, force: bool) -> None:
+def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: bool) -> None:
     """Save everything that was acknowledged up to now, as the leader has it.
 
     FILE gets its name once all of it is on the disk and checked; only you can read it, as it holds arguments and
@@ -65,20 +66,25 @@ def save(session: CliSession, file: Path, blobs: bool, force: bool) -> None:
     """
     if file.exists() and not force:
         raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
+    if blobs and for_others:
+        raise click.UsageError("--blobs and --for-others exclude each other: blobs are arguments, results and code")
     from depalma.offline.inspection import inspect
+    from depalma.offline.secrets_removal import remove_secrets
 
     session.get("/v1/code/status")  # says at once if there is no leader; the next request may take its time
     unknown: list[str] = []
     with _replacing(file) as temporary:
         with temporary.open("r+b") as opened:
             _download(session, "/v1/snapshot", opened, wait_s=_WRITE_S)
+        if for_others:
+            remove_secrets(temporary)
         found = inspect(temporary)
         if blobs and found.blobs_missing:
             unknown = _append_blobs(session, temporary, found.blobs_missing)
             found = inspect(temporary)
     value = {**_fields(found), "file": str(file)}
     show_value(session, value, _lines(value), key="file")
-    if not blobs:
+    if not (blobs or for_others):
         _tell_blobs(session, value)
     if unknown:
         raise failures.Failure(

@@ -59,6 +59,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     gpus: int | float
     hosts: tuple[HostUse, ...]
     alternatives: tuple[Alternative, ...] = ()
+    submitted_by: str = ""
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -132,7 +133,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     head = Head(
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
         job.exit_code, job_reason(job)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
-        spec.cpus, spec.memory_bytes, spec.gpus, hosts, spec.alternatives,
+        spec.cpus, spec.memory_bytes, spec.gpus, hosts, spec.alternatives, job.submitted_by,
     )  # fmt: skip
     stored = job_record(job, done, histories, [])
     stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, env={})
@@ -263,6 +264,7 @@ def view(record: Record) -> JobView:
         reason=head.reason,
         command=head.command,
         archived=True,
+        submitted_by=head.submitted_by,
     )
 
 

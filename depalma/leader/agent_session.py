@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from aiohttp import WSCloseCode, web
 
 from depalma.model import AttemptRef, HostFacts, Load, protocol
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import Answer, Question, Refused, ToAgent
 
 log = logging.getLogger(__name__)
@@ -47,6 +47,7 @@ class AgentSession:
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given
         self.slots_told = 0  #: in the last welcome
         self.policy_told = OwnerPolicy()  #: in the last welcome
+        self.pause_told: HostPause | None = None  #: in the last welcome
         self.tells_history = False  #: what the agent supports, from its hello
         self.suspends_jobs = False  #: likewise
         self.supports_exec = False  #: likewise

@@ -167,6 +167,7 @@ class AgentSessions:
         settings = self._context.config.settings
         host = self._context.state.hosts[session.host]
         session.slots_told, session.policy_told = host.configured_slots, host.owner_policy
+        session.pause_told = host.pause
         known = host.presence
         lease_s = self._leases.lease_of(host.facts)
         session.send(
@@ -179,6 +180,7 @@ class AgentSessions:
                 session.slots_told,
                 takes_problems=True,
                 owner_policy=session.policy_told,
+                pause=host.pause,
                 owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
             )
         )

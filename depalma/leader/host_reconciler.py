@@ -54,7 +54,8 @@ class HostReconciler:
         if host is None or host.removing:
             self._sessions.dismiss(session, Refused(f"host {name} was removed from the cluster", stop=True))
             return
-        if (session.slots_told, session.policy_told) != (host.configured_slots, host.owner_policy):
+        told = session.slots_told, session.policy_told, session.pause_told
+        if told != (host.configured_slots, host.owner_policy, host.pause):
             self._sessions.welcome(session)
         if host.drain is not None and host.attempts:
             self._drain(session, host, host.drain)

@@ -85,7 +85,8 @@ class TaskOrders:
     async def _template(self, job_id: int) -> JobTemplate:
         state = self._context.state
         job = state.jobs[job_id]
-        return JobTemplate(job_id, job.spec, job.code_index, state.tree_digest(job.code_index))
+        person = job.spec.user if job.submitted_by else ""
+        return JobTemplate(job_id, job.spec, job.code_index, state.tree_digest(job.code_index), person=person)
 
     def _live(self, session: AgentSession, ref: AttemptRef) -> Attempt | None:
         """Returns the attempt if it lives on the session's host."""

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
 from depalma.model.code_tree import CodeEntry
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.owner_policy import HostPause, OwnerPolicy
 
 PROTOCOL_VERSION = 1
 MAX_FRAME_BYTES = 16 * 1024 * 1024
@@ -141,6 +141,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     takes_problems: bool = False  #: CodeProblem may be sent
     owner_policy: OwnerPolicy = OwnerPolicy()  #: when the machine may work
     owner_known: OwnerReport | None = None  #: what the cluster knows of its owner; None = it does not want to
+    pause: HostPause | None = None  #: asked for through the masters
 
 
 class MastersChanged(Frame, frozen=True, tag="masters"):
@@ -187,6 +188,7 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     spec: JobSpec
     code_index: int
     tree_digest: str
+    person: str = ""  #: `spec.user` if a personal token has proven it; empty = that name is only claimed
 
 
 class Assign(Frame, frozen=True, tag="assign"):

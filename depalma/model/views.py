@@ -11,7 +11,7 @@ from msgspec import Struct, field
 
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import JobSpec, Payload, TaskState
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.owner_policy import HostPause, OwnerPolicy
 
 
 class TaskCounts(Struct, frozen=True, gc=False):
@@ -43,6 +43,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     open: bool = False
     command: str = ""  #: the command line or the function's name, for people
     archived: bool = False  #: the masters have it in their archives only: its results and its output are gone
+    submitted_by: str = ""  #: the person whose token submitted it; empty = `user` is only claimed
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):
@@ -104,6 +105,8 @@ class HostView(Struct, frozen=True, kw_only=True):
     owner_step: str = ""  #: while the owner is there: how far its tasks made way
     resources: dict[str, int] = {}  #: what it has so many of, besides slots, memory and GPUs
     taken: dict[str, int | float] = {}  #: what its tasks have of them: `memory_bytes`, `gpus`, and its resources
+    person: str = ""  #: whose workstation it is
+    pause: HostPause | None = None  #: the last pause that was asked for through the masters, and not taken back
 
 
 class MasterView(Struct, frozen=True, kw_only=True):

@@ -22,6 +22,7 @@ from depalma.consensus.snapshot_format import Header
 from depalma.errors import DepalmaError
 from depalma.offline.errors import DirectoryOccupied, converted_errors
 from depalma.offline.inspection import Loaded, load
+from depalma.offline.secrets_removal import NO_STATE_HASH
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.snapshot.new_cluster import blobs_of
 
@@ -70,6 +71,8 @@ def restore(file: Path, config: ClusterConfig, ids: Sequence[str], *, force: boo
     not at all. Errors: Damaged, DirectoryOccupied (nothing was changed), DepalmaError, OSError.
     """
     loaded = load(file)
+    if loaded.machine.state_hash == NO_STATE_HASH:
+        raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
     for master_id in ids:
         _check_free(_raft_folder(config, master_id), force)
     return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", lambda: _copied(file, loaded))

@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote
 from msgspec import Struct
 
 from depalma.errors import ConfigError
+from depalma.security.trust import uri_hosts
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -64,18 +65,19 @@ def member_file(member_id: str) -> str:
 
 def member_uri(cluster: str, member_id: str) -> str:
     """Returns the URI in the certificate of a master."""
-    return f"depalma://{quote(cluster, safe='')}/master/{quote(member_id, safe='')}"
+    return f"depalma://{uri_hosts(cluster)[0]}/master/{quote(member_id, safe='')}"
 
 
 def host_uri(cluster: str, host: str) -> str:
     """Returns the URI in the certificate of a host."""
-    return f"depalma://{quote(cluster, safe='')}/host/{quote(host, safe='')}"
+    return f"depalma://{uri_hosts(cluster)[0]}/host/{quote(host, safe='')}"
 
 
 def member_of(uri: str, cluster: str) -> str | None:
     """Returns the id of the master that a URI names; None if it names no master of this cluster."""
-    member_id = unquote(uri.removeprefix(member_uri(cluster, "")))
-    return member_id if member_id and uri == member_uri(cluster, member_id) else None
+    member_id = unquote(uri.rpartition("/")[2])
+    own = [f"depalma://{host}/master/{quote(member_id, safe='')}" for host in uri_hosts(cluster)]
+    return member_id if member_id and uri in own else None
 
 
 class Authority:
@@ -246,8 +248,8 @@ def problem_of(
     """Returns why the other masters would not accept this as the member's certificate; empty if they would."""
     if not any(was_issued_by(certificate, authority) for authority in authorities):
         return "was issued by no trusted authority"
-    wanted = member_uri(cluster, member_id)
-    if (uris := uris_of(certificate)) != [wanted]:
+    wanted, uris = member_uri(cluster, member_id), uris_of(certificate)
+    if [member_of(uri, cluster) for uri in uris] != [member_id]:
         return f"is for {', '.join(uris) or 'nobody'}, not for {wanted}"
     if (now or datetime.now(UTC)) > certificate.not_valid_after_utc:
         return f"expired on {certificate.not_valid_after_utc:%Y-%m-%d}"

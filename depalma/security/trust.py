@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import ssl
 from pathlib import Path
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 log = logging.getLogger(__name__)
 
@@ -43,12 +44,22 @@ def role_of(certificate: Any) -> str:
     return parts[1] if len(parts) == 3 and all(parts) else ""
 
 
+def uri_hosts(cluster: str) -> tuple[str, str]:
+    """Returns the host part of a cluster's URIs, and the one that the first release wrote.
+
+    Go refuses a whole certificate if that part is no domain name, so other names stand there in hex.
+    """
+    is_domain = re.fullmatch(r"[\w~-]+(\.[\w~-]+)*", cluster, re.ASCII)
+    labels = [cluster] if is_domain else [*re.findall(".{1,62}", cluster.encode().hex()), "hex"]
+    return ".".join(labels), quote(cluster, safe="")
+
+
 def host_in(certificate: Any, cluster: str) -> str:
     """Returns the host of the cluster that a certificate is for; empty if it is for none."""
     if role_of(certificate) != HOST:
         return ""
-    its_cluster, _, name = (unquote(part) for part in names_in(certificate)[0].removeprefix(_PREFIX).split("/"))
-    return name if its_cluster == cluster else ""
+    its_cluster, _, name = names_in(certificate)[0].removeprefix(_PREFIX).split("/")
+    return unquote(name) if its_cluster in uri_hosts(cluster) else ""
 
 
 def _check(certificate: Any) -> None:

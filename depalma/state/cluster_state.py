@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 from msgspec import Struct, field
 
 from depalma.model import MasterAddress
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
+from depalma.state.audit import KEEP_ENTRIES, AuditEntry
+from depalma.state.commands.origin import Origin
 from depalma.state.event_log import Detail, EventLog
 from depalma.state.handlers.timers import Timers
 from depalma.state.hosts import Host
@@ -13,6 +17,7 @@ from depalma.state.invariants import check
 from depalma.state.invitations import Invitation
 from depalma.state.jobs import Job
 from depalma.state.outbox import Webhooks
+from depalma.state.people import People
 from depalma.state.queue.concurrency_limits import ConcurrencyLimits
 from depalma.state.queue.dependencies import Dependents, follow
 from depalma.state.queue.host_index import HostIndex
@@ -36,15 +41,17 @@ class Changes(Struct, gc=False):
     masters: bool = False
     webhooks: set[str] = field(default_factory=set)
     forgotten: list[Job] = field(default_factory=list)  #: to be freed by whoever drains, at the pace that suits it
+    audited: list[AuditEntry] = field(default_factory=list)  #: to be written to the files of the audit record
+    restored: bool = False  #: the state came from a snapshot
 
 
 class ClusterState:
     """The jobs, the hosts and the code log. Only `machine.apply` changes it; read it on the same thread."""
 
     __slots__ = (
-        "_trees", "age_s", "changes", "code", "counted_requests", "dedup", "dependents", "events", "host_index",
-        "hosts", "invitations", "jobs", "limits", "masters", "next_job", "quotas", "ready", "removed", "schedules",
-        "shares", "term", "timers", "version", "webhooks",
+        "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
+        "host_index", "hosts", "invitations", "jobs", "limits", "masters", "next_job", "origin", "people", "quotas",
+        "ready", "removed", "schedules", "shares", "term", "timers", "version", "webhooks",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -60,6 +67,9 @@ class ClusterState:
         self.code: list[CodeEntry] = []  #: entry n stands at n - 1
         self.dedup = RequestDedup()
         self.events = EventLog()
+        self.people = People()
+        self.audit: deque[AuditEntry] = deque(maxlen=KEEP_ENTRIES)
+        self.origin: Origin | None = None  #: of the command that is being applied
         self.webhooks = Webhooks()
         self.limits = ConcurrencyLimits()
         self.quotas = Quotas()
@@ -83,6 +93,11 @@ class ClusterState:
     def code_index(self) -> int:
         """Returns the number of the newest entry of the code log, 0 when it is empty."""
         return len(self.code)
+
+    @property
+    def proven_person(self) -> str:
+        """Returns who sent the command that is being applied; empty unless a personal token proves it."""
+        return self.origin.person if self.origin is not None and self.origin.proven else ""
 
     def code_in_force(self) -> dict[str, CodeEntry]:
         """Returns the newest tree: the entry of each name."""

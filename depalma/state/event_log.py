@@ -12,6 +12,7 @@ from itertools import islice
 from typing import TypeVar
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from depalma.model import AttemptRef, EventView
 from depalma.state.task_states import WORDS
@@ -26,6 +27,7 @@ RETURNED = 100
 #: …or ended it because the host was to be free of work.
 MOVED = 101
 _BACK = {RETURNED: "returned", MOVED: "moved"}
+_CONSEQUENCES = frozenset({"job.finished", "task.cancelled", "host.drained"})
 
 Detail = Mapping[str, str | int | float | bool | None]
 
@@ -106,3 +108,13 @@ class EventLog:
         bound = self.next_index - KEEP_EVENTS
         while len(records) > 1 and records[1].first <= bound:
             records.popleft()
+
+    def sign(self, first: int, person: str, *, claimed: bool) -> None:
+        """Says who asked for the events from number `first` on; what only followed from it stays without a name."""
+        for record in reversed(self.records):
+            if record.first < first:
+                return
+            detail = record.detail or {}
+            if person and record.kind not in _CONSEQUENCES and detail.get("by") != "":
+                signed = {"by": person, **detail, "claimed": True} if claimed else {"by": person, **detail}
+                force_setattr(record, "detail", signed)  # in place: `fresh` has the same record, and nobody else yet

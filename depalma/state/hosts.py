@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, HostState
 from depalma.model.gpu_fractions import WHOLE
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
 from depalma.state.queue.gpus import Taken, choose, may_have, usable
 from depalma.state.queue.resource_requests import GPUS, MEMORY, Needs, ResourceRequest, described, held, shown
@@ -76,7 +76,8 @@ class Host:
     __slots__ = (
         "acknowledgements", "added_at", "attempts", "by_job", "code_index", "configured_slots", "drain", "facts",
         "from_file", "gpus", "groups", "incarnation", "labels", "lag", "name", "over", "owner_given", "owner_policy",
-        "presence", "priority", "reason", "removing", "resources", "runs", "since", "state", "taken", "used",
+        "pause", "person", "presence", "priority", "reason", "removing", "resources", "runs", "since", "state", "taken",
+        "used",
     )  # fmt: skip
 
     def __init__(
@@ -113,6 +114,8 @@ class Host:
         self.taken: Taken = {}  #: what its attempts have of all that is counted, and of each GPU
         self.from_file = True  #: the cluster file lists it; False = added at run time
         self.drain: Drain | None = None
+        self.person = ""  #: whose workstation it is
+        self.pause: HostPause | None = None  #: asked for through the masters; it may be over
         self.removing = ""  #: why it goes as soon as nothing of it can live; empty = it stays
 
         self.owner_policy = OwnerPolicy()

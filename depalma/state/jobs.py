@@ -75,7 +75,7 @@ class Job:
         "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "chunks", "code_index", "counted",
         "cursor", "delayed", "done", "exit_code_seen", "finished_at", "first", "first_bad", "gangs", "held",
         "histories", "id", "masks", "open", "queue", "ready", "request", "requeued", "running", "spec", "started_at",
-        "states", "submitted_at", "suspension", "tally", "unmet",
+        "states", "submitted_at", "submitted_by", "suspension", "tally", "unmet",
     )  # fmt: skip
 
     def __init__(self, job_id: int, spec: JobSpec, code_index: int, submitted_at: float) -> None:
@@ -83,6 +83,7 @@ class Job:
         self.spec = spec
         self.code_index = code_index  #: what its tasks run with, fixed at submission
         self.submitted_at = submitted_at
+        self.submitted_by = ""  #: the person whose token submitted it; empty = its user is only claimed
         self.started_at: float | None = None  #: when its first task started, as far as reported
         self.finished_at: float | None = None
         self.open = spec.open

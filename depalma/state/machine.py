@@ -15,8 +15,10 @@ import msgspec
 
 from depalma.errors import DepalmaError
 from depalma.state import commands
+from depalma.state.audit import entry_of
 from depalma.state.cluster_state import Changes, ClusterState
 from depalma.state.commands import AnyCommand, Applied, Command, CommandRejected
+from depalma.state.commands.origin import Origin, split_origin
 from depalma.state.handlers import (
     assigning,
     code,
@@ -31,6 +33,7 @@ from depalma.state.handlers import (
     masters,
     order,
     owners,
+    people,
     schedules,
     steering,
     submissions,
@@ -93,6 +96,15 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.DeliverWebhooks: webhooks.deliver_webhooks,
     commands.InviteHost: joining.invite_host,
     commands.JoinHost: joining.join_host,
+    commands.AddPerson: people.add_person,
+    commands.SetPerson: people.set_person,
+    commands.RemovePerson: people.remove_person,
+    commands.AddToken: people.add_token,
+    commands.RevokeTokens: people.revoke_tokens,
+    commands.NoteTokenUses: people.note_token_uses,
+    commands.SetHostPerson: people.set_host_person,
+    commands.PauseHost: people.pause_host,
+    commands.UnpauseHost: people.unpause_host,
     commands.SetLimit: order.set_limit,
     commands.SetShare: order.set_share,
     commands.SetOrder: order.set_order,
@@ -127,14 +139,25 @@ class UnknownCommand(DepalmaError):
     """The log holds a command of a kind that this version does not know: upgrade this master."""
 
 
-def apply(state: ClusterState, command: AnyCommand, index: int) -> Applied | CommandRejected:
-    """Applies a command in place. `index` is its place in the log, for messages only."""
+def apply(
+    state: ClusterState, command: AnyCommand, index: int, origin: Origin | None = None
+) -> Applied | CommandRejected:
+    """Applies a command in place. `index` is its place in the log, for messages only.
+
+    The outcome never depends on `origin`, which older releases do not see.
+    """
+    state.origin, first_event = origin, state.events.next_index
     state.dedup.now = state.version = state.version + 1
     outcome: Applied | CommandRejected
     try:
         outcome = bad_common(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](state, command)
     except ForgottenAnswer as refusal:
         outcome = CommandRejected(refusal.code, str(refusal))
+    if origin is not None and isinstance(outcome, Applied) and state.dedup.repeated != state.version:
+        entry = entry_of(command, origin, outcome.value, state.version)
+        state.audit.append(entry)
+        state.changes.audited.append(entry)
+        state.events.sign(first_event, origin.person, claimed=not origin.proven and bool(state.people.by_name))
     if type(command) not in _OF_TASKS:
         state.host_index.note(state.changes.hosts, state.hosts)
     if state.events.fresh:
@@ -175,12 +198,13 @@ class ClusterStateMachine:
         return outcome
 
     def _apply(self, data: bytes, index: int) -> Applied | CommandRejected:
+        bare, origin = split_origin(data)
         try:
-            command = commands.decode(data)
+            command = commands.decode(bare)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError):
             self.state.version += 1
             return _malformed(data, index)
-        return apply(self.state, command, index)
+        return apply(self.state, command, index, origin)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yields everything replicated, in pieces; equal states give equal ones. Nothing may be applied meanwhile."""
@@ -192,7 +216,7 @@ class ClusterStateMachine:
         After an error nothing was changed.
         """
         state, state_hash = codec.decode(pieces)
-        state.changes = Changes(set(state.jobs), set(state.hosts), True, True)
+        state.changes = Changes(set(state.jobs), set(state.hosts), True, True, audited=list(state.audit), restored=True)
         self.state, self._chain = state, bytes.fromhex(state_hash)
 
     def begin_anew(self, reason: str) -> int:

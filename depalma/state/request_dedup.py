@@ -51,13 +51,14 @@ def with_seen(request: str, version: int) -> str:
 class RequestDedup:
     """Answers by request; a request is named by its kind and its id."""
 
-    __slots__ = ("complete_from", "now", "older", "since", "younger", "younger_from")
+    __slots__ = ("complete_from", "now", "older", "repeated", "since", "younger", "younger_from")
 
     def __init__(self) -> None:
         self.younger: dict[str, Answer] = {}
         self.older: dict[str, Answer] = {}
         self.since = 0.0  #: when the younger generation began
         self.now = 0  #: version of the state with the command that is being applied
+        self.repeated = 0  #: the last value of `now` at which a request was known
         self.younger_from = 0  #: version with which the younger generation began
         self.complete_from = 0  #: all answers of this version and later ones are here
 
@@ -71,6 +72,7 @@ class RequestDedup:
         key = f"{kind}:{request}"
         for generation in (self.younger, self.older):
             if key in generation:
+                self.repeated = self.now
                 return KnownAnswer(generation[key])
         _, says, seen = request.rpartition(_SEEN)
         if says and seen.isascii() and seen.isdigit() and int(seen) + 1 < self.complete_from:

@@ -29,6 +29,7 @@ class Schedule(Struct, array_like=True, gc=False):
     last_job: int = 0  #: the last job; 0 = none yet
     runs: int = 0
     skipped: int = 0  #: ticks without a job
+    submitted_by: str = ""  #: as of its jobs
 
 
 def check_schedules(state: ClusterState, must: Callable[[bool, str], None]) -> None:

@@ -87,7 +87,7 @@ def _route(schemas: Schemas, operation: Schema, label: str) -> Iterator[tuple[st
         for media, content in body["content"].items():
             yield f"body {media}", {"takes": schemas.kinds(content["schema"], "takes", f"{label} body")}
     for status, answer in operation["responses"].items():
-        for media, content in answer["content"].items():
+        for media, content in answer.get("content", {}).items():
             place = "problem" if status == "default" else f"{label} answer"
             yield f"answer {status} {media}", {"gives": schemas.kinds(content["schema"], "gives", place)}
 

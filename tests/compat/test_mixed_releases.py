@@ -20,7 +20,7 @@ from typing import Any
 
 import pytest
 
-from depalma import Client
+from depalma import Client, Rejected
 from tests.compat.mixed_cluster import AGENTS, MASTERS, MixedCluster, wait_until
 from tests.compat.releases import Release, released, today
 
@@ -258,6 +258,16 @@ def test_events_have_no_hole(exchange: Exchange) -> None:
     with exchange.cluster.client() as client:
         indices = [event.index for event in client.events(0)]
     assert indices == list(range(1, len(indices) + 1))
+
+
+def test_the_record_is_kept_and_people_wait_for_the_old_master(exchange: Exchange) -> None:
+    with exchange.cluster.client() as client:
+        client.transfer(next(name for name in MASTERS if exchange.cluster.releases[name] != exchange.old))
+        job = client.command(["true"], user="ann").wait(60)
+        assert [(one.target, one.token) for one in client.audit(person="ann")] == [(str(job.id), "shared")]
+        with pytest.raises(Rejected, match="needs a newer release on all masters"):
+            client.add_user("ann")
+        wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
 
 
 def test_the_webhook_was_told_everything_in_order(exchange: Exchange) -> None:

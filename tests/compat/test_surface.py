@@ -12,6 +12,13 @@ from tests.compat.comparison import Facts, Surface, broken
 from tests.compat.surface import SURFACES, surface
 
 RELEASES = sorted(SURFACES.glob("*.json"))
+#: What these routes have always sent; the first release's OpenAPI document, of which its list was made, said bytes.
+MISDECLARED = {
+    "GET /metrics": ("text/plain", "string"),
+    "GET /v1/authority": ("application/x-pem-file", "string"),
+    "GET /v1/openapi.json": ("application/json", "object of anything"),
+    "POST /v1/join": ("application/json", "object of anything"),
+}
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +28,11 @@ def today() -> Surface:
 
 @pytest.mark.parametrize("recorded", RELEASES, ids=lambda path: path.stem)
 def test_all_that_a_release_offered_is_there(recorded: Path, today: Surface) -> None:
-    problems = broken(json.loads(recorded.read_text(encoding="utf-8")), today)
+    offered = json.loads(recorded.read_text(encoding="utf-8"))
+    for route, (media, kind) in MISDECLARED.items():
+        if offered["http"][route].pop("answer 200 application/octet-stream", None):
+            offered["http"][route][f"answer 200 {media}"] = {"gives": [kind]}
+    problems = broken(offered, today)
     assert not problems, f"offered by {recorded.stem}, and not kept:\n" + "\n".join(problems)
 
 

@@ -21,7 +21,7 @@ from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
 from depalma.agent.host import owner_activity
 from depalma.host_pause import PauseFile
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import OwnerReport, Welcome
 from depalma.monitor import boottime
 
@@ -41,6 +41,7 @@ class OwnerWatch:
         self._deliver = deliver
         self._send = send
         self._pause_file = PauseFile(root)
+        self._pause_by_leader: HostPause | None = None
         self._input = owner_activity.InputActivity()
         self._cpu = owner_activity.ForeignCpu()
         self._rules = OwnerRules()
@@ -61,6 +62,7 @@ class OwnerWatch:
             self._policy = frame.owner_policy
             self._look_s = 0.0
         self._reported = frame.owner_known
+        self._pause_by_leader = frame.pause
         self._wake.set()
 
     def monitor_messages(self) -> list[tuple[Any, ...]]:
@@ -91,6 +93,8 @@ class OwnerWatch:
         elif not self._policy.watches:
             self._reading = OwnerReading(0.0)
         pause = self._pause_file.read()
+        if pause is None or pause.is_over(time.time()):
+            pause = self._pause_by_leader
         # A pause ends on time, however old the reading is.
         seen = msgspec.structs.replace(self._reading, wall=time.time())
         self._apply(self._rules.look(self._policy, seen, pause, now))

@@ -48,6 +48,17 @@ from depalma.state.commands.jobs import (
 from depalma.state.commands.masters import ChangeMasters
 from depalma.state.commands.order import SetLimit, SetOrder, SetQuota, SetShare
 from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
+from depalma.state.commands.people import (
+    AddPerson,
+    AddToken,
+    NoteTokenUses,
+    PauseHost,
+    RemovePerson,
+    RevokeTokens,
+    SetHostPerson,
+    SetPerson,
+    UnpauseHost,
+)
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.tasks import AssignGang, AssignTasks, ExecTask, FinishTasks, StartTasks
 from depalma.state.commands.webhooks import (
@@ -64,9 +75,11 @@ __all__ = [
     "AckCode",
     "AddCode",
     "AddHost",
+    "AddPerson",
     "AddSchedule",
     "AddTasks",
     "AddToGroup",
+    "AddToken",
     "AddWebhook",
     "AnyCommand",
     "AppendCode",
@@ -95,21 +108,27 @@ __all__ = [
     "JoinHost",
     "LagCode",
     "NoteOwner",
+    "NoteTokenUses",
     "PassTime",
+    "PauseHost",
     "ReleaseJobs",
     "RemoveGroup",
     "RemoveHost",
+    "RemovePerson",
     "RemoveSchedule",
     "RemoveWebhook",
     "ReplayWebhook",
     "ResumeJobs",
     "RetryJobs",
+    "RevokeTokens",
     "SetGroup",
     "SetHost",
+    "SetHostPerson",
     "SetJobs",
     "SetLimit",
     "SetOrder",
     "SetOwner",
+    "SetPerson",
     "SetQuota",
     "SetShare",
     "SetWebhook",
@@ -120,6 +139,7 @@ __all__ = [
     "TickSchedule",
     "TryWebhook",
     "UndrainHost",
+    "UnpauseHost",
     "decode",
     "encode",
 ]
@@ -160,6 +180,15 @@ AnyCommand = (
     | AddToGroup
     | RemoveGroup
     | ChangeMasters
+    | AddPerson
+    | SetPerson
+    | RemovePerson
+    | AddToken
+    | RevokeTokens
+    | NoteTokenUses
+    | SetHostPerson
+    | PauseHost
+    | UnpauseHost
     | AddCode
     | AppendCode
     | AckCode

@@ -41,7 +41,7 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | Command
     spec = command.spec if command.spec.name else msgspec.structs.replace(command.spec, name=command.name)
     state.schedules[command.name] = Schedule(
         command.name, spec, command.cron, command.zone, command.first_at, command.at, command.by,
-        command.catch_up, command.overlap,
+        command.catch_up, command.overlap, submitted_by=state.proven_person,
     )  # fmt: skip
     detail: Detail = {"schedule": command.name, "cron": command.cron, "zone": command.zone, "by": command.by}
     state.events.add("schedule.added", command.at, detail=detail)
@@ -107,6 +107,7 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | Comma
         state.events.add("schedule.skipped", command.at, detail={**detail, "reason": reason})
         return Applied(None, state.version)
     job = create(state, schedule.spec, command.at)
+    job.submitted_by = schedule.submitted_by
     schedule.last_job = job.id
     schedule.runs += 1
     state.events.add("schedule.ticked", command.at, job=job.id, detail=detail)

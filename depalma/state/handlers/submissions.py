@@ -35,6 +35,7 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Makes the next job, of a spec that was checked."""
     code_index = state.code_index if spec.code_index < 0 else spec.code_index
     job = state.jobs[state.next_job] = Job(state.next_job, spec, code_index, at)
+    job.submitted_by = state.proven_person
     state.next_job += 1
     state.timers.add_job(job)
     if job.total:

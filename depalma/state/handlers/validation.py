@@ -170,12 +170,12 @@ def _bad_work(spec: JobSpec) -> CommandRejected | None:
 
 def _bad_texts(spec: JobSpec) -> CommandRejected | None:
     for field in ("name", "user", "group", "on_host", "cwd", "function", "stdout", "stderr"):
-        if wrong := bad_text(field, getattr(spec, field)):
+        if (text := getattr(spec, field)) and (wrong := bad_text(field, text)):
             return wrong
     for field, name in (("group", spec.group), ("on_host", spec.on_host)):
         if name and (wrong := bad_name(field, name)):
             return wrong
-    if wrong := bad_tags(spec.tags):
+    if spec.tags and (wrong := bad_tags(spec.tags)):
         return wrong
     if spec.python and not _PYTHON.fullmatch(spec.python):
         return bad_field("python", spec.python, "like 3.11, or empty")
@@ -183,8 +183,8 @@ def _bad_texts(spec: JobSpec) -> CommandRejected | None:
         return bad_field("argv", list(spec.argv), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
     for key in spec.env:
         if not key or "=" in key:
-            return bad_field("env", key, "names that are not empty and have no '='")
-    if _too_long([*spec.env.keys(), *spec.env.values()]):
+            return bad_field("env", key and key.partition("=")[0] + "=...", "names that are not empty and have no '='")
+    if spec.env and _too_long([*spec.env.keys(), *spec.env.values()]):
         return bad_field("env", sorted(spec.env), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
     return None
 
@@ -226,9 +226,10 @@ def _bad_numbers(spec: JobSpec) -> CommandRejected | None:
         ("first_index", spec.first_index, 0, MAX_FIRST_INDEX),
         ("count", spec.count, 0, MAX_TASKS),
     ):
-        if wrong := bad_range(field, value, low, high):
-            return wrong
-    if len(spec.retry_exit_codes) > 256 or not all(1 <= code <= 255 for code in spec.retry_exit_codes):
+        if not low <= value <= high:
+            return bad_range(field, value, low, high)
+    codes = spec.retry_exit_codes
+    if codes and (len(codes) > 256 or not all(1 <= code <= 255 for code in codes)):
         return bad_field("retry_exit_codes", list(spec.retry_exit_codes), "at most 256 codes from 1 to 255")
     if spec.max_files and not 16 <= spec.max_files <= 1 << 20:
         return bad_field("max_files", spec.max_files, "0 (the host's own limit), or 16 to 1048576")
@@ -236,6 +237,8 @@ def _bad_numbers(spec: JobSpec) -> CommandRejected | None:
 
 
 def _bad_files(spec: JobSpec) -> CommandRejected | None:
+    if not spec.outputs and spec.inputs is None and spec.stdin is None:
+        return None
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
         return bad_field("outputs", list(spec.outputs), f"at most {MAX_GLOBS} globs of 1 to 1000 characters")
     for glob in spec.outputs:
@@ -267,7 +270,7 @@ def _bad_placement(spec: JobSpec) -> CommandRejected | None:
             return bad_field("limits", tag, "at most 100 tags of 1 to 200 printable characters")
         if wrong := bad_range(f"limits.{tag}", limit, 1, MAX_TASKS):
             return wrong
-    return _bad_gpus(spec.gpus) or bad_resources(spec.resources or {})
+    return (_bad_gpus(spec.gpus) or bad_resources(spec.resources or {})) if spec.gpus or spec.resources else None
 
 
 def _bad_gpus(gpus: float) -> CommandRejected | None:
@@ -305,6 +308,8 @@ def _bad_gang(spec: JobSpec) -> CommandRejected | None:
 def _bad_after(spec: JobSpec) -> CommandRejected | None:
     """Refuses dependencies that no cluster could keep; whether the jobs are there is not looked at."""
     after = spec.after
+    if not after:
+        return None
     if len(after) > MAX_AFTER:
         return bad_field("after", f"{len(after)} dependencies", f"at most {MAX_AFTER}")
     if len({(one.job, one.each) for one in after}) < len(after):
@@ -328,5 +333,5 @@ def _bad_tasks(spec: JobSpec) -> CommandRejected | None:
 
 
 def _too_long(texts: Iterable[str]) -> bool:
-    texts = list(texts)
-    return sum(map(len, texts)) > _MAX_TEXT_BYTES or any("\0" in text for text in texts)
+    joined = "".join(texts)
+    return len(joined) > _MAX_TEXT_BYTES or "\0" in joined

@@ -53,6 +53,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         reason=_job_reason(state, job),
         open=job.open,
         command=command_of(spec),
+        submitted_by=job.submitted_by,
     )
 
 
@@ -276,6 +277,8 @@ def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | 
         owner_policy=host.owner_policy,
         owner_step=host.presence.step if host.presence is not None else "",
         resources=host.resources,
+        person=host.person,
+        pause=host.pause,
         taken={name: shown(name, number) for name, number in host.taken.items() if isinstance(name, str)},
     )
 

@@ -17,12 +17,14 @@ from depalma.errors import DepalmaError
 from depalma.model import MasterAddress, Payload
 from depalma.model.code_tree import CodeEntry
 from depalma.state.attempt_history import AttemptHistory
+from depalma.state.audit import AuditEntry
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import CompletionsRecord
 from depalma.state.event_log import EventRecord
 from depalma.state.invitations import Invitation
 from depalma.state.jobs import NOTHING_DONE, Chunk, Job
 from depalma.state.outbox import Outgoing, Webhook
+from depalma.state.people import Person
 from depalma.state.request_dedup import Answer
 from depalma.state.schedule import Schedule
 from depalma.state.snapshot import codec_v1
@@ -116,6 +118,11 @@ class OlderPiece(_Piece, tag="older"):
 
 class EventsPiece(_Piece, tag="events"):
     events: list[EventRecord]
+    audit: list[AuditEntry] = []  #: here, where older versions skip it: a piece of its own would stop them
+
+
+class PeoplePiece(_Piece, tag="people"):
+    people: list[Person]
 
 
 class MastersPiece(_Piece, tag="masters"):
@@ -163,6 +170,7 @@ AnyPiece = (
     | WebhooksPiece
     | OutboxPiece
     | InvitationsPiece
+    | PeoplePiece
     | EndPiece
 )
 
@@ -197,6 +205,8 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
         _batches("younger", state.dedup.younger.items()),
         _batches("older", state.dedup.older.items()),
         _batches("events", state.events.records),
+        _audit(list(state.audit)),
+        _batches("people", state.people.by_name.values()),
         _batches("masters", state.masters.values()),
         _batches("schedules", state.schedules.values()),
         _batches("webhooks", state.webhooks.by_name.values()),
@@ -206,6 +216,11 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
         yield data
         pieces += 1
     yield _encode(EndPiece(pieces))
+
+
+def _audit(entries: list[AuditEntry]) -> Iterator[bytes]:
+    for start in range(0, len(entries), ROWS):
+        yield _encode(EventsPiece([], entries[start : start + ROWS]))
 
 
 def _jobs(jobs: Iterable[Job]) -> Iterator[bytes]:
@@ -331,6 +346,10 @@ class _Reader:
                 state.dedup.older.update(piece.answers)
             case EventsPiece():
                 state.events.records.extend(piece.events)
+                state.audit.extend(piece.audit)
+            case PeoplePiece():
+                for person in piece.people:
+                    state.people.put(person)
             case MastersPiece():
                 state.masters.update((each.id, each) for each in piece.masters)
             case SchedulesPiece():

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
-from depalma.model.owner_policy import OwnerPolicy
+from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions, CompletionsRecord
@@ -49,6 +49,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     gangs: list[tuple[int, GangRun]] = []
     suspension: Suspension | None = None
     added: list[tuple[int, float]] = []
+    submitted_by: str = ""
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -78,6 +79,8 @@ class HostRecord(Struct, array_like=True, gc=False):
     owner_given: bool = False
     presence: OwnerPresence | None = None
     resources: dict[str, int] = {}
+    person: str = ""
+    pause: HostPause | None = None
 
 
 class OrderRecord(Struct, array_like=True, gc=False):
@@ -126,6 +129,7 @@ def job_record(
         list(job.gangs.items()),
         job.suspension,
         job.added,
+        job.submitted_by,
     )
 
 
@@ -133,7 +137,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     """Returns the job of a record; `seen` makes equal results one object. What else is derived is not there yet."""
     job = Job(record.id, record.spec, record.code_index, record.submitted_at)
     job.started_at, job.finished_at = record.started_at, record.finished_at
-    job.open, job.held = record.open, record.held
+    job.open, job.held, job.submitted_by = record.open, record.held, record.submitted_by
     job.cancelled, job.cancelled_by = record.cancelled, record.cancelled_by
     job.states = bytearray(record.states)
     job.cursor, job.requeued = record.cursor, record.requeued
@@ -179,6 +183,8 @@ def host_record(host: Host) -> HostRecord:
         host.owner_given,
         host.presence,
         host.resources,
+        host.person,
+        host.pause,
     )
 
 
@@ -191,7 +197,7 @@ def host_of(record: HostRecord) -> Host:
     host.from_file, host.drain, host.removing = record.from_file, record.drain, record.removing
     host.lag, host.runs = record.lag, record.runs
     host.owner_policy, host.owner_given, host.presence = record.owner_policy, record.owner_given, record.presence
-    host.resources = record.resources
+    host.resources, host.person, host.pause = record.resources, record.person, record.pause
     return host
 
 

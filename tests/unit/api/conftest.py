@@ -23,6 +23,7 @@ from aiohttp import web
 from depalma.api.app import make_app
 from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
+from depalma.audit.archive import AuditArchive
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import ClusterConfig, MasterConfig, Secrets, Settings
 from depalma.consensus import Member, NotLeader, recovery
@@ -50,6 +51,7 @@ from depalma.state.commands import (
     encode,
 )
 from depalma.state.commands import CommandRejected as RefusedCommand
+from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.machine import ClusterStateMachine
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
@@ -115,6 +117,7 @@ class OneMaster:
         self.rates = Rates(time.monotonic)
         self.event_loop_lag = EventLoopLag()
         self.blobs = BlobService.for_master(self.config, SECRETS, "m1", BlobStore(directory / "blobs"))
+        self.audit = AuditArchive(directory / "audit", self.blobs)
         limits = ArchiveLimits(settings.archive_days, settings.archive_bytes)
         self.archive = JobArchive("m1", directory, limits, lambda: self.state, self.blobs, lambda jobs: None)
         self.clock: Callable[[], float] = time.monotonic
@@ -140,23 +143,24 @@ class OneMaster:
     def refused_requests(self) -> dict[str, int]:
         return {"plain_text": 3}
 
-    async def execute(self, command: AnyCommand) -> Applied:
+    async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         await asyncio.sleep(0)
-        return self.apply(command)
+        return self.apply(command, origin)
 
     async def barrier(self) -> None:
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         self.barriers += 1
 
-    def apply(self, command: AnyCommand) -> Applied:
+    def apply(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         self.replica.applied_index += 1
         self.replica.commit_index += 1
-        outcome = self.machine.apply(encode(command), self.replica.applied_index)
+        outcome = self.machine.apply(with_origin(encode(command), origin), self.replica.applied_index)
         changes = self.machine.drain_changes()
         keys: list[Key] = [("job", job) for job in changes.jobs]
+        self.audit.take(changes.audited)
         self.archive.take(changes.forgotten)
         self.notifier.publish([*keys, *([HOSTS] if changes.hosts else []), *([CODE] if changes.code else [])])
         if isinstance(outcome, RefusedCommand):
@@ -280,6 +284,7 @@ async def bench(tmp_path: Path, settings: Settings, others: tuple[MasterConfig, 
     site.close()
     await runner.cleanup()
     await master.archive.close()
+    await master.audit.close()
     await master.blobs.close()
 
 

@@ -20,7 +20,7 @@ TOKENS = {"user": "u" * 40, "agent": "a" * 40, "master": master_token(b"r" * 40)
 
 def expected_roles(route: Route) -> set[str]:
     """The rule as it is promised, written down a second time."""
-    if route.path in ("/healthz", "/readyz", "/v1/authority", "/v1/join"):
+    if route.path in ("/healthz", "/readyz", "/v1/authority", "/v1/join", "/v1/sign-ins/redeem"):
         return {"user", "agent", "master", "wrong", "none"}
     if route.path.startswith("/internal/"):
         return {"master"}
@@ -172,5 +172,15 @@ async def test_garbage_is_a_bad_request(bench: Bench) -> None:
 
 def test_routes_that_take_no_token_are_only_the_health_checks_and_joining() -> None:
     """Who joins has no token yet; what it says is checked inside the talk."""
-    assert {route.path for route in ROUTES if not route.access} == {"/healthz", "/readyz", "/v1/authority", "/v1/join"}
-    assert all(route.mode is Mode.LOCAL or route.path == "/v1/join" for route in ROUTES if not route.access)
+    assert {route.path for route in ROUTES if not route.right.roles} == {
+        "/healthz",
+        "/readyz",
+        "/v1/authority",
+        "/v1/join",
+        "/v1/sign-ins/redeem",
+    }
+    assert all(
+        route.mode is Mode.LOCAL or route.path in ("/v1/join", "/v1/sign-ins/redeem")
+        for route in ROUTES
+        if not route.right.roles
+    )

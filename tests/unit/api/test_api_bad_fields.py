@@ -24,7 +24,7 @@ PLACES = {
     "webhook": "w", "schedule": "s", "kind": "tag", "name": "t", "user": "ann", "visit": "k",
 }  # fmt: skip
 #: Parameters that any text fits.
-FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts"})
+FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action"})
 
 
 def good(type_: Any) -> Any:
@@ -76,7 +76,7 @@ async def refusal(bench: Bench, route: Route, body: Any = None, **query: str) ->
     for name, text in PLACES.items():
         path = path.replace(f"{{{name}}}", text)
     assert "{" not in path, f"{path}: say in PLACES what there is (or what fits) there"
-    token = {"agent": "a" * 40}.get(next(iter(route.access), ""), "u" * 40)
+    token = {"agent": "a" * 40}.get(next(iter(route.right.roles), ""), "u" * 40)
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     before = digest_of(bench.master.state)
     data = body if isinstance(body, bytes) else msgspec.json.encode(body) if body is not None else None
@@ -114,7 +114,7 @@ async def test_bodies(stage: Bench, route: Route) -> None:
     assert "coulor" in detail
     assert "allowed: " in detail
     for body in (b"", b"nul", b"[]", b"1", b"\xff", b"[" * 10_000, b'{"jobs": NaN}', b'{"a":1}x'):
-        if body or not route.path.endswith("/drain"):  # which needs none
+        if body or not route.path.endswith(("/drain", "/pause", "/tokens")):  # which need none
             assert (await refusal(stage, route, body)).startswith("body: ")
 
 

@@ -168,7 +168,7 @@ async def test_random_values_in_bodies_and_queries_are_never_a_defect(bench: Ben
         body: Any = {name: chance.choice(values) for name in fields.get(route, ()) if chance.random() < 0.5}
         if route.path == "/v1/jobs" and chance.random() < 0.7:
             body |= {"kind": "command", "argv": ["true"]}
-        token = {"agent": "a" * 40}.get(next(iter(route.access), ""), "u" * 40)
+        token = {"agent": "a" * 40}.get(next(iter(route.right.roles), ""), "u" * 40)
         headers = {"Authorization": f"Bearer {token}"}
         async with bench.http.request(
             route.method, bench.url + path, params=query, json=body, headers=headers

@@ -99,7 +99,7 @@ async def test_what_was_seen_must_be_an_index(bench: Bench, seen: str) -> None:
         ({"kind": "command"}, "argv: [] given"),
         ({**COMMAND, "cpus": 0}, "cpus: 0"),
         ({**COMMAND, "count": -1}, "count: -1 given"),
-        ({**COMMAND, "env": {"A=B": "c"}}, "env: 'A=B' given"),
+        ({**COMMAND, "env": {"A=B": "c"}}, "env: 'A=...' given"),
         ({**COMMAND, "code_index": 7}, "code_index: 7 given"),
         ({**COMMAND, "arguments": {"inline": "AAAA"}}, "arguments: packed arguments are shorter than their header"),
         ({**COMMAND, "arguments": {"digest": "xyz"}}, "arguments.digest: 'xyz' given; allowed: a SHA-256"),
@@ -183,7 +183,7 @@ async def test_a_bad_read_says_what_is_wrong(bench: Bench, path: str, status: in
 async def test_a_wrong_method_names_the_right_ones(bench: Bench) -> None:
     problem = await bench.call("DELETE", "/v1/jobs", 405)
     assert (problem["code"], problem["detail"]) == (
-        "method_not_allowed", "DELETE given for '/v1/jobs'; allowed: GET, POST",
+        "method_not_allowed", "DELETE given for '/v1/jobs'; allowed: GET, HEAD, POST",
     )  # fmt: skip
 
 

@@ -131,6 +131,15 @@ def every_command() -> list[commands.AnyCommand]:
         commands.SetLimit("r", "tag", "t", 3, 1.0),
         commands.SetShare("r", "ann", 2.0, 1.0),
         commands.SetOrder("r", 1.0, 60.0, 5.0),
+        commands.AddPerson("r", "ci", "user", ("ann",), "i", "h", 2.0, 1.0),
+        commands.SetPerson("r", "ci", 1.0, "admin", ()),
+        commands.RemovePerson("r", "ci", 1.0),
+        commands.AddToken("r", "ci", "i", "h", 2.0, 1.0),
+        commands.RevokeTokens("r", "ci", None, 1.0),
+        commands.NoteTokenUses({"i": 1.0}, 1.0),
+        commands.SetHostPerson("r", "h", "ann", 1.0),
+        commands.PauseHost("r", "h", None, 1.0, "ann"),
+        commands.UnpauseHost("r", "h", 1.0),
         commands.SetQuota("r", "user", "ann", {"slots": 2.5, "gpus": 1.0}, 1.0),
         commands.AssignGang(1, (("h", "i", ((1, 0, 1),)), ("g", "j", ((1, 1, 1),))), 1.0, "why", {"h": (2,)}),
     ]
@@ -148,14 +157,16 @@ def test_tags_of_commands_never_change():
     """A log may hold any of them; a tag that changed its meaning would divide old and new masters."""
     assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyCommand)) == [
         "code.ack", "code.add", "code.append", "code.fail", "code.lag", "group.add", "group.remove", "group.set",
-        "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_owner", "host.recovered",
-        "host.remove", "host.set", "host.set_owner", "host.suspect", "host.undrain", "host.up",
+        "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_owner", "host.pause",
+        "host.recovered", "host.remove", "host.set", "host.set_owner", "host.set_person", "host.suspect",
+        "host.undrain", "host.unpause", "host.up",
         "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
         "job.release", "job.resume", "job.retry", "job.set", "job.submit", "job.submit_graph", "job.suspend",
         "master.change",
         "order.limit", "order.quota", "order.set", "order.share", "schedule.add",
         "schedule.remove", "schedule.tick", "task.assign", "task.assign_gang", "task.finish", "task.start",
         "task.visit", "time.pass",
+        "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.token",
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",
     ]  # fmt: skip
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 import trustme
@@ -14,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from depalma.errors import ConfigError
 from depalma.security import certificates
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, Authority, member_of, member_uri
+from depalma.security.trust import host_in
 
 NAMES = ["m1", "M1", "a.b", "a_b-c", "x" * 63]
 CLUSTERS = ["lab", "", "two words", "a/master/b", "Köln", "%2F"]
@@ -129,3 +132,12 @@ def test_openssl_agrees_in_its_strict_mode(tmp_path: Path) -> None:
     context.load_cert_chain(tmp_path / "m1.pem")
 
     assert context.get_ca_certs()[0]["subject"][1] == (("organizationName", "x" * 64),)
+
+
+@pytest.mark.parametrize("cluster", ["my lab", "Büro", "lab.", "a..b", "a/b", "ü" * 60])
+def test_the_host_of_a_uri_is_a_domain_name_and_that_of_the_first_release_still_counts(cluster: str) -> None:
+    """Go, and so Prometheus, cannot read a certificate otherwise."""
+    assert re.fullmatch(r"depalma://([a-z0-9]{1,63}\.)+hex/master/m1", member_uri(cluster, "m1"))
+    for uri in (member_uri(cluster, "m1"), f"depalma://{quote(cluster, safe='')}/master/m1"):
+        assert member_of(uri, cluster) == "m1"
+        assert host_in({"subjectAltName": [("URI", uri.replace("/master/", "/host/"))]}, cluster) == "m1"

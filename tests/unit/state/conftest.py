@@ -25,6 +25,7 @@ from tests.unit.state.code_makers import CodeMakers
 from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
 from tests.unit.state.kind_examples import ACCEPTED, REFUSED
+from tests.unit.state.people_makers import PeopleMakers
 from tests.unit.state.webhook_makers import WebhookMakers
 from tests.unit.state.wild import wild
 
@@ -230,7 +231,7 @@ def make_bench() -> type[Bench]:
     return Bench
 
 
-class Fuzzer(JobMakers, CodeMakers, JoinMakers, WebhookMakers):
+class Fuzzer(JobMakers, CodeMakers, JoinMakers, PeopleMakers, WebhookMakers):
     """Makes commands by chance: most of them plausible for the state as it is, some of them nonsense."""
 
     def __init__(self, bench: Bench, rng: random.Random) -> None:
@@ -255,7 +256,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, WebhookMakers):
             self.submit, self.submit, self.add_tasks, self.close, self.cancel, self.assign, self.assign, self.assign,
             self.start, self.start, self.start, self.finish, self.finish, self.add_host, self.host_up, self.host_up,
             self.order, self.host_change, self.add_code, self.ack_code, self.ack_code, self.forget, self.change_masters,
-            self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook,
+            self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),

@@ -1,0 +1,150 @@
+"""Admits requests by the right of their route, and ends open ones whose token has ended."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from aiohttp import web
+from msgspec import Struct
+
+from depalma.api.auth import UnknownToken, bearer_token
+from depalma.api.caller import CALLER, SERVED, Caller, ServedRequest
+from depalma.api.permissions import check_host, check_job, check_role
+from depalma.api.problems import Problem
+from depalma.api.rights import Right
+from depalma.leader.change_notifier import ANY
+from depalma.security.tokens import BROWSER, PERSONAL, TASK
+from depalma.state.jobs import Job
+
+if TYPE_CHECKING:
+    from depalma.api.context import Api
+
+#: How often the tokens of open requests are checked. Not at changes of the state: tokens also end by the clock.
+CHECK_S = 0.2
+_CATCH_UP_S = 2.0
+_OF_THE_STATE = (f"{PERSONAL}_", f"{BROWSER}_", f"{TASK}_")
+_OF_A_JOB = (Right.OUTPUT, Right.STEER, Right.ENTER)
+
+
+class _Watched(Struct):
+    caller: Caller
+    served: ServedRequest
+    transport: asyncio.Transport | None
+
+    def abort(self, _: object) -> None:
+        if self.transport is not None:
+            self.transport.abort()
+
+
+class Access:
+    """Decides for one master which requests are served."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._watched: dict[asyncio.Task[object], _Watched] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def admit(self, request: web.Request, right: Right, token: str | None = None, *, watch: bool = True) -> None:
+        """Sets the caller of this task, if its role has the right; with `watch`, cancels the task when that ends.
+
+        `token`: instead of the one in the header. Errors: Problem of status 401, not_authorised, no_leader.
+        """
+        token = bearer_token(request) if token is None else token
+        served = ServedRequest(request, right, token)
+        SERVED.set(served)
+        if not right.roles:
+            return
+        try:
+            caller = self._api.authentication.by_request(request, token)
+            check_role(caller, right, request)
+        except Problem as problem:
+            if problem.code == "token_expired" or not token.startswith(_OF_THE_STATE):
+                raise
+            await self._catch_up()
+            caller = self._api.authentication.by_request(request, token)
+            check_role(caller, right, request)
+        CALLER.set(caller)
+        if watch and caller.may_end and (task := asyncio.current_task()) is not None:
+            self._watched[task] = _Watched(caller, served, request.transport)
+            # Not when the handler returns: a file is sent after that.
+            task.add_done_callback(self._forget)
+            self._timer = self._timer or task.get_loop().call_later(CHECK_S, self._check_watched)
+
+    async def identify(self, token: str) -> Caller:
+        """Returns whose token this is. Errors: Problem of status 401, no_leader; ConsensusError."""
+        try:
+            return self._api.authentication.by_token(token)
+        except UnknownToken:
+            if not token.startswith(_OF_THE_STATE):
+                raise
+        await self._catch_up()
+        return self._api.authentication.by_token(token)
+
+    def authorise(self, caller: Caller, right: Right, request: web.Request) -> None:
+        """Prepares this task to call a handler that reads, without the middleware. Errors: Problem not_authorised."""
+        CALLER.set(caller)
+        SERVED.set(ServedRequest(request, right, ""))
+        if right.roles:
+            check_role(caller, right, request)
+        self.check_subject(right, request)
+
+    def check_subject(self, right: Right, request: web.Request) -> None:
+        """Returns if the caller has the right for the job or the host in the path. Errors: Problem not_authorised."""
+        if right in _OF_A_JOB:
+            if (job := self.job_in_path(request)) is not None:
+                check_job(CALLER.get(), right, job)
+        elif right is Right.HOST:
+            check_host(CALLER.get(), self._api.state, request.match_info["host"])
+
+    def job_in_path(self, request: web.Request) -> Job | None:
+        """Returns the job that the path names, if the state has it."""
+        path = request.match_info
+        text = path.get("job") or path.get("task", "").partition(".")[0]
+        if text == "last":
+            return self.last_job()
+        return self._api.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
+
+    def last_job(self) -> Job | None:
+        """Returns the caller's newest job; everybody's for viewers and for the shared token."""
+        caller, jobs = CALLER.get(), reversed(self._api.state.jobs.values())
+        if caller.claims_names or caller.role == "viewer":
+            return next(jobs, None)
+        return next((job for job in jobs if caller.name in (job.spec.user, job.submitted_by)), None)
+
+    def confirm(self, caller: Caller, token: str) -> None:
+        """Returns if a token still stands for the same caller. Errors: Problem of status 401, rights_changed."""
+        if self._api.authentication.by_token(token) != caller:
+            raise Problem("rights_changed", "your rights were changed while the request was open; ask again")
+
+    async def _catch_up(self) -> None:
+        """Returns when this master knows all tokens and roles that were acknowledged. Errors: Problem no_leader."""
+        api = self._api
+        leader = await api.leader()
+        if leader == api.services.master_id:
+            await api.services.barrier()
+            return
+        try:
+            async with asyncio.timeout(_CATCH_UP_S):
+                version = await api.services.blobs.version_of(leader)
+        except TimeoutError:
+            version = None
+        if version is None or not await api.wait_until(lambda: api.state.version >= version, (ANY,), _CATCH_UP_S):
+            raise Problem("no_leader", f"this master cannot check the token with leader {leader} now; ask again")
+
+    def _forget(self, task: asyncio.Task[object]) -> None:
+        self._watched.pop(task, None)
+
+    def _check_watched(self) -> None:
+        for task, watched in list(self._watched.items()):
+            try:
+                self.confirm(watched.caller, watched.served.token)
+            except Problem as problem:
+                del self._watched[task]
+                if not watched.served.answering:
+                    watched.served.ended_by = problem
+                else:
+                    # Once the task has let go of the socket, which it may be sending a file to.
+                    task.add_done_callback(watched.abort)
+                task.cancel()
+        self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check_watched) if self._watched else None

@@ -1,0 +1,103 @@
+"""`Caller`: who sent the request that is being served, and what that means for a job."""
+
+from __future__ import annotations
+
+import hashlib
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Literal
+
+from msgspec import Struct
+
+from depalma.api.rights import Right, Role
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    from depalma.api.problems import Problem
+    from depalma.state.jobs import Job
+
+#: Claimed names may be longer than this, and a request id has no room for them.
+_SCOPE_CHARACTERS = 32
+
+
+class Caller(Struct, frozen=True, gc=False):
+    """What a token stands for. Equal callers may see and do the same."""
+
+    role: Role
+    kind: Literal["shared", "personal", "browser", "task", "machine"]
+    token: str = ""  #: its id, as the record shows it; never the secret
+    name: str = ""  #: empty for the shared token, whose holders say who they are
+    proven: bool = False  #: the name is that of a person who was given a token
+    others: str = "list"  #: what a user may do with other people's jobs: change, read, list
+    submits_for: tuple[str, ...] = ()
+    expires_at: float | None = None
+    job: int = 0  #: of a task's token
+
+    @property
+    def claims_names(self) -> bool:
+        """Whether names in requests are believed."""
+        return self.role == "admin" and not self.proven
+
+    @property
+    def is_in_person(self) -> bool:
+        """Whether a person asks, and not one of their tasks."""
+        return self.proven and self.kind != "task"
+
+    @property
+    def may_end(self) -> bool:
+        """Whether the token can lose its rights while the master runs."""
+        return self.kind not in ("shared", "machine")
+
+    def is_owner(self, user: str, submitted_by: str = "") -> bool:
+        """Returns whether a job or a schedule with these names is the caller's, as all are an administrator's."""
+        if self.role != "user":
+            return self.role == "admin"
+        return user == self.name or (submitted_by == self.name and user in self.submits_for)
+
+    def is_reader(self, user: str, submitted_by: str = "") -> bool:
+        """Returns whether the caller may see command line, output and results of a job with these names."""
+        return self.reads_all or self.is_owner(user, submitted_by)
+
+    @property
+    def reads_all(self) -> bool:
+        """Whether the caller may read every job."""
+        return self.role == "admin" or (self.role == "user" and self.others != "list")
+
+    def owns(self, job: Job) -> bool:
+        """Returns whether the caller may enter the job and add tasks to it."""
+        return self.is_owner(job.spec.user, job.submitted_by)
+
+    def may_read(self, job: Job) -> bool:
+        """Returns whether the caller may see the job's command line, output and results."""
+        return self.reads_all or self.owns(job)
+
+    def may_steer(self, job: Job) -> bool:
+        """Returns whether the caller may cancel, hold or change the job."""
+        return self.owns(job) or (self.role == "user" and self.others == "change")
+
+    def scoped(self, key: str) -> str:
+        """Returns a printable key of the client's choice as one that no other person can name."""
+        if self.claims_names:
+            return key
+        name = self.name
+        if len(name) > _SCOPE_CHARACTERS or "\1" in name:
+            name = "#" + hashlib.blake2b(name.encode(), digest_size=16).hexdigest()
+        return f"{name}\1{key}"
+
+
+class ServedRequest(Struct):
+    """What checks and the audit record need to know of the request that is being served."""
+
+    request: web.Request
+    right: Right
+    token: str
+    archived: Job | None = None  #: the job in its path, if that came from the archive
+    answering: bool = False  #: the response has begun
+    ended_by: Problem | None = None  #: why its task was cancelled
+
+
+SERVED: ContextVar[ServedRequest] = ContextVar("served")
+#: The caller of a route that needs no token: sees what a viewer sees.
+NOBODY = Caller("viewer", "machine")
+#: Set for each request, so that no handler can propose or answer without it.
+CALLER: ContextVar[Caller] = ContextVar("caller", default=NOBODY)

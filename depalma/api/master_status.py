@@ -1,0 +1,79 @@
+"""What masters tell each other about themselves."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import get_args
+
+import aiohttp
+import msgspec
+
+import depalma
+from depalma.api.context import Api
+from depalma.api.problems import Problem
+from depalma.api.schemas import MasterStatus
+from depalma.blobs.service import master_token
+from depalma.leader.known_masters import known_masters
+from depalma.model import MasterAddress, MasterView
+from depalma.security.trust import verifying
+from depalma.state.commands import AnyCommand, Command
+
+ASK_MASTER_S = 0.5
+#: Longer, so that an old master which is only busy is not passed over.
+_ASK_RELEASE_S = 3.0
+_COMMANDS = tuple(kind.__struct_config__.tag for kind in get_args(AnyCommand))
+_status = msgspec.json.Decoder(MasterStatus)
+
+
+def own_view(api: Api) -> MasterView:
+    """Returns this master as it sees itself."""
+    services = api.services
+    replica = services.replica
+    role = "leader" if replica.is_leader else "follower" if replica.leader_id is not None else "candidate"
+    return MasterView(
+        id=services.master_id,
+        url=services.config.url(services.config.master(services.master_id)),
+        role=role,  # type: ignore[arg-type]
+        term=replica.term,
+        commit_index=replica.commit_index,
+        applied_index=replica.applied_index,
+        state_hash=services.machine.state_hash,
+        last_contact_s=0.0,
+        version=depalma.__version__,
+    )
+
+
+def own_status(api: Api) -> MasterStatus:
+    """Returns what this master reports to the others."""
+    return MasterStatus(own_view(api), dict(api.services.replica.contacts()), _COMMANDS, api.authentication.used_at)
+
+
+async def master_statuses(api: Api, within_s: float = ASK_MASTER_S) -> list[MasterStatus]:
+    """Returns the status of the masters that answer in time."""
+    answers = await asyncio.gather(
+        *(ask_status(api, master, within_s) for master in known_masters(api.state, api.services.config))
+    )
+    return [answer for answer in answers if answer is not None]
+
+
+async def require_known(api: Api, kind: type[Command]) -> None:
+    """Returns unless a master that answers would stop at a command of a new kind. Errors: Problem old_masters."""
+    statuses = await master_statuses(api, _ASK_RELEASE_S)
+    if old := [one.view.id for one in statuses if kind.__struct_config__.tag not in one.commands]:
+        raise Problem("old_masters", f"this needs a newer release on all masters; upgrade {', '.join(old)} first")
+
+
+async def ask_status(api: Api, master: MasterAddress, within_s: float = ASK_MASTER_S) -> MasterStatus | None:
+    """Returns the status of a master; None if it does not answer in time."""
+    if master.id == api.services.master_id:
+        return own_status(api)
+    headers = {"Authorization": f"Bearer {master_token(api.services.secrets.raft_secret)}"}
+    timeout = aiohttp.ClientTimeout(total=within_s)
+    try:
+        url = f"{api.services.config.url(master)}/internal/status"
+        async with api.forwarder.http().get(
+            url, headers=headers, timeout=timeout, allow_redirects=False, ssl=verifying(api.services.trust)
+        ) as answer:
+            return _status.decode(await answer.read()) if answer.status == 200 else None
+    except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
+        return None

@@ -1,0 +1,126 @@
+"""What a caller may do with a job, a host or a command; each refusal says whom to ask.
+
+Commands are checked by the leader before it proposes them, not by the state: `others` is a setting of each master, and
+a refused request costs no entry in the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+from urllib.parse import unquote
+
+from aiohttp import web
+from msgspec.structs import replace
+
+from depalma.api.caller import Caller
+from depalma.api.problems import Problem
+from depalma.api.rights import Right
+from depalma.client.credential_headers import LOGIN_HEADER
+from depalma.model import JobSpec
+from depalma.model.names import normalised
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, SetJobs, SubmitJob
+from depalma.state.jobs import Job
+
+_DEEDS = {Right.OUTPUT: "read its output and results", Right.STEER: "change it", Right.ENTER: "run anything in it"}
+
+
+def refusal(detail: str) -> Problem:
+    """Returns the problem for what a known caller may not do."""
+    return Problem("not_authorised", detail)
+
+
+def check_role(caller: Caller, right: Right, request: web.Request) -> None:
+    """Returns if the caller's role has a right. Errors: Problem not_authorised."""
+    if caller.role in right.roles:
+        return
+    what = f"{request.method} {request.path[:200]} is for the role {' or '.join(right.roles)}"
+    if caller.kind == "machine" or "admin" not in right.roles:
+        raise refusal(f"{what}, not for the {caller.role} token")
+    if caller.kind == "task":
+        raise refusal(f"{what}, and this task has the role {caller.role}; do it with a token of your own")
+    raise refusal(f"{what}, and {caller.name} has the role {caller.role}; ask an administrator")
+
+
+def check_job(caller: Caller, right: Right, job: Job) -> None:
+    """Returns if the caller has a right for this job. Errors: Problem not_authorised."""
+    may = caller.may_read if right is Right.OUTPUT else caller.may_steer if right is Right.STEER else caller.owns
+    if not may(job):
+        raise refusal(f"job {job.id} is not yours, so you may not {_DEEDS[right]}; ask its person or an administrator")
+
+
+def check_host(caller: Caller, state: ClusterState, name: str) -> None:
+    """Returns if the host is the caller's workstation. Errors: Problem not_authorised, also if there is none."""
+    host = state.hosts.get(name)
+    is_own = host is not None and caller.is_in_person and host.person == caller.name
+    if caller.role != "admin" and not is_own:
+        advice = "an administrator says whose it is (depalmactl host set HOST --person NAME)"
+        raise refusal(f"this host is not your workstation; {advice}")
+
+
+def logins_of(request: web.Request) -> list[str]:
+    """Returns the names of the account under which the client says that it runs; none if it does not say."""
+    logins = request.headers.get(LOGIN_HEADER)
+    return [normalised(unquote(name)) for name in logins.split(",")] if logins and logins.isascii() else []
+
+
+def permitted(command: AnyCommand, caller: Caller, state: ClusterState, request: web.Request) -> AnyCommand:
+    """Returns the command with the caller's own name in it. Errors: Problem not_authorised, unknown_job.
+
+    It goes by the names of fields, so that a new command is covered without a line here.
+    """
+    if type(command) is SubmitJob:
+        return replace(command, spec=permitted_spec(command.spec, caller, request))
+    given: Any = command
+    fields = command.__struct_fields__
+    changes: dict[str, object] = {"by": caller.name[:200]} if "by" in fields else {}
+    if "spec" in fields:
+        changes["spec"] = permitted_spec(given.spec, caller, request)
+    if "specs" in fields:
+        changes["specs"] = tuple(permitted_spec(spec, caller, request) for spec in given.specs)
+    if caller.role != "admin":
+        _check_jobs(command, caller, state)
+        if "host" in fields:
+            check_host(caller, state, given.host)
+        if isinstance(command, RemoveSchedule) and caller.others != "change":
+            schedule = state.schedules.get(command.name)
+            if schedule is not None and not caller.is_owner(schedule.spec.user, schedule.submitted_by):
+                raise refusal(f"schedule {schedule.name} is not yours; ask its person or an administrator")
+    return replace(command, **changes) if changes else command
+
+
+def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSpec:
+    """Returns the spec under a name that the caller may use. Errors: Problem not_authorised."""
+    if spec.priority > 0:
+        _check_priority(caller, spec.priority, 0)
+    user = spec.user
+    if user == caller.name or caller.claims_names or user in caller.submits_for:
+        return spec
+    # Clients fill in their login name. Only of one that says which that is can it be told that another was asked for.
+    if user and (logins := logins_of(request)) and user not in logins:
+        names = ", ".join((caller.name, *caller.submits_for))
+        raise refusal(f"user: {user[:80]!a} given; this token submits only as {names}: leave the user out")
+    return replace(spec, user=caller.name)
+
+
+def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> None:
+    right = Right.ENTER if isinstance(command, AddTasks | ExecTask) else Right.STEER
+    for job_id in _jobs_of(command):
+        job = state.jobs.get(job_id)
+        if job is None:  # not left to the state: by then it may be there, and be somebody else's
+            raise Problem("unknown_job", f"there is no job {job_id}")
+        check_job(caller, right, job)
+        if isinstance(command, SetJobs) and command.priority is not None:
+            _check_priority(caller, command.priority, max(0, job.spec.priority))
+
+
+def _jobs_of(command: Any) -> Iterable[int]:
+    if hasattr(command, "job"):
+        return (command.job,)
+    return getattr(command, "jobs", None) or dict.fromkeys(task[0] for task in getattr(command, "tasks", ()))
+
+
+def _check_priority(caller: Caller, priority: int, most: int) -> None:
+    if priority > most and caller.role != "admin":
+        raise refusal(f"priority: {priority} given; allowed: up to {most}; ask an administrator for a higher one")

@@ -1,0 +1,1 @@
+"""The audit record of one master: who changed what, for a year."""

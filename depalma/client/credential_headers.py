@@ -1,0 +1,44 @@
+"""The headers by which a client says who runs it, and a master that its token ends soon."""
+
+from __future__ import annotations
+
+import contextlib
+import getpass
+import os
+import time
+from urllib.parse import quote
+
+#: The names that the client fills in where no user is given: the masters can then tell one that was asked for.
+LOGIN_HEADER = "Depalma-Login"
+#: Seconds since the epoch; sent from WARN_S before.
+EXPIRES_HEADER = "Depalma-Token-Expires"
+WARN_S = 14 * 86_400.0
+
+
+def logins() -> str:
+    """Returns the value of LOGIN_HEADER: the account's name by the environment, and by the system if that differs."""
+    names = []
+    with contextlib.suppress(ImportError, KeyError, OSError):
+        names.append(getpass.getuser())
+    with contextlib.suppress(ImportError):
+        import pwd
+
+        try:
+            names.append(pwd.getpwuid(os.getuid()).pw_name)
+        except KeyError:
+            names.append(str(os.getuid()))
+    return ",".join(quote(name[:200], safe="", errors="replace") for name in dict.fromkeys(names))
+
+
+def expiry_warning(expires: str) -> str:
+    """Returns what to tell the user about a value of EXPIRES_HEADER."""
+    is_time = expires.isdecimal() and len(expires) <= 10
+    when = time.strftime("at %Y-%m-%d %H:%M UTC", time.gmtime(int(expires))) if is_time else "soon"
+    return f"your token expires {when}; ask an administrator for a new one (depalmactl user token NAME)"
+
+
+def log_warning(text: str) -> None:
+    """Logs it: a Python warning would end programs that take warnings for errors."""
+    import logging
+
+    logging.getLogger("depalma").warning("%s", text)

@@ -1,0 +1,91 @@
+"""The entry that a command makes in the audit record. [pure]
+
+The state keeps the latest entries, apart from the events, so that none is lost before each master has written it to its
+files (`audit/`).
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec import Struct
+
+from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, ChangeMasters, ExecTask, SubmitGraph, SubmitJob
+from depalma.state.commands.origin import Origin
+
+KEEP_ENTRIES = 10_000
+_DETAIL_CHARACTERS = 2_000
+#: The first of these fields that a command has says what it is about.
+_TARGETS: Final = ("name", "host", "group", "user", "job")
+#: Only fields that are named here get into the record: command lines, environments and URLs may hold secrets.
+_DETAILS: Final = frozenset(
+    {
+        "age_s", "anew", "changes", "cron", "deadline_at", "digest", "drop_labels", "expires_at", "force", "from_id",
+        "gpus", "groups", "half_life_s", "hosts", "keep", "kind", "kinds", "labels", "limit", "most", "name", "person",
+        "priority", "reason", "requirements", "resources", "role", "rollback_of", "slots", "submits_for", "tags",
+        "token_id", "tty", "until", "users", "weight", "zone",
+    }
+)  # fmt: skip
+_json = msgspec.json.Encoder().encode
+
+
+class AuditEntry(Struct, frozen=True, array_like=True, gc=False):
+    """`model.people.AuditView`, as it is stored."""
+
+    index: int
+    at: float
+    person: str
+    proven: bool
+    token: str
+    address: str
+    action: str
+    target: str
+    detail: str
+
+
+def entry_of(command: AnyCommand, origin: Origin, answer: Any, version: int) -> AuditEntry:
+    """Returns the entry of a command that was applied with this answer."""
+    if type(command) is SubmitJob:
+        action, target, values = "job.submit", str(answer), _for(command.spec.user, origin)
+    elif type(command) is AddTasks:
+        action, target, values = "job.add_tasks", str(command.job), {"count": command.count}
+    elif origin.action:
+        action, target, values = origin.action, origin.target, {}
+    else:
+        action, target, values = _described(command, origin, answer)
+    detail = _json(values).decode() if values else ""
+    if len(detail) > _DETAIL_CHARACTERS:
+        detail = _json({"too_long": list(values)}).decode()
+    return AuditEntry(
+        version, command.at, origin.person, origin.proven, origin.token, origin.address, action, target, detail
+    )
+
+
+def _for(user: str, origin: Origin) -> dict[str, Any]:
+    return {} if user == origin.person else {"for": user}
+
+
+def _described(command: AnyCommand, origin: Origin, answer: Any) -> tuple[str, str, dict[str, Any]]:
+    """Returns action, target and details."""
+    action = str(command.__struct_config__.tag)
+    if isinstance(command, SubmitGraph):
+        users = ",".join(dict.fromkeys(spec.user for spec in command.specs))
+        return "job.submit", ",".join(map(str, answer)), _for(users, origin)
+    fields = msgspec.structs.asdict(command)
+    if isinstance(command, ExecTask):
+        action, target = "task.exec", f"{answer[0]}.{answer[1]}"
+    elif isinstance(command, ChangeMasters):
+        target = ",".join(f"{master.id}={master.host}:{master.port}" for master in command.masters)
+    elif "jobs" in fields and action.startswith("job."):
+        target = ",".join(map(str, fields["jobs"]))
+    elif "tasks" in fields:
+        target = ",".join(dict.fromkeys(str(task[0]) for task in fields["tasks"]))
+    else:
+        target = next((str(fields.pop(name)) for name in _TARGETS if name in fields), "")
+    values = {name: value for name, value in fields.items() if name in _DETAILS and value not in (None, "", (), {})}
+    if fields.get("argv"):
+        values["program"] = fields["argv"][0].partition(" ")[0].partition("=")[0]
+    if isinstance(command, AddSchedule):
+        values |= _for(command.spec.user, origin)
+    return action, target, values

@@ -1,0 +1,90 @@
+"""People, their tokens and their workstations. [pure]"""
+
+from __future__ import annotations
+
+from depalma.state.commands.base import Command
+
+
+class AddPerson(Command, frozen=True, tag="user.add"):
+    """Adds a person with a first token. Answers Applied(the token's id, as a number)."""
+
+    request: str
+    name: str
+    role: str
+    submits_for: tuple[str, ...]
+    token_id: str
+    token_hash: str
+    expires_at: float
+    at: float
+
+
+class SetPerson(Command, frozen=True, tag="user.set"):
+    """Changes what is given; None leaves as it is."""
+
+    request: str
+    name: str
+    at: float
+    role: str | None = None
+    submits_for: tuple[str, ...] | None = None
+
+
+class RemovePerson(Command, frozen=True, tag="user.remove"):
+    """Removes a person with all tokens. Jobs and schedules stay."""
+
+    request: str
+    name: str
+    at: float
+
+
+class AddToken(Command, frozen=True, tag="user.token"):
+    """Gives a person a further token. Answers Applied(its id, as a number)."""
+
+    request: str
+    name: str
+    token_id: str
+    token_hash: str
+    expires_at: float
+    at: float
+
+
+class RevokeTokens(Command, frozen=True, tag="user.revoke"):
+    """Ends one token of a person, or all. Answers Applied(their ids, as numbers)."""
+
+    request: str
+    name: str
+    token_id: str | None
+    at: float
+
+
+class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
+    """When tokens were last used, by id. Unknown ones are skipped."""
+
+    uses: dict[str, float]
+    at: float
+
+
+class SetHostPerson(Command, frozen=True, tag="host.set_person"):
+    """Says whose workstation a host is; empty = nobody's."""
+
+    request: str
+    host: str
+    person: str
+    at: float
+
+
+class PauseHost(Command, frozen=True, tag="host.pause"):
+    """The host makes way as if its owner were there, until a time or until UnpauseHost."""
+
+    request: str
+    host: str
+    until: float | None
+    at: float
+    by: str = ""
+
+
+class UnpauseHost(Command, frozen=True, tag="host.unpause"):
+    """Ends PauseHost."""
+
+    request: str
+    host: str
+    at: float
