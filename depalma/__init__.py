@@ -23,6 +23,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from depalma.integrations import joblib_registration
+
 if TYPE_CHECKING:
     from depalma.archive import ArchiveError
     from depalma.client.aio import AsyncClient
@@ -118,3 +120,6 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return [*_HOME, "__version__"]
+
+
+joblib_registration.install()

@@ -34,6 +34,10 @@ HOMES = {
     "yaml": ("yaml_files.py", "client/contexts.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/"),
     "cryptography": ("security/certificates.py",),
+    "joblib": ("integrations/joblib_backend.py",),
+    "pytest": ("integrations/pytest_plugin.py",),
+    "snakemake_interface_common": ("integrations/snakemake_executor.py",),
+    "snakemake_interface_executor_plugins": ("integrations/snakemake_executor.py",),
     "sqlite3": ("jobarchive/",),
 }
 #: Part → parts of depalma that it must not import.
@@ -44,6 +48,7 @@ CLOSED = {
     "remote.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
     "monitor.py": ("consensus", "state", "master", "leader", "api", "client", "ctl", "testing"),
     "shipping/": ("consensus", "state", "master", "leader", "api", "agent", "client", "ctl", "testing"),
+    "integrations/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
     "deploy/": ("consensus", "state", "master", "leader", "api", "agent", "ctl", "testing"),
     "local/": ("consensus", "state", "master", "leader", "api", "ctl", "testing"),
     "state/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "dispatcher", "master", "config"),
@@ -160,10 +165,7 @@ def test_monitor_and_watchdog_load_the_standard_library_only() -> None:
 
 def test_imports_are_of_known_packages() -> None:
     """A new dependency needs a record in docs/adr and a line in pyproject.toml (yarl is aiohttp's own URL type)."""
-    known = {
-        "depalma", "pysyncobj", "psutil", "yaml", "rich", "aiohttp", "msgspec", "click", "cloudpickle", "cryptography",
-        "uvloop", "yarl", *sys.stdlib_module_names,
-    }  # fmt: skip
+    known = {"depalma", "aiohttp", "yarl", "msgspec", *HOMES, *sys.stdlib_module_names}
     found = [
         f"depalma/{name_of(path)}:{line} imports {name}"
         for path in MODULES

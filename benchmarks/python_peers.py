@@ -1,0 +1,137 @@
+#!/usr/bin/env python3
+"""Everyday Python on Depalma (three masters, two slots) beside its peers (two processes), in turns.
+
+    benchmarks/python_peers.py
+    benchmarks/python_peers.py --only grid_search --rounds 5
+
+Makes `.venv-peers` with the peers. Prints one JSON line a measure: for each system the seconds of the first round, in
+which workers still import, and the median of the others. Each round has new data.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor, ProcessPoolExecutor
+from functools import partial
+from multiprocessing import get_context
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[1]
+VENV = ROOT / ".venv-peers"
+SLOTS = 2
+
+
+def timed(work: Callable[[], object]) -> float:
+    started = time.perf_counter()
+    work()
+    return time.perf_counter() - started
+
+
+def grid_search(backend: str) -> float:
+    """30 fits on a matrix of 32 MB."""
+    import joblib
+    import numpy
+    from sklearn.linear_model import Ridge
+    from sklearn.model_selection import GridSearchCV
+
+    matrix = numpy.random.default_rng().normal(size=(20_000, 200))
+    search = GridSearchCV(Ridge(), {"alpha": [10.0**n for n in range(6)]}, cv=5, n_jobs=SLOTS)
+    with joblib.parallel_config(backend=backend):
+        return timed(lambda: search.fit(matrix, matrix.sum(axis=1)))
+
+
+def closure(executor: Executor) -> float:
+    """100 calls of a function that closes over 10 MB, and is not the executor's first."""
+    table = os.urandom(10_000_000)
+
+    def look_up(place: int) -> int:
+        return table[place]
+
+    executor.submit(abs, 0).result()
+    return timed(lambda: list(executor.map(look_up, range(100))))
+
+
+def no_ops(executor: Executor) -> float:
+    return timed(lambda: list(executor.map(abs, range(20_000))))
+
+
+def submissions(client: Any) -> float:
+    """2,000 calls of `submit`, until each has the id of its job."""
+    started = time.perf_counter()
+    futures = [client.submit(abs, n) for n in range(2000)]
+    assert all(future.job_id for future in futures)
+    seconds = time.perf_counter() - started
+    assert [future.result() for future in futures] == list(range(2000))
+    return seconds
+
+
+def first_result(program: str, environment: dict[str, str]) -> float:
+    """A whole process that has a function of a new module called."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "helpers.py").write_text(f"def where():\n    return {folder!r}\n")
+        Path(folder, "main.py").write_text(f"from helpers import where\n{program}.submit(where).result()\n")
+        return timed(lambda: subprocess.run([sys.executable, "main.py"], cwd=folder, env=environment, check=True))
+
+
+def disk_bytes(folder: Path) -> int:
+    return int(subprocess.run(["du", "-sB1", folder], capture_output=True, check=False).stdout.split()[0])
+
+
+def measure(only: list[str], rounds: int) -> None:
+    import distributed
+    from joblib.externals import loky
+
+    from depalma import LocalCluster
+
+    with (
+        LocalCluster(masters=3, agents=1, slots=SLOTS) as cluster,
+        cluster.client() as client,
+        client.executor() as executor,
+        distributed.Client(n_workers=SLOTS, threads_per_worker=1, dashboard_address=None, host="127.0.0.1"),
+        loky.ProcessPoolExecutor(SLOTS) as loky_pool,
+        ProcessPoolExecutor(SLOTS, get_context("spawn")) as pool,
+    ):
+        env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
+        measures: dict[str, dict[str, Callable[[], float]]] = {
+            "grid_search": {name: partial(grid_search, name) for name in ("depalma", "loky", "dask")},
+            "closure": {"depalma": partial(closure, executor), "loky": partial(closure, loky_pool)},
+            "submissions": {"depalma": partial(submissions, client)},
+            "no_ops": {"depalma": partial(no_ops, executor), "ProcessPoolExecutor": partial(no_ops, pool)},
+            "first_result": {
+                "depalma": partial(first_result, "import depalma\nc = depalma.Client()\nc", env),
+                "loky": partial(first_result, "from joblib.externals import loky\nloky.get_reusable_executor(2)", env),
+            },
+        }
+        for name in only or measures:
+            before = disk_bytes(cluster.directory)
+            first = {system: round(run(), 3) for system, run in measures[name].items()}
+            disk_mb = round((disk_bytes(cluster.directory) - before) / 1e6, 1)
+            later = [{system: run() for system, run in measures[name].items()} for _ in range(rounds)]
+            medians = {system: round(median(each[system] for each in later), 3) for system in first}
+            print(json.dumps({"measure": name, "first_s": first, "median_s": medians, "disk_mb": disk_mb}), flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", nargs="+", default=[], metavar="MEASURE")
+    parser.add_argument("--rounds", type=int, default=3)
+    options = parser.parse_args()
+    if Path(sys.prefix).resolve() != VENV.resolve():
+        make = '. "$0"; ensure_venv "$1" peers'
+        subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", VENV], check=True)
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
+        os.execv(VENV / "bin" / "python", [str(VENV / "bin" / "python"), *sys.argv])
+    measure(options.only, options.rounds)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,108 @@
+"""The joblib backend `depalma`: each `Parallel` is one job, each batch of its calls one task."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, Unpack
+
+from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
+
+from depalma.client import specs
+from depalma.client.client import Client, newest_open_client
+from depalma.client.executor import Executor
+from depalma.client.specs import JobOptions
+
+#: Options that nested jobs do not inherit: they name files of this machine, or what a parent keeps while it waits.
+_OUTERMOST_ONLY = frozenset(
+    {"inputs", "stdin", "after", "after_each", "hold", "limits", "gang", "memory", "gpus", "resources", "alternatives"}
+)
+
+
+class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
+    """Runs joblib's calls on the cluster of `client`: by default the newest open one, else the current context.
+
+    The other keywords are the options of a job. Errors: those of wrong options, at once.
+    """
+
+    supports_retrieve_callback = True
+    supports_inner_max_num_threads = True
+
+    def __init__(
+        self,
+        client: Client | None = None,
+        nesting_level: int | None = None,
+        inner_max_num_threads: int | None = None,
+        **options: Unpack[JobOptions],
+    ) -> None:
+        super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
+        specs.fields(options)
+        # Libraries use `Parallel` for small inner loops too: inside a task only those that ask for jobs get them.
+        self.default_n_jobs = 1 if nesting_level else -1
+        self._client = client
+        self._options = options
+        #: By `Parallel`. Several use one backend at a time when they return generators.
+        self._executors: dict[Any, Executor] = {}
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        """Returns how many calls run at once; -1 is as many as the cluster has room for, -2 one less."""
+        if n_jobs == 0:
+            raise ValueError("n_jobs=0 would run nothing: give -1 for the whole cluster, or the most calls at once")
+        n_jobs = n_jobs or self.default_n_jobs
+        if n_jobs > 0:
+            return n_jobs
+        with contextlib.ExitStack() as stack:
+            client = self._client or newest_open_client() or stack.enter_context(Client())
+            slots = sum(host.slots for host in client.hosts() if host.state == "up")
+        # With 1, joblib would run the calls in this process.
+        return max(2, int(slots / self._options.get("cpus", 1)) + 1 + n_jobs)
+
+    def submit(self, func: Callable[[], Any], callback: Any) -> Future[Any]:
+        """Sends one batch."""
+        future: Future[Any]
+        try:
+            future = self._executor_of(callback.parallel).submit(func)
+        except Exception as error:  # joblib also submits from callbacks, where nobody would see it
+            future = Future()
+            future.set_exception(error)
+        future.add_done_callback(callback)
+        return future
+
+    apply_async = submit  # its name before joblib 1.5
+
+    def retrieve_result_callback(self, future: Future[Any]) -> Any:
+        """Returns the results of a batch, or raises what one of its calls raised."""
+        return future.result()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        """Cancels the job of the `Parallel` that has failed or was interrupted."""
+        for parallel in [parallel for parallel in list(self._executors) if parallel._aborting]:
+            self._executors.pop(parallel).shutdown(cancel_futures=True)
+
+    def terminate(self) -> None:
+        """Closes the job of the `Parallel` that is done."""
+        for parallel in [parallel for parallel in list(self._executors) if not parallel._running]:
+            self._executors.pop(parallel).shutdown()
+        self.reset_batch_stats()
+
+    def get_nested_backend(self) -> tuple[DepalmaBackend, None]:
+        """Returns the backend of `Parallel`s inside a task: the cluster that runs it."""
+        options: Any = {name: value for name, value in self._options.items() if name not in _OUTERMOST_ONLY}
+        return DepalmaBackend(None, (self.nesting_level or 0) + 1, self.inner_max_num_threads, **options), None
+
+    def __reduce__(self) -> tuple[Callable[..., DepalmaBackend], tuple[object, ...]]:
+        make = functools.partial(DepalmaBackend, **self._options)
+        return make, (None, self.nesting_level, self.inner_max_num_threads)
+
+    def _executor_of(self, parallel: Any) -> Executor:
+        if parallel not in self._executors:
+            options: JobOptions = {"name": "joblib", **self._options}
+            if parallel.n_jobs != -1:
+                options.setdefault("max_running", self.effective_n_jobs(parallel.n_jobs))
+            if self.inner_max_num_threads:
+                threads = dict.fromkeys(self.MAX_NUM_THREADS_VARS, str(self.inner_max_num_threads))
+                options["env"] = {**threads, **options.get("env", {})}
+            self._executors[parallel] = Executor(self._client or newest_open_client(), **options)
+        return self._executors[parallel]

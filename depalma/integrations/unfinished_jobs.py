@@ -1,0 +1,20 @@
+"""Lists the jobs that have not ended, for plugins that watch them or clean up after them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, get_args
+
+from depalma.model.jobs import FINAL_STATES, TaskState
+
+if TYPE_CHECKING:
+    from depalma.client.client import Client
+
+_STATES = ",".join(state for state in get_args(TaskState) if state not in FINAL_STATES)
+
+
+def unfinished_jobs(client: Client, tag: str | None = None) -> set[int]:
+    """Returns the ids of all such jobs, or of those with a tag."""
+    found: set[int] = set()
+    while page := client.jobs(state=_STATES, tag=tag, limit=1000, before=min(found, default=None)):
+        found.update(job.id for job in page)
+    return found

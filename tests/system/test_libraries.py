@@ -1,0 +1,125 @@
+"""Other libraries on a real cluster: the examples of docs/python/libraries.md, and how the plugins fail."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+
+from depalma import LocalCluster
+from tests.system.calm import START_S, STEADY
+
+PAGE = (Path(__file__).parents[2] / "docs" / "python" / "libraries.md").read_text()
+SNAKEMAKE = ["-m", *re.search(r"^\$ (snakemake .*)", PAGE, re.MULTILINE)[1].split()]
+
+
+def blocks(language):
+    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(masters=1, agents=1, slots=2, settings=STEADY, start_s=START_S) as made:
+        yield made
+
+
+@pytest.fixture
+def python(environment, tmp_path):
+    def run(*arguments, code=0):
+        env = {**environment, "XDG_CACHE_HOME": str(tmp_path / "cache")}
+        done = subprocess.run([sys.executable, *arguments], env=env, cwd=tmp_path, capture_output=True, text=True)
+        assert done.returncode == code, done.stdout + done.stderr
+        return done
+
+    return run
+
+
+@pytest.fixture
+def joblib(client):
+    import joblib
+
+    with joblib.parallel_config(backend="depalma"):
+        yield joblib
+
+
+def test_the_page_prints_what_it_says(python, client, tmp_path):
+    program = "\n".join(blocks("python")[:-1])
+    (tmp_path / "page.py").write_text(program)
+
+    assert python("page.py").stdout.splitlines() == re.findall(r"print\(.*  # (.*)", program)
+    assert [job.state for job in client.jobs(name="powers")] == ["succeeded"] * 3  # two parents took both slots
+
+
+def test_joblib_tasks_have_the_threads_asked_for(joblib, client):
+    with joblib.parallel_config(backend="depalma", client=client, inner_max_num_threads=3):
+        threads = joblib.Parallel(n_jobs=5)([joblib.delayed(os.getenv)("OMP_NUM_THREADS")])
+
+    assert threads == ["3"]
+
+
+def test_joblib_runs_at_most_n_jobs_at_once(joblib, client, wait_until):
+    with joblib.parallel_config(backend="depalma", cpus=0.25, name="bounded"):
+        calls = joblib.Parallel(n_jobs=2, return_as="generator")([joblib.delayed(signal.pause)()] * 3)
+
+    (job,) = wait_until(lambda: client.jobs(name="bounded"), lambda jobs: jobs and jobs[0].tasks.running == 2)
+    wait_until(lambda: str(client.job(job.id).explain()), lambda why: "at most 2" in why)
+    with pytest.warns(UserWarning, match="cancelled"):
+        calls.close()
+
+
+def test_an_error_cancels_its_parallel_and_no_other(joblib, client):
+    other = joblib.Parallel(return_as="generator")(joblib.delayed(abs)(-n) for n in range(50))
+
+    with joblib.Parallel() as parallel:
+        with pytest.raises(ZeroDivisionError):
+            parallel([joblib.delayed(signal.pause)(), joblib.delayed(divmod)(1, 0)])
+        assert parallel([joblib.delayed(abs)(-1)]) == [1]
+
+    assert list(other) == list(range(50))
+    states = [client.job(job.id).wait(60).state for job in client.jobs(limit=3)]
+    assert states.count("succeeded") == 2
+
+
+def test_a_late_argument_that_cannot_be_pickled_is_raised(joblib):
+    with pytest.raises(Exception, match="lock"):
+        joblib.Parallel(batch_size=1)(joblib.delayed(str)(item) for item in [*range(20), threading.Lock()])
+
+
+def test_snakemake_runs_a_rule_and_tells_why_another_failed(python, client, tmp_path):
+    failing = 'rule render:\n    output: "x"\n    shell: "echo no such $((6 * 7)) font >&2; exit 3"\n'
+    (tmp_path / "Snakefile").write_text(blocks("snakemake")[0] + failing)
+
+    done = python(*SNAKEMAKE, "--keep-going", "greet", "render", code=1)
+
+    (job,) = client.jobs(name="greet")
+    (used,) = client.accounting(name="greet")
+    assert (tmp_path / "greeting.txt").read_text() == f"hello from job {job.id}\n"
+    assert (used.cpus, used.memory_bytes) == (2, 10**9)
+    assert "no such 42 font" in done.stderr
+
+
+def test_interrupting_snakemake_cancels_its_jobs(environment, client, tmp_path):
+    (tmp_path / "Snakefile").write_text('rule huge:\n    output: "x"\n    resources: gpu=9\n    shell: "touch x"\n')
+    env = {**environment, "XDG_CACHE_HOME": str(tmp_path / "cache")}
+
+    with subprocess.Popen([sys.executable, *SNAKEMAKE], env=env, cwd=tmp_path, stderr=-1, text=True) as snakemake:
+        try:
+            assert any("of the cluster." in line for line in snakemake.stderr)
+            snakemake.send_signal(signal.SIGINT)
+            snakemake.communicate(timeout=60)
+        finally:
+            snakemake.kill()
+
+    assert [job.state for job in client.jobs(name="huge")] == ["cancelled"]
+
+
+def test_the_fixture_gives_each_test_free_slots(python, tmp_path):
+    greedy = "import depalma\ndef test_greedy(depalma_client):\n    with depalma.Client() as own:\n"
+    greedy += "        assert own.command(['sleep', '1000'], array=2).id == depalma_client.jobs()[0].id\n"
+    (tmp_path / "test_mine.py").write_text(greedy + blocks("python")[-1])
+
+    assert "2 passed" in python("-m", "pytest", "-q", "--basetemp=temporary").stdout
