@@ -101,13 +101,13 @@ def is_ours(process: dict[str, object]) -> bool:
     """Returns whether the process lives and still is the program that cluster.json names."""
     folder = Path("/proc") / str(process["pid"])
     try:
-        words = (folder / "cmdline").read_bytes().split(b"\0")
+        words = (folder / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")  # that of a forked daemon is padded
         state = (folder / "stat").read_text().rpartition(")")[2].split()[0]
     except OSError:
         return False
     argv = [os.fsencode(str(word)) for word in process["argv"]]  # type: ignore[attr-defined]
     # The first word may be a script whose interpreter now stands before it.
-    return state != "Z" and argv[1:] == words[:-1][-len(argv[1:]) :]
+    return state != "Z" and argv[1:] == words[-len(argv[1:]) :]
 
 
 def send(process: dict[str, object], number: signal.Signals) -> bool:

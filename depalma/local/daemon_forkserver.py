@@ -63,7 +63,6 @@ def main() -> None:
     """Serves until the program closes the socket; in a forked process it runs the daemon instead."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     sock = socket.socket(fileno=os.dup(0))
-    sys.path[0] = os.path.abspath(f"{__file__}/../../..")  # instead of this folder
     for name in MODULES:
         importlib.import_module(name)
     gc.collect()

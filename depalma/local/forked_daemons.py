@@ -42,7 +42,7 @@ class DaemonForkServer:
         self._inherited = _read_at_start(environ)
         with far:
             self._popen = subprocess.Popen(
-                [sys.executable, daemon_forkserver.__file__, "." * _COMMAND_LINE_BYTES],
+                [sys.executable, "-P", daemon_forkserver.__file__, "." * _COMMAND_LINE_BYTES],
                 stdin=far.fileno(),
                 cwd="/",
                 env=dict(environ),
