@@ -66,7 +66,7 @@ def test_joblib_runs_at_most_n_jobs_at_once(joblib, client, wait_until):
         calls = joblib.Parallel(n_jobs=2, return_as="generator")([joblib.delayed(signal.pause)()] * 3)
 
     (job,) = wait_until(lambda: client.jobs(name="bounded"), lambda jobs: jobs and jobs[0].tasks.running == 2)
-    wait_until(lambda: str(client.job(job.id).explain()), lambda why: "at most 2" in why)
+    wait_until(lambda: str(client.job(job.id).explain()), lambda why: "2 of its tasks run, its own limit" in why)
     with pytest.warns(UserWarning, match="cancelled"):
         calls.close()
 
@@ -98,7 +98,7 @@ def test_snakemake_runs_a_rule_and_tells_why_another_failed(python, client, tmp_
     (job,) = client.jobs(name="greet")
     (used,) = client.accounting(name="greet")
     assert (tmp_path / "greeting.txt").read_text() == f"hello from job {job.id}\n"
-    assert (used.cpus, used.memory_bytes) == (2, 10**9)
+    assert used.memory_byte_s / used.slot_s == pytest.approx(10**9 / 2, rel=0.01)
     assert "no such 42 font" in done.stderr
 
 
