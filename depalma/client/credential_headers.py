@@ -20,13 +20,14 @@ def logins() -> str:
     names = []
     with contextlib.suppress(ImportError, KeyError, OSError):
         names.append(getpass.getuser())
-    with contextlib.suppress(ImportError):
+    try:
         import pwd
 
-        try:
-            names.append(pwd.getpwuid(os.getuid()).pw_name)
-        except KeyError:
-            names.append(str(os.getuid()))
+        names.append(pwd.getpwuid(os.getuid()).pw_name)
+    except KeyError:
+        names.append(str(os.getuid()))
+    except ImportError:  # Windows
+        names.append(os.environ.get("USERNAME") or os.environ.get("USER", ""))
     return ",".join(quote(name[:200], safe="", errors="replace") for name in dict.fromkeys(names))
 
 

@@ -154,7 +154,7 @@ def dependencies(option: str, given: object) -> Iterator[Dependency]:
 
 def bad_option(name: str, given: object, allowed: str) -> ValueError:
     """Returns the error of an option's value: what was given, and what is allowed."""
-    text = repr(given)
+    text = f"a {type(given).__name__}" if name == "env" else repr(given)  # which may hold secrets
     return ValueError(f"{name}: {text if len(text) <= 80 else text[:77] + '...'} given; allowed: {allowed}")
 
 

@@ -109,7 +109,7 @@ def parse_env(entries: Sequence[str]) -> dict[str, str]:
     for entry in entries:
         name, equals, value = entry.partition("=")
         if not _ENV_NAME.match(name):
-            raise ValueError(f"{entry!r} is not NAME=VALUE (a name has letters, digits and _)")
+            raise ValueError(f"{name + (equals and '=...')!r} is not NAME=VALUE (a name has letters, digits and _)")
         if not equals:
             if name not in os.environ:
                 raise ValueError(f"{name!r} has no value, and is not set in this environment")

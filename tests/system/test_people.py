@@ -172,10 +172,11 @@ def test_revoking_ends_shells_and_streams_also_on_a_master_that_was_away(lab: La
         eve, admin = stack.enter_context(lab.client("eve")), stack.enter_context(lab.client("shared"))
         threads = stack.enter_context(ThreadPoolExecutor(1))
         future = eve.submit(time.sleep, 600)
-        job = wait_until(lambda: admin.jobs(user="eve"), lambda jobs: jobs and jobs[0].state == "running")[0].id
+        job = wait_until(lambda: admin.jobs(user="eve"), lambda jobs: jobs and jobs[0].started_at)[0].id
         stack.callback(admin.job(job).cancel)
         shell = threads.submit(eve.run_in, job, ["sleep", "601"])
-        wait_until(lambda: "sleep 601" in str(admin.get("/v1/ps")))
+        wait_until(lambda: shell.done() or "sleep 601" in str(admin.get("/v1/ps")))
+        assert not shell.done(), shell.result()
         digest = hashlib.sha256(data := bytes(16 << 20)).hexdigest()
         admin._connections.call(Request("PUT", f"/v1/blobs/{digest}", data))
         streams = [

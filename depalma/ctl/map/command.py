@@ -112,7 +112,8 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     waits = failures.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
     tasks = _tasks(ctx, session, words, options)
-    spec = build_spec(tasks.template.argv(), options, default_name=words[0].split()[0])
+    name = words[0].split()[0].partition("=")[0]  # everybody sees names: not the value of `KEY=secret program`
+    spec = build_spec(tasks.template.argv(), options, default_name=name)
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")
     elif options["dry_run"]:

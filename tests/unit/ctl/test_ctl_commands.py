@@ -247,7 +247,7 @@ def test_mistyped_command_gets_a_suggestion(words: list[str], near: str) -> None
         (["wait", "5-4"], "5-4"),
         (["submit", "--array", "5", "--", "true"], "'5' is not an array"),
         (["submit", "--memory", "lots", "--", "true"], "'lots' is not a size"),
-        (["submit", "--env", "1=2", "--", "true"], "'1=2' is not NAME=VALUE"),
+        (["submit", "--env", "1=2", "--", "true"], "'1=...' is not NAME=VALUE"),
         (["submit", "--cpus", "0", "--", "true"], "--cpus"),
         (["submit", "nosuch.sh"], "no such script: nosuch.sh"),
         (["submit", "make", "all"], "depalmactl submit -- make all"),
