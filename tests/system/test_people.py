@@ -19,8 +19,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from depalma import Client, DepalmaError, LocalCluster, Rejected
+from depalma.audit.files import AuditFiles
 from depalma.client.transport import Request
 from depalma.ctl.main import cli
+from depalma.state.audit import AuditEntry
 from tests.compat.releases import released
 from tests.compat.test_mixed_releases import RELEASES
 from tests.system.calm import START_S, STEADY
@@ -211,9 +213,16 @@ def test_the_record_has_the_clients_address_and_outlives_a_masters_files(lab: La
     ]  # fmt: skip
     assert "-of-the-" not in lab.ctl("shared", "audit -o wide").stdout
 
+    # One follower has an entry that is older than the log; the other loses its files, and gets all back.
+    (other,) = {"m1", "m2", "m3"} - {follower, lab.cluster.leader()}
+    lab.cluster.kill(other)
+    AuditFiles(lab.cluster.directory / other / "audit").add([AuditEntry(1, time.time(), "ann", True, *"abcde")])
+    lab.cluster.restart(other)
     lab.cluster.kill(follower)
     shutil.rmtree(lab.cluster.directory / follower / "audit", ignore_errors=True)
     lab.cluster.restart(follower)
-    record = lab.ask("shared", lab.cluster.leader(), "GET /v1/audit")["entries"]
-    wait_until(lambda: lab.ask("shared", follower, "GET /v1/audit?consistency=stale")["entries"], record.__eq__)
-    assert len(record) == len(rows)
+    wanted = [1, *(int(row["index"]) for row in rows)]
+    wait_until(
+        lambda: [entry["index"] for entry in lab.ask("shared", follower, "GET /v1/audit?consistency=stale")["entries"]],
+        lambda found: found == wanted,
+    )
