@@ -4,6 +4,9 @@
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
 
+# The tests start thousands of processes, each of which would compile all that it imports anew.
+unset PYTHONDONTWRITEBYTECODE
+
 say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }
 
@@ -47,7 +50,8 @@ ensure_venv() {
     make_venv "$python" "$folder"
   fi
   say "installing depalma${extras:+ with the extras $extras} into ${folder#"$root"/}"
-  if ! log=$("$folder/bin/python" -m pip install --quiet --disable-pip-version-check --no-input \
+  # Most of what the extras bring is never imported, and compiling it takes longer than installing it.
+  if ! log=$("$folder/bin/python" -m pip install --quiet --disable-pip-version-check --no-input ${extras:+--no-compile} \
     --editable "$root${extras:+[$extras]}" 2>&1 </dev/null); then
     say "$log"
     die "pip could not install depalma (see above); is a package index reachable?"
