@@ -102,13 +102,16 @@ def test_snakemake_runs_a_rule_and_tells_why_another_failed(python, client, tmp_
     assert "no such 42 font" in done.stderr
 
 
-def test_interrupting_snakemake_cancels_its_jobs(environment, client, tmp_path):
+def test_interrupting_snakemake_cancels_its_jobs(environment, client, tmp_path, wait_until):
     (tmp_path / "Snakefile").write_text('rule huge:\n    output: "x"\n    resources: gpu=9\n    shell: "touch x"\n')
     env = {**environment, "XDG_CACHE_HOME": str(tmp_path / "cache")}
 
     with subprocess.Popen([sys.executable, *SNAKEMAKE], env=env, cwd=tmp_path, stderr=-1, text=True) as snakemake:
         try:
             assert any("of the cluster." in line for line in snakemake.stderr)
+            # Snakemake drops a Ctrl-C that comes while it prints; it writes its log file after that.
+            (log,) = tmp_path.glob(".snakemake/log/*")
+            wait_until(lambda: "of the cluster." in log.read_text())
             snakemake.send_signal(signal.SIGINT)
             snakemake.communicate(timeout=60)
         finally:
