@@ -18,6 +18,7 @@ import unicodedata
 import zipfile
 import zlib
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
@@ -215,6 +216,28 @@ def top_level_names(source: Path) -> list[str]:
     with tempfile.TemporaryDirectory(prefix="depalma-archive-") as folder:
         unpack(source, Path(folder) / "files")
         return os.listdir(Path(folder) / "files")
+
+
+def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[tuple[str, int, Iterator[bytes]]]:
+    """Yields path, size and contents of each file; read those before asking for the next. Errors: ArchiveError."""
+    try:
+        packed = io.BytesIO(source) if isinstance(source, bytes) else open(source, "rb")  # noqa: SIM115
+        reader = _Inflater(packed, limits)
+        with packed, tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
+            for count, member in enumerate(tar):
+                if problem := _member_problem(member, limits) or "too many members" * (count >= limits.members):
+                    raise ArchiveError(f"{member.name[:200]!r}: {problem}")
+                if content := tar.extractfile(member):
+                    yield member.name, member.size, _checked(iter(partial(content.read, _CHUNK_BYTES), b""))
+    except (tarfile.TarError, zlib.error, ValueError, OverflowError, RecursionError, LookupError) as error:
+        raise ArchiveError(f"not a sound archive: {error}") from error
+
+
+def _checked(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    try:
+        yield from chunks
+    except (tarfile.TarError, zlib.error) as error:
+        raise ArchiveError(f"not a sound archive: {error}") from error
 
 
 def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:

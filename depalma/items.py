@@ -58,8 +58,8 @@ def check(packed: bytes | memoryview) -> None:
                 raise BadItems(f"offsets of item {position} are damaged: {begin}..{end}")
 
 
-def read(packed: bytes | memoryview, position: int) -> bytes:
-    """Returns item `position`. Errors: IndexError outside the range, BadItems for damaged offsets."""
+def read(packed: bytes | memoryview, position: int, limit_bytes: int = 0) -> bytes:
+    """Returns item `position`, or its start. Errors: IndexError outside the range, BadItems for damaged offsets."""
     if len(packed) < _HEAD.size:
         raise BadItems("packed arguments are shorter than their header")
     _, number = _HEAD.unpack_from(packed)
@@ -71,4 +71,4 @@ def read(packed: bytes | memoryview, position: int) -> bytes:
     begin, end = struct.unpack_from("<2Q", packed, _HEAD.size + _OFFSET.size * position)
     if not begin <= end <= len(packed) - start:
         raise BadItems(f"offsets of item {position} are damaged: {begin}..{end}")
-    return bytes(packed[start + begin : start + end])
+    return bytes(packed[start + begin : start + (min(end, begin + limit_bytes) if limit_bytes else end)])

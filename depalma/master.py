@@ -35,6 +35,7 @@ from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Member, NotLeader, OperatorError, OutcomeUnknown, Removed, Replica, ReplicaSettings
 from depalma.errors import ConfigError, Rejected
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
+from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
 from depalma.leader.known_masters import known_masters, urls
@@ -156,6 +157,10 @@ class Master:
             Disposal().take,
         )
         self._archive_task: asyncio.Task[None] | None = None
+        self.history = ClusterHistory(
+            master_id, directory, config.settings.archive_days, lambda: self.machine.state, self.replica, self.blobs
+        )
+        self._history_task: asyncio.Task[None] | None = None
         self._runner: web.AppRunner | None = None
         self._listener: Listener | None = None
         self._own_config = own
@@ -260,6 +265,8 @@ class Master:
         self._blob_upkeep_task.add_done_callback(self._task_ended)
         self._archive_task = asyncio.create_task(self.archive.run(), name="archive")
         self._archive_task.add_done_callback(self._task_ended)
+        self._history_task = asyncio.create_task(self.history.run(), name="history")
+        self._history_task.add_done_callback(self._task_ended)
         url = self.config.url(self._own_config)
         log.info("master %s serves %s, raft on port %d", self.master_id, url, self._own_config.raft_port)
 
@@ -276,6 +283,8 @@ class Master:
             self._blob_upkeep_task.cancel()
         if self._archive_task is not None:
             self._archive_task.cancel()
+        if self._history_task is not None:
+            self._history_task.cancel()
         self._leader_duties.end()
         self.event_loop_lag.stop()
         if self._listener is not None:
@@ -283,6 +292,7 @@ class Master:
         if self._runner is not None:
             await self._runner.cleanup()
         await self.archive.close()
+        await self.history.close()
         await self.blobs.close()
         await self.replica.stop()
         await self.audit.close()
@@ -306,6 +316,7 @@ class Master:
         self._blob_upkeep.referenced.changed(changes.jobs)
         self.audit.take(changes.audited, restored=changes.restored)
         self.archive.take(changes.forgotten)
+        self.history.changed(changes.jobs)
         self.notifier.publish(_keys(changes))
         if changes.masters:
             self._masters_changed()

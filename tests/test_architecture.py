@@ -23,6 +23,7 @@ PURE = (
     "agent/host/load_history.py", "leader/leases.py", "leader/idle_jobs.py", "leader/code_lag.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
+    "jobarchive/history_recorder.py", "web/patches.py", "web/client_hello.py", "web/views/call_text.py",
 )  # fmt: skip
 #: Third-party package → where it may be imported (prefixes below depalma/).
 HOMES = {
@@ -58,6 +59,7 @@ CLOSED = {
     "jobarchive/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
     "leader/": ("api", "agent", "ctl", "testing", "master"),
     "api/": ("agent", "ctl", "testing", "master"),
+    "web/": ("agent", "client", "ctl", "testing", "master"),
     "testing/": ("ctl",),
 }
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,6 +16,7 @@ from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
+from depalma.model import output_lines
 from depalma.model.protocol import (
     Answer,
     AskLoadHistory,
@@ -27,6 +29,9 @@ from depalma.model.protocol import (
 )
 
 _OUTPUT_BYTES = 1024 * 1024
+#: A search reads pieces that fit the processor's cache, and tells after this time how far it came.
+_SEARCH_BYTES = 120 * 1024
+_SEARCH_S = 0.1
 
 
 class LeaderQueries:
@@ -81,36 +86,68 @@ class LeaderQueries:
         ref = (ask.job, ask.task, ask.attempt)
         runner = self._runner
         slot, worker = runner.command_slot(ref), runner.worker_of(ref)
-        if slot is not None:
+
+        def of_command(answer: Output) -> None:
             self._pings += 1
-            self._unsure[self._pings] = ask, self._read_output(ask, runner.output.live(str(slot), ask.stream))
+            self._unsure[self._pings] = ask, answer
             self._link.send(("ping", self._pings))
             self._link.flush()
-            return
-        if worker is not None:
-            answer = self._read_output(ask, runner.output.live(f"w{worker.number}", ask.stream))
-            runner.read_answers(worker)
-            if runner.worker_of(ref) is worker:
-                self._send(answer)
-                return
-        self._send(self._read_kept(ask))
+
+        def of_worker(answer: Output) -> None:
+            if worker is not None and runner.worker_of(ref) is worker:
+                runner.read_answers(worker)
+            self._send_if(runner.worker_of(ref) is worker, ask, answer)
+
+        if slot is not None:
+            self._read(ask, runner.output.live(str(slot), ask.stream), of_command)
+        elif worker is not None:
+            self._read(ask, runner.output.live(f"w{worker.number}", ask.stream), of_worker)
+        else:
+            self._send_kept(ask)
 
     def confirm(self, ping: int) -> None:
         """Takes the answer to a ping: the monitor has told all ends that there were before it."""
         if ping in self._unsure:
             ask, answer = self._unsure.pop(ping)
-            runs = self._runner.command_slot((ask.job, ask.task, ask.attempt)) is not None
-            self._send(answer if runs else self._read_kept(ask))
+            self._send_if(self._runner.command_slot((ask.job, ask.task, ask.attempt)) is not None, ask, answer)
 
-    def _read_kept(self, ask: AskOutput) -> Output:
+    def _send_if(self, still_runs: bool, ask: AskOutput, answer: Output) -> None:
+        if still_runs:
+            self._send(answer)
+        else:
+            self._send_kept(ask)
+
+    def _send_kept(self, ask: AskOutput) -> None:
         output = self._runner.output
-        answer = self._read_output(ask, output.final(ask.job, ask.task, ask.attempt, ask.stream))
-        gone = output.gone.get(ask.job) if answer.ended and not answer.size_bytes else None
-        return msgspec.structs.replace(answer, error=f"it is no longer kept: {gone}") if gone else answer
 
-    def _read_output(self, ask: AskOutput, path: Path) -> Output:
-        try:
-            data, size = read_slice(path, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
-        except OSError as error:
-            return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")
-        return Output(ask.request, data, size, ended=(ask.job, ask.task, ask.attempt) not in self._core.attempts)
+        def send(answer: Output) -> None:
+            gone = output.gone.get(ask.job) if answer.ended and not answer.size_bytes else None
+            self._send(msgspec.structs.replace(answer, error=f"it is no longer kept: {gone}") if gone else answer)
+
+        self._read(ask, output.final(ask.job, ask.task, ask.attempt, ask.stream), send)
+
+    def _read(self, ask: AskOutput, path: Path, then: Callable[[Output], None]) -> None:
+        ended = (ask.job, ask.task, ask.attempt) not in self._core.attempts
+        if ask.search is None:
+            then(_read_output(ask, path, ended))
+        else:
+            searching = asyncio.get_running_loop().run_in_executor(self._thread, _read_output, ask, path, ended)
+            searching.add_done_callback(lambda done: then(done.result()))
+
+
+def _read_output(ask: AskOutput, path: Path, ended: bool) -> Output:
+    offset, deadline = max(0, ask.offset), time.monotonic() + _SEARCH_S
+    try:
+        if ask.search is None:
+            return Output(ask.request, *read_slice(path, offset, min(max(0, ask.limit_bytes), _OUTPUT_BYTES)), ended)
+        text, case, most = ask.search
+        hits: list[tuple[int, str]] = []
+        while True:
+            data, size = read_slice(path, offset, _SEARCH_BYTES)
+            last = len(data) < _SEARCH_BYTES
+            found, offset = output_lines.search(data, offset, (text, case, most - len(hits)), last=last)
+            hits += found
+            if last or len(hits) >= most or time.monotonic() > deadline:
+                return Output(ask.request, b"", size, ended, hits=tuple(hits), searched_to=offset)
+    except OSError as error:
+        return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")

@@ -65,6 +65,8 @@ from depalma.consensus import (
 )
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
+from depalma.web import origins
+from depalma.web import routes as page
 
 log = logging.getLogger(__name__)
 
@@ -95,6 +97,7 @@ ROUTES: tuple[Route, ...] = (
     *agents.ROUTES,
     *openapi.ROUTES,
     *metrics.ROUTES,
+    *page.ROUTES,
 )
 _CONSISTENCY = ("linearizable", "stale")
 API: web.AppKey[Api] = web.AppKey("api", Api)
@@ -120,13 +123,15 @@ def make_app(services: Services) -> web.Application:
         },
     )
     app[API] = api
+    page.install(app, api, _problem)
     own_heads = {route.path for route in ROUTES if route.method == "HEAD"}
     for route in ROUTES:
         handler = partial(route.handler, api)
         api.routes_by_handler[handler] = route
-        app.router.add_route(route.method, route.path, handler, expect_handler=partial(_expect, api, route))
+        path = route.path.replace("}", ":.*}") if route.catch_all else route.path
+        app.router.add_route(route.method, path, handler, expect_handler=partial(_expect, api, route))
         if route.method == "GET" and route.path not in own_heads:
-            app.router.add_route("HEAD", route.path, handler)
+            app.router.add_route("HEAD", path, handler)
     app.on_response_prepare.append(partial(_add_headers, api))
 
     async def stop(_: web.Application) -> None:
@@ -158,6 +163,8 @@ def _guard(api: Api) -> Middleware:
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         route = api.routes_by_handler.get(handler)
         try:
+            if "Origin" in request.headers and (preflight := origins.check(api, request)) is not None:
+                return preflight
             if route is None:
                 response = await handler(request)  # aiohttp's own, which raises: there is no such path or method
             else:
@@ -199,7 +206,7 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
     # A write is not cut off, which would leave its outcome unknown: its token is checked again when it is proposed.
     await api.access.admit(request, route.right, watch=route.mode is not Mode.WRITE)
     stale = False
-    if request.query_string:
+    if request.query_string and not route.catch_all:
         check_query(request, route.query)
         stale = query_choice(request, "consistency", _CONSISTENCY) == "stale"
     if not (route.mode is Mode.LOCAL or stale or api.leads):
@@ -287,3 +294,5 @@ async def _add_headers(api: Api, request: web.Request, response: web.StreamRespo
     headers.setdefault("Cache-Control", "no-store")
     headers["X-Content-Type-Options"] = "nosniff"
     headers["Server"] = "depalma"
+    if "Origin" in request.headers:
+        origins.add_headers(api, request, response)

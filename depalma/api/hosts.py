@@ -141,7 +141,8 @@ async def processes(api: Api, request: web.Request) -> web.StreamResponse:
     job = find_job(api, text).id if text is not None else None
     if job is not None:
         check_job(api.caller, Right.OUTPUT, api.state.jobs[job])
-    found, missing = await api.services.sessions.queries.processes(job, ASK_S)
+    host = find_host(api, request.query["host"]).name if "host" in request.query else ""
+    found, missing = await api.services.sessions.queries.processes(job, ASK_S, host)
     return api.reply(request, Processes(tuple(found), tuple(missing)))
 
 
@@ -298,7 +299,8 @@ ROUTES = (
     Route("GET", "/v1/load", Right.VIEW, load, Mode.READ, "Show the load of hosts, now or also of the last minutes",
           query=READ_QUERY | {"host", "history"}, returns=LoadList),
     Route("GET", "/v1/ps", Right.OUTPUT, processes, Mode.READ,
-          "Show the processes of tasks, as their hosts report them", query=READ_QUERY | {"job"}, returns=Processes),
+          "Show the processes of tasks, as their hosts report them", query=READ_QUERY | {"job", "host"},
+          returns=Processes),
     Route("POST", "/v1/hosts", Right.ADMIN, add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView, status=201),
     Route("PATCH", "/v1/hosts/{host}", Right.ADMIN, change, Mode.WRITE,
           "Change groups, labels, priority, slots, GPUs or the person of a host", body=_CHANGE, returns=HostView),

@@ -19,6 +19,7 @@ from depalma.api.connection import HttpServerConnections
 from depalma.errors import ConfigError
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint
+from depalma.web.client_hello import HELLO_BYTES, is_of_browser
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +54,11 @@ class ServerKeys:
         self._files = files
         self._trust = trust
         self._seen = self._look()
-        self.context = self._read()
+        self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
+
+    def context_for(self, hello: bytes) -> ssl.SSLContext:
+        """Returns the context for a client. A browser that is asked for a certificate makes its user choose one."""
+        return self._for_browsers if is_of_browser(hello) else self.context
 
     async def watch(self) -> None:
         """Reloads the files whenever they change, until cancelled. Files that cannot be used are logged and ignored."""
@@ -69,19 +74,19 @@ class ServerKeys:
         seen = self._look()
         if seen != self._seen:
             self._seen = seen
-            self.context = self._read()
+            self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
 
     def _look(self) -> object:
         return [fingerprint(file) for file in (self._files.member, self._files.hosts, self._files.authority)]
 
-    def _read(self) -> ssl.SSLContext:
+    def _read(self, *, asks_for_certificate: bool = True) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         context.num_tickets = 0  # a resumed session would be accepted without checking its certificate
         hosts = self._files.hosts
         try:
-            if hosts is not None and hosts.exists():
+            if asks_for_certificate and hosts is not None and hosts.exists():
                 context.load_verify_locations(cafile=hosts)
                 context.verify_mode = ssl.CERT_OPTIONAL  # clients need none, but a wrong one is refused
             context.load_cert_chain(self._files.member)
@@ -188,7 +193,7 @@ class Listener:
         try:
             try:
                 async with asyncio.timeout(HANDSHAKE_S):
-                    first = await _first_byte(connection)
+                    first = await _first_bytes(connection)
             except TimeoutError:
                 self._refuse("timeout", address, f"it sent nothing for {HANDSHAKE_S:g} s")
                 return
@@ -200,7 +205,7 @@ class Listener:
                 await _answer_plain(connection)
                 return
             passed = True
-            await self._hand_over(connection, self._keys.context if tls and self._keys else None)
+            await self._hand_over(connection, self._keys.context_for(first) if tls and self._keys else None)
         except ConnectionAbortedError:
             self._refuse("timeout", address, f"no handshake in {HANDSHAKE_S:g} s")
         except ConnectionError as error:
@@ -244,12 +249,12 @@ def _bind(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
     return made
 
 
-async def _first_byte(connection: socket.socket) -> bytes:
-    """Returns the first byte without consuming it; empty if the other side closed the connection."""
+async def _first_bytes(connection: socket.socket) -> bytes:
+    """Returns the first bytes without consuming them; empty if the other side closed the connection."""
     loop = asyncio.get_running_loop()
     while True:
         try:
-            return connection.recv(1, socket.MSG_PEEK)
+            return connection.recv(HELLO_BYTES, socket.MSG_PEEK)
         except (BlockingIOError, InterruptedError):
             readable = loop.create_future()
             loop.add_reader(connection, _set, readable)

@@ -16,6 +16,7 @@ from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.tasks import find_task, no_logs
 from depalma.blobs.service import UnknownBlob
 from depalma.model import FINAL_STATES, TaskView
+from depalma.model.output_lines import Search
 from depalma.model.output_tail import AttemptTail, OutputTail, unpack
 from depalma.state.queries.views import task_view
 
@@ -35,6 +36,9 @@ class OutputPiece(NamedTuple):
     offset: int  #: of the first byte; beyond the requested one if earlier output is not kept
     kept: bool = False  #: it comes from the masters, as the host cannot be reached
     note: str = ""  #: what is missing, and why
+    size_bytes: int = 0  #: of the whole output so far
+    complete: bool = False  #: the attempt writes no more
+    found: tuple[list[tuple[int, str]], int] | None = None  #: instead of data, if the host searched: lines, next offset
 
 
 async def logs(api: Api, request: web.Request) -> web.StreamResponse:
@@ -44,7 +48,7 @@ async def logs(api: Api, request: web.Request) -> web.StreamResponse:
     number = query_integer(request, "attempt", 0)
     offset = query_integer(request, "offset", 0)
     limit = query_integer(request, "limit", MAX_LOG_BYTES, least=1, most=MAX_LOG_BYTES)
-    reader = _Reader(api, job.id, index, number, stream)
+    reader = OutputReader(api, job.id, index, number, stream)
     piece = await reader.read(offset, limit, query_wait_s(request))
     headers = {
         "Content-Type": "application/octet-stream",
@@ -60,7 +64,7 @@ async def logs(api: Api, request: web.Request) -> web.StreamResponse:
     return web.Response(body=piece.data, headers=headers)
 
 
-class _Reader:
+class OutputReader:
     """One request for output: finds the attempt and asks its host until there is something to return."""
 
     def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str) -> None:
@@ -71,7 +75,7 @@ class _Reader:
         self._requested = attempt  #: 0: the last one
         self.attempt = attempt
 
-    async def read(self, offset: int, limit: int, wait_s: float) -> OutputPiece:
+    async def read(self, offset: int, limit: int, wait_s: float, search: Search | None = None) -> OutputPiece:
         """Returns the next output. Errors: Problem log_unavailable, unknown_task, no_leader."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
@@ -82,10 +86,10 @@ class _Reader:
             host = _host_of(view, self.attempt)
             if not host:
                 if view.state in FINAL_STATES:
-                    return OutputPiece(b"", True, offset)  # it never ran and never will
+                    return OutputPiece(b"", True, offset, complete=True)  # it never ran and never will
             else:
-                piece = await self._piece(host, offset, limit)
-                if piece.data or piece.ended:
+                piece = await self._piece(host, offset, limit, search)
+                if piece.data or piece.ended or not wait_s:
                     return piece
             left_s = deadline - loop.time()
             if left_s <= 0:
@@ -116,17 +120,18 @@ class _Reader:
     def _where(self) -> str:
         return f"{self._stream} of task {self._job}.{self._index}, attempt {self.attempt}"
 
-    async def _piece(self, host: str, offset: int, limit: int) -> OutputPiece:
+    async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
         """Asks the host; if it cannot answer and the attempt has ended, returns what the masters keep."""
         ref = (self._job, self._index, self.attempt)
         known = self._api.state.hosts.get(host)
         here = known is not None and known.state not in ("lost", "down")
         patient = here and self._is_over()  # the host has all of the output, and may just be reconnecting
         ask = self._api.services.sessions.queries.output
-        output = await ask(host, ref, self._stream, offset, limit, ASK_S, patient=patient)
+        output = await ask(host, ref, self._stream, offset, limit, ASK_S, patient=patient, search=search)
         if output is not None and not output.error:
             ended = output.ended and offset + len(output.data) >= output.size_bytes
-            return OutputPiece(output.data, ended, offset)
+            found = None if output.hits is None else (list(output.hits), output.searched_to)
+            return OutputPiece(output.data, ended, offset, False, "", output.size_bytes, output.ended, found)
         if output is not None:
             problem, there = f"host {host} says: {output.error}", f"host {host} says: {output.error}"
         else:
@@ -150,7 +155,7 @@ class _Reader:
             raise Problem("log_unavailable", f"{self._where}: {problem}, {text}")
         if found is None:
             return OutputPiece(
-                b"", True, offset, True, f"{self._where}: {problem}, and the masters have none of its output"
+                b"", True, offset, True, f"{self._where}: {problem}, and the masters have none of its output", 0, True
             )
         if found.lost:
             raise Problem("log_unavailable", f"{self._where}: {problem}, and its tail was not saved: {found.lost}")
@@ -161,7 +166,7 @@ class _Reader:
         if start > offset:
             whole = begin + len(data)
             note = f"{self._where}: only the last {len(data)} of {whole} bytes are kept: {problem}"
-        return OutputPiece(some, start + len(some) == begin + len(data), start, True, note)
+        return OutputPiece(some, start + len(some) == begin + len(data), start, True, note, begin + len(data), True)
 
     async def _tail(self, found: OutputTail) -> AttemptTail:
         try:

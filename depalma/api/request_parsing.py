@@ -247,9 +247,9 @@ def plain_key(request: web.Request) -> str:
     return key
 
 
-def idempotency_key(request: web.Request) -> str:
+def idempotency_key(request: web.Request, key: str = "") -> str:
     """Returns the request id of a write: whose it is, its key, and the version known when it was first sent."""
-    key, seen = CALLER.get().scoped(plain_key(request)), request.headers.get("Depalma-Seen")
+    key, seen = CALLER.get().scoped(key or plain_key(request)), request.headers.get("Depalma-Seen")
     if seen is None:
         return key
     if not (seen.isascii() and seen.isdigit() and len(seen) <= _MOST_DIGITS):

@@ -10,6 +10,7 @@ from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Replica
 from depalma.jobarchive.archive import JobArchive
+from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import ChangeNotifier
 from depalma.leader.rates import Rates
@@ -31,6 +32,7 @@ class Services(Protocol):
     audit: AuditArchive  #: this master's own
     blobs: BlobService
     archive: JobArchive  #: this master's own
+    history: ClusterHistory
     notifier: ChangeNotifier
     rates: Rates
     event_loop_lag: EventLoopLag

@@ -341,9 +341,9 @@ class BlobService:
         self._cache_bytes -= len(data or b"")
         self._mapped.pop(digest, None)
 
-    async def item(self, digest: str, position: int) -> bytes:
+    async def item(self, digest: str, position: int, limit_bytes: int = 0) -> bytes:
         """Returns item `position` of a blob of packed items. Errors: UnknownBlob, items.BadItems, IndexError."""
-        return items.read(await self._map(digest), position)
+        return items.read(await self._map(digest), position, limit_bytes)
 
     async def items_count(self, digest: str) -> int:
         """Returns how many items a blob of packed items has. Errors: UnknownBlob, items.BadItems."""

@@ -204,6 +204,11 @@ class Core:
             raise NotLeader(self.engine.leader_id)
         self._reads.ask(callback)
 
+    @property
+    def newest_snapshot(self) -> Snapshot | None:
+        """The newest durable snapshot."""
+        return self._store.newest
+
     def snapshot(self, callback: Callback) -> None:
         """Call back with a durable Snapshot of everything applied until now, or more.
 

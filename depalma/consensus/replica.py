@@ -202,6 +202,12 @@ class Replica:
         """Number of the last command that this replica has applied."""
         return self._core.applied_index
 
+    @property
+    def newest_snapshot(self) -> tuple[int, int] | None:
+        """Number of the last command in the newest snapshot, and its size in bytes."""
+        snapshot = self._core.newest_snapshot
+        return None if snapshot is None else (snapshot.sequence, snapshot.size_bytes)
+
     def add_leadership_listener(self, f: Callable[[bool, int], None]) -> None:
         """Call `f(is_leader, term)` on the loop whenever `is_leader` changes."""
         self._leadership_listeners.append(f)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.ctl import failures
+from depalma.ctl.code_diff import code_diff
 from depalma.ctl.command import SubGroup
 from depalma.ctl.job_options import login_name
 from depalma.ctl.option_values import DURATION, Whole
@@ -229,6 +230,9 @@ def _progress(session: CliSession) -> CodeProgress | None:
     from depalma.ctl.progress import CodeProgress
 
     return CodeProgress(color=session.color)
+
+
+code.add_command(code_diff)
 
 
 @code.command("ls", examples=("depalmactl code ls", "depalmactl code ls -o json"))

@@ -9,6 +9,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup, command
+from depalma.ctl.host_tasks import host_tasks
 from depalma.ctl.load import percent
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.session import CliSession
@@ -72,6 +73,9 @@ def host() -> None:
 def host_ls(session: CliSession) -> None:
     """List the hosts: state, slots in use, measured load, code index."""
     show_rows(session, session.get("/v1/hosts")["hosts"], _HOST_COLUMNS, key="name")
+
+
+host.add_command(host_tasks)
 
 
 @host.command("show", examples=("depalmactl host show h1", "depalmactl host show h1 -o yaml"))

@@ -47,7 +47,7 @@ def running_time(job: Row, now: float | None = None) -> str:
     return duration(end - job["started_at"])
 
 
-_JOB_COLUMNS = (
+JOB_COLUMNS = (
     Column("ID", lambda job: job["id"], right=True),
     Column("STATE", lambda job: job["state"]),
     Column("NAME", lambda job: job["name"], cut=True),
@@ -120,7 +120,7 @@ def jobs(session: CliSession, /, watch: bool, everything: bool, limit: int | Non
             _print_change(session, row)
         return
     rows, more, notes = _fetch(session, filters, limit)
-    show_rows(session, rows, _JOB_COLUMNS, key="id")
+    show_rows(session, rows, JOB_COLUMNS, key="id")
     if more:
         session.narrate(f"there are more than {limit}; see --limit")
     elif not rows and not session.structured and session.output != "name":

@@ -147,7 +147,7 @@ class CliSession:
         now = time.monotonic()
         if not self._patient:
             left_s = self.timeout_s - (now - started)
-            return left_s if any(_listens(url) for url in self.connection.masters) else 0.0
+            return left_s if any(listens(url) for url in self.connection.masters) else 0.0
         left_s = max(PATIENCE_S, self.timeout_s) if self._patient_until is None else self._patient_until - now
         if left_s > 0 and not self._without:
             self._without = True
@@ -198,7 +198,8 @@ def _with_advice(error: NoLeader) -> NoLeader:
     return NoLeader(f"{error}; see: depalmactl doctor")
 
 
-def _listens(url: str) -> bool:
+def listens(url: str) -> bool:
+    """Returns whether a master accepts connections."""
     parts = urlsplit(url)
     try:
         port = parts.port or (443 if parts.scheme == "https" else 80)

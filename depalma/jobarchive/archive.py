@@ -23,6 +23,7 @@ from depalma.jobarchive import record as records
 from depalma.jobarchive.database import Database, Dropped
 from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.gaps import Gaps
+from depalma.jobarchive.matches import ArchivedMatches, archived_matches
 from depalma.jobarchive.peers import BYTES_AT_ONCE, RECORDS_AT_ONCE, Peers
 from depalma.jobarchive.ranges import Range, count, shown
 from depalma.jobarchive.record import BadRecord, RawRecord, Record, parts
@@ -31,6 +32,7 @@ from depalma.model import JobView
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
+from depalma.state.queries.job_matches import JobSearch
 
 __all__ = ["ArchiveLimits", "ArchivePaused", "JobArchive", "JobQuery"]
 
@@ -92,7 +94,7 @@ class JobArchive:
         self._peers = peers
         self._dispose = dispose
         self._wall = wall
-        self._file = ArchiveFile(folder, on_new=self._suspect, reserve_bytes=reserve_bytes)
+        self._file = ArchiveFile(folder, Database, on_new=self._suspect, reserve_bytes=reserve_bytes)
         self._gaps = Gaps(self._file, peers, state)
         self._forgotten: list[Job] = []
         self._wake = asyncio.Event()
@@ -302,6 +304,27 @@ class JobArchive:
     async def uses(self, wanted: JobQuery, before: int, limit: int) -> tuple[list[JobUse], int]:
         """Returns accounting rows, in the same way as `views`. Errors: ArchivePaused."""
         return await self._search(wanted, before, limit, records.use)
+
+    async def matches(self, wanted: JobSearch) -> ArchivedMatches:
+        """Returns the jobs that match a search and are not in the state. Errors: ArchivePaused."""
+        if not self.enabled or self._is_empty():
+            return ArchivedMatches()
+        await self._settle()
+        return await self._file.read(partial(archived_matches, wanted, set(self._state().jobs)))
+
+    async def views_of(self, jobs: Sequence[int]) -> list[JobView]:
+        """Returns those of the jobs that are here. Errors: ArchivePaused."""
+        if not jobs:
+            return []
+        return await self._file.read(lambda database: list(_shown(database.heads(jobs), records.view, {})))
+
+    async def unfinished_at(self, at: float, limit: int) -> list[Job]:
+        """Returns up to `limit` jobs that may have had a task running at a moment. Errors: ArchivePaused."""
+        if not self.enabled or self._is_empty():
+            return []
+        await self._settle()
+        ids = await self._file.read(lambda database: database.unfinished_at(at, limit))
+        return [job for each in ids if (job := await self.job(each)) is not None]
 
     async def _search(
         self, wanted: JobQuery, before: int, limit: int, show: Callable[[Record], T]

@@ -68,8 +68,13 @@ def is_damage(error: BaseException) -> bool:
     return isinstance(error, sqlite3.DatabaseError) and name.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB"))
 
 
-class Database:
-    """One connection to the archive's file. Errors of every method: sqlite3.Error."""
+class Connection:
+    """One connection to a file in a master's folder. Errors of every method: sqlite3.Error."""
+
+    FILE: str
+    WHAT: str  #: for messages
+    TABLES: str
+    SYNCHRONOUS = "FULL"
 
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
         """Errors: NewerFormat, sqlite3.Error."""
@@ -93,11 +98,11 @@ class Database:
         if version == 0:
             run("PRAGMA auto_vacuum = INCREMENTAL")
         run("PRAGMA journal_mode = WAL")
-        run("PRAGMA synchronous = FULL")
+        run(f"PRAGMA synchronous = {self.SYNCHRONOUS}")
         run("PRAGMA journal_size_limit = 16777216")
         if version == 0:
             # In one transaction: a partly created file must not be taken for a complete one.
-            self._db.executescript(f"BEGIN; {_TABLES} PRAGMA user_version = {FORMAT}; COMMIT;")
+            self._db.executescript(f"BEGIN; {self.TABLES} PRAGMA user_version = {FORMAT}; COMMIT;")
 
     def close(self) -> None:
         """Closes the connection."""
@@ -113,6 +118,21 @@ class Database:
             if self._db.in_transaction:
                 self._db.execute("ROLLBACK")
             raise
+
+    def used_bytes(self) -> int:
+        """Returns the size of the file without its free pages."""
+        pages, free, size = (
+            self._db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("page_count", "freelist_count", "page_size")
+        )
+        return int((pages - free) * size)
+
+
+class Database(Connection):
+    """One connection to the archive's file."""
+
+    FILE = "jobs.sqlite"
+    WHAT = "archive of finished jobs"
+    TABLES = _TABLES
 
     # ------------------------------------------------------------ writing
 
@@ -183,13 +203,6 @@ class Database:
         """Returns the number of jobs; scans an index."""
         return int(self._db.execute("SELECT count(*) FROM jobs").fetchone()[0])
 
-    def used_bytes(self) -> int:
-        """Returns the size of the file without its free pages."""
-        pages, free, size = (
-            self._db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("page_count", "freelist_count", "page_size")
-        )
-        return int((pages - free) * size)
-
     def ended(self, jobs: Sequence[int]) -> dict[int, float]:
         """Returns job → end time, for those of the jobs that are in the file."""
         found: dict[int, float] = {}
@@ -235,7 +248,7 @@ class Database:
         """
         sql, values, low = self._query(wanted, before)
         ids = [row[0] for row in self._db.execute(f"{sql} DESC LIMIT ?", (*values, limit))]
-        return Page(self._heads(ids), ids[-1] if len(ids) == limit else low if low > 1 else 0)
+        return Page(self.heads(ids), ids[-1] if len(ids) == limit else low if low > 1 else 0)
 
     def _query(self, wanted: JobQuery, before: int) -> tuple[str, list[object], int]:
         """Returns the SQL query, its values, and the lowest id that it covers."""
@@ -269,7 +282,24 @@ class Database:
         counted = f"SELECT count(*) FROM (SELECT 1 FROM {table} WHERE {sql} LIMIT {FEW + 1})"
         return int(self._db.execute(counted, values).fetchone()[0]) <= FEW
 
-    def _heads(self, ids: Sequence[int]) -> list[Record]:
+    def unfinished_at(self, at: float, limit: int) -> list[int]:
+        """Returns jobs that may have had a task running at a moment; `started` is of the first that was reported."""
+        sql = """
+            SELECT id FROM jobs WHERE finished >= :at AND submitted <= :at
+            AND (started <= :at OR (tasks > 1 AND started IS NOT NULL)) ORDER BY started LIMIT :limit
+        """
+        return [job for (job,) in self._db.execute(sql, {"at": at, "limit": limit})]
+
+    def submitted(self, since: float, until: float, user: str, tag: str, limit: int) -> Iterator[Record]:
+        """Yields the newest jobs of a period, without details; of a user and with a tag, unless those are empty."""
+        where = "submitted >= :since AND submitted < :until" + " AND user = :user" * bool(user)
+        where += " AND id IN (SELECT job FROM tags WHERE tag = :tag)" * bool(tag)
+        sql = f"SELECT {_COLUMNS} FROM jobs JOIN records USING (id) WHERE {where} ORDER BY jobs.id DESC LIMIT :limit"
+        values = {"since": since, "until": until, "user": user, "tag": tag, "limit": limit}
+        return (_record(row, (), b"") for row in self._db.execute(sql, values))
+
+    def heads(self, ids: Sequence[int]) -> list[Record]:
+        """Returns those of the jobs that are here, without their details."""
         sql = f"SELECT {_COLUMNS} FROM jobs JOIN records USING (id) WHERE id = ?"
         return [_record(row, (), b"") for job in ids for row in self._db.execute(sql, (job,))]
 

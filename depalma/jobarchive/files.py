@@ -1,4 +1,4 @@
-"""The archive's file: one connection for writing and one for reading, each with its own thread.
+"""The file of the archive, or of the history: a connection for writing and one for reading, each with its thread.
 
 Errors of the file never stop the master: a damaged file is set aside and replaced by a new one, and a full disk, or one
 that is nearly full, pauses the archive. Both are logged and reported in `problem`.
@@ -14,15 +14,16 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 from depalma.errors import DepalmaError
-from depalma.jobarchive.database import Database, NewerFormat, is_damage
+from depalma.jobarchive.database import Connection, Database, NewerFormat, is_damage
 
 T = TypeVar("T")
+C = TypeVar("C", bound=Connection)
 log = logging.getLogger(__name__)
 
-FILE = "jobs.sqlite"
+FILE = Database.FILE
 #: Disk space that the archive leaves free for the Raft log: a master that cannot write its log stops.
 RESERVE_BYTES = 256 * 1024 * 1024
 #: A file that could not be used is tried again after this long.
@@ -34,30 +35,33 @@ class ArchivePaused(DepalmaError):
     """The archive cannot be used at the moment; the message says why. Nothing was written."""
 
 
-class ArchiveFile:
+class ArchiveFile(Generic[C]):
     """The file with its connections, opened at the first use. `on_new` is called when a damaged file was replaced."""
 
-    def __init__(self, folder: Path, *, on_new: Callable[[], None], reserve_bytes: int = RESERVE_BYTES) -> None:
-        self.path = folder / FILE
+    def __init__(
+        self, folder: Path, kind: type[C], *, on_new: Callable[[], None], reserve_bytes: int = RESERVE_BYTES
+    ) -> None:
+        self.path = folder / kind.FILE
+        self._kind = kind
         self.problem = ""  #: why it is paused, or empty
         self._reserve_bytes = reserve_bytes
         self._on_new = on_new
         self._writing = ThreadPoolExecutor(1, "archive-writes")
         self._reading = ThreadPoolExecutor(1, "archive-reads")
-        self._writer: Database | None = None
-        self._reader: Database | None = None
+        self._writer: C | None = None
+        self._reader: C | None = None
         self._opening = asyncio.Lock()
         self._retry_at = self._aside_until = 0.0
 
-    async def write(self, work: Callable[[Database], T]) -> T:
+    async def write(self, work: Callable[[C], T]) -> T:
         """Runs `work` with the connection for writing, and returns its result. Errors: ArchivePaused."""
         return await self._use(self._writing, lambda: self._writer, work, check_room=True)
 
-    async def tidy(self, work: Callable[[Database], T]) -> T:
+    async def tidy(self, work: Callable[[C], T]) -> T:
         """Like `write`, for work that needs no disk space, such as deleting."""
         return await self._use(self._writing, lambda: self._writer, work, check_room=False)
 
-    async def read(self, work: Callable[[Database], T]) -> T:
+    async def read(self, work: Callable[[C], T]) -> T:
         """Runs `work` with the connection for reading, and returns its result. Errors: ArchivePaused."""
         return await self._use(self._reading, lambda: self._reader, work, check_room=False)
 
@@ -75,8 +79,8 @@ class ArchiveFile:
     async def _use(
         self,
         executor: ThreadPoolExecutor,
-        connection: Callable[[], Database | None],
-        work: Callable[[Database], T],
+        connection: Callable[[], C | None],
+        work: Callable[[C], T],
         *,
         check_room: bool,
     ) -> T:
@@ -96,7 +100,7 @@ class ArchiveFile:
         except (sqlite3.Error, OSError) as error:
             raise await self._failed(error) from error
         if check_room and self.problem:
-            log.info("the archive of finished jobs works again")
+            log.info("the %s works again", self._kind.WHAT)
             self.problem = ""
         return done
 
@@ -125,10 +129,10 @@ class ArchiveFile:
     # Set in the threads themselves: the waiting task may have been cancelled, and `close` needs the connections.
 
     def _open_writer(self) -> None:
-        self._writer = Database(self.path)
+        self._writer = self._kind(self.path)
 
     def _open_reader(self) -> None:
-        self._reader = Database(self.path, read_only=True)
+        self._reader = self._kind(self.path, read_only=True)
 
     async def _failed(self, error: sqlite3.Error | OSError) -> ArchivePaused:
         """Handles an error of the file; returns the exception to raise."""
@@ -142,7 +146,7 @@ class ArchiveFile:
 
     def _pause(self, error: Exception) -> ArchivePaused:
         self._retry_at = time.monotonic() + RETRY_S
-        problem = f"the archive of finished jobs is paused: {self.path}: {error}"
+        problem = f"the {self._kind.WHAT} is paused: {self.path}: {error}"
         if problem != self.problem:
             log.error("%s; nothing else is affected", problem)
         self.problem = problem
@@ -152,10 +156,10 @@ class ArchiveFile:
         if time.monotonic() < self._aside_until:  # damaged again so soon: the disk itself is faulty
             raise self._pause(error) from error
         self._aside_until = time.monotonic() + RETRY_S
-        aside = self.path.with_name(FILE + ".damaged")
+        aside = self.path.with_name(self.path.name + ".damaged")
         try:
             for suffix in _SIDE_FILES:
-                self.path.with_name(FILE + suffix).unlink(missing_ok=True)
+                self.path.with_name(self.path.name + suffix).unlink(missing_ok=True)
             os.replace(self.path, aside)
         except OSError as problem:
             raise self._pause(problem) from error

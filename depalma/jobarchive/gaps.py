@@ -25,7 +25,7 @@ _LOOK_AGAIN_S = 3600.0
 class Gaps:
     """The missing jobs of one archive; searched at the start, and whenever jobs may have been missed."""
 
-    def __init__(self, file: ArchiveFile, peers: Peers, state: Callable[[], ClusterState]) -> None:
+    def __init__(self, file: ArchiveFile[Database], peers: Peers, state: Callable[[], ClusterState]) -> None:
         self.missing: list[Range] = []  #: jobs that no reachable master has
         self._file = file
         self._peers = peers

@@ -56,17 +56,18 @@ class Peers(Protocol):
 async def kept_by_peers(peers: Peers, jobs: Sequence[int]) -> Counter[int]:
     """Returns on how many other masters each of the jobs is archived."""
     body = msgspec.msgpack.encode(KeepRequest(tuple(jobs)))
-    answers = await asyncio.gather(*(_ask(peers, peer, KEEP_PATH, body, KeepAnswer) for peer in peers.peers()))
+    answers = await asyncio.gather(*(ask(peers, peer, KEEP_PATH, body, KeepAnswer) for peer in peers.peers()))
     return Counter(job for answer in answers if answer for job in set(answer.kept))
 
 
 async def records_of(peers: Peers, peer: str, ranges: Sequence[Range]) -> list[Record] | None:
     """Returns some of the records that a peer has in these ranges; None if it does not answer."""
     body = msgspec.msgpack.encode(RecordsRequest(tuple(ranges)))
-    return await _ask(peers, peer, RECORDS_PATH, body, list[Record])
+    return await ask(peers, peer, RECORDS_PATH, body, list[Record])
 
 
-async def _ask(peers: Peers, peer: str, path: str, body: bytes, kind: type[T]) -> T | None:
+async def ask(peers: Peers, peer: str, path: str, body: bytes, kind: type[T]) -> T | None:
+    """Returns the decoded response of a peer; None if there is none that can be read."""
     answer = await peers.ask_peer(peer, path, body)
     try:
         return None if answer is None else msgspec.msgpack.decode(answer, type=kind)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
+from depalma.model.output_lines import Search
 from depalma.model.protocol import (
     Answer,
     AskLoadHistory,
@@ -31,9 +32,9 @@ class AgentQueries:
         self._context = context
         self._by_host = by_host
 
-    async def processes(self, job: int | None, timeout_s: float) -> tuple[list[ProcessView], list[str]]:
-        """Returns the tasks' processes on all hosts, and the hosts that may have some and did not answer in time."""
-        names = self._by_host.keys() | self._hosts_with_attempts(job)
+    async def processes(self, job: int | None, timeout_s: float, host: str = "") -> tuple[list[ProcessView], list[str]]:
+        """Returns the tasks' processes on one host or all, and the hosts that may have some and did not answer."""
+        names = {host} if host else self._by_host.keys() | self._hosts_with_attempts(job)
         answers, missing = await self._ask_all(names, lambda number: AskProcesses(number, job), timeout_s)
         found = [view for answer in answers.values() if isinstance(answer, Processes) for view in answer.processes]
         return found, missing
@@ -62,12 +63,13 @@ class AgentQueries:
         timeout_s: float,
         *,
         patient: bool = False,
+        search: Search | None = None,
     ) -> Output | None:
         """Returns a piece of an attempt's output; None if the host does not answer, or is not connected (`patient`:
         waits for its connection)."""
 
         def question(number: int) -> Question:
-            return AskOutput(number, *ref, stream, offset, limit_bytes)
+            return AskOutput(number, *ref, stream, offset, limit_bytes, search)
 
         if patient:
             answer = await self._ask_host(host, question, timeout_s, lambda session: True)

@@ -223,7 +223,7 @@ class Forecaster:
         if known is not None:
             return known
         found = [*before(self._state, job, self._durations, self._now), *self._at_own_limit(job)]
-        work = [QueuedWork(each, tasks, self._durations.of(each)) for each, tasks in found]
+        work = [QueuedWork(each, tasks, self._durations.of(each)) for each, tasks in found if each.id != job.id]
         known = self._known[job.id] = held_apart(self._state, work)
         return known
 

@@ -104,7 +104,7 @@ def check(command: str, shown: list[str], given: list[str]) -> None:
 
 
 def test_the_page_shows_each_route() -> None:
-    text = PAGE.read_text()
+    text = PAGE.read_text() + PAGE.with_name("api-views.md").read_text()
     missing = []
     for route in ROUTES:
         if route.path.startswith("/internal") or route.method == "HEAD":

@@ -178,12 +178,13 @@ def _gang_room(state: ClusterState, job: Job) -> str:
 def _fit(job: Job, host: Host) -> str:
     """Returns what stands between the job and the host, for each of its alternatives."""
     if not job.request.alternatives:
-        return _fit_of(job.request, host)
-    first, *others = (_fit_of(each, host) for each in job.request.variants)
+        return fit_of(job.request, host)
+    first, *others = (fit_of(each, host) for each in job.request.variants)
     return "; ".join([first, *(f"alternative {number}: {words}" for number, words in enumerate(others, 1))])
 
 
-def _fit_of(request: ResourceRequest, host: Host) -> str:
+def fit_of(request: ResourceRequest, host: Host) -> str:
+    """Returns what stands between a task with this request and the host."""
     problem = misfit(request, host, host.slots)
     if problem:
         return problem

@@ -30,6 +30,7 @@ from depalma.consensus import Member, NotLeader, recovery
 from depalma.consensus.snapshot_format import Header
 from depalma.errors import Rejected
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
+from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
 from depalma.leader.host_capacity import HostCapacity
@@ -68,6 +69,7 @@ class LoneReplica:
     commit_index: int = 0
     applied_index: int = 0
     has_joined: bool = True
+    newest_snapshot: tuple[int, int] | None = None
     directory: Path = Path()
     machine: ClusterStateMachine | None = None
     #: what the members were to become, one after the other
@@ -120,6 +122,7 @@ class OneMaster:
         self.audit = AuditArchive(directory / "audit", self.blobs)
         limits = ArchiveLimits(settings.archive_days, settings.archive_bytes)
         self.archive = JobArchive("m1", directory, limits, lambda: self.state, self.blobs, lambda jobs: None)
+        self.history = ClusterHistory("m1", directory, 1, lambda: self.state, self.replica, self.blobs)
         self.clock: Callable[[], float] = time.monotonic
         self.wall: Callable[[], float] = time.time
         self.spent: Callable[[], float] = time.thread_time
@@ -162,6 +165,7 @@ class OneMaster:
         keys: list[Key] = [("job", job) for job in changes.jobs]
         self.audit.take(changes.audited)
         self.archive.take(changes.forgotten)
+        self.history.changed(changes.jobs)
         self.notifier.publish([*keys, *([HOSTS] if changes.hosts else []), *([CODE] if changes.code else [])])
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
@@ -284,6 +288,7 @@ async def bench(tmp_path: Path, settings: Settings, others: tuple[MasterConfig, 
     site.close()
     await runner.cleanup()
     await master.archive.close()
+    await master.history.close()
     await master.audit.close()
     await master.blobs.close()
 

@@ -16,11 +16,13 @@ if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
 
 TOKENS = {"user": "u" * 40, "agent": "a" * 40, "master": master_token(b"r" * 40)}
+#: The files of the page, and its socket, whose first message is the token.
+OF_THE_PAGE = ("/", "/ui", "/ui/{page}", "/v1/watch")
 
 
 def expected_roles(route: Route) -> set[str]:
     """The rule as it is promised, written down a second time."""
-    if route.path in ("/healthz", "/readyz", "/v1/authority", "/v1/join", "/v1/sign-ins/redeem"):
+    if route.path in ("/healthz", "/readyz", "/v1/authority", "/v1/join", "/v1/sign-ins/redeem", *OF_THE_PAGE):
         return {"user", "agent", "master", "wrong", "none"}
     if route.path.startswith("/internal/"):
         return {"master"}
@@ -45,6 +47,7 @@ async def test_each_route_with_each_token(bench: Bench, route: Route) -> None:
         "user": "ann",
         "schedule": "s",
         "visit": "k",
+        "page": "jobs",
     }
     path = route.path.format(**names) if "{" in route.path else route.path
     for role in ("user", "agent", "master", "wrong", "none"):
@@ -178,6 +181,7 @@ def test_routes_that_take_no_token_are_only_the_health_checks_and_joining() -> N
         "/v1/authority",
         "/v1/join",
         "/v1/sign-ins/redeem",
+        *OF_THE_PAGE,
     }
     assert all(
         route.mode is Mode.LOCAL or route.path in ("/v1/join", "/v1/sign-ins/redeem")

@@ -24,7 +24,7 @@ PLACES = {
     "webhook": "w", "schedule": "s", "kind": "tag", "name": "t", "user": "ann", "visit": "k",
 }  # fmt: skip
 #: Parameters that any text fits.
-FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action"})
+FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind"})
 
 
 def good(type_: Any) -> Any:

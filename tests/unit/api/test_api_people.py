@@ -106,7 +106,7 @@ def test_no_route_is_without_a_right_and_the_manual_has_them_all() -> None:
 #: What is sent to routes that find their jobs in the body or the query.
 NAMING = {"/v1/results": {"cursors": {"1": 0}, "follow": False}, "/v1/jobs/set": {"jobs": [1], "name": "x"}}
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.
-SELECTING = {"GET /v1/exec/{visit}": Right.SUBMIT, "GET /v1/users": Right.VIEW}
+SELECTING = {"GET /v1/exec/{visit}": Right.SUBMIT, "GET /v1/users": Right.VIEW, "POST /v1/jobs/bulk": Right.SUBMIT}
 
 
 @EACH_OTHERS

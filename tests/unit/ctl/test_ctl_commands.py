@@ -29,6 +29,12 @@ NEEDS_CLUSTER = {
     "logs": (["1.0"], 4),
     "result": (["1.0"], 4),
     "explain": (["1"], 4),
+    **{name: ([], 4) for name in ("search", "queue", "ui", "history")},
+    **{name: (["1"], 4) for name in ("tail", "why", "host tasks", "code diff")},
+    **{f"report {name}": (["1"], 4) for name in ("failures", "usage", "map", "timeline", "files")},
+    "report argument": (["1.0"], 4),
+    "grep": (["text", "1"], 4),
+    "rewind": (["1h"], 4),
     "cancel": (["1"], 4),
     "hold": (["1"], 4),
     "add": (["1", ":::", "a"], 4),
@@ -99,7 +105,7 @@ NEEDS_CLUSTER = {
     "doctor": ([], 1),
 }
 WRITES = {
-    "submit", "map", "run", "cancel", "code add", "master add", "master set", "master remove", "master transfer",
+    "submit", "map", "run", "cancel", "code add", "master add", "master set", "master remove", "master transfer", "ui",
     "host add", "host set", "host remove", "host drain", "host undrain", "host invite", "group set", "group add",
     "group remove", "code retry", "code rollback", "code run", "webhook add", "webhook set", "webhook remove",
     "webhook replay", "webhook test", "user add", "user set", "user token", "user revoke", "user remove",

@@ -390,8 +390,7 @@ async def test_what_was_being_opened_for_somebody_who_is_gone_is_closed(
             closed.append(self)
             super().close()
 
-    monkeypatch.setattr(files, "Database", Slow)
-    file = files.ArchiveFile(tmp_path, on_new=lambda: None)
+    file = files.ArchiveFile(tmp_path, Slow, on_new=lambda: None)
     using = asyncio.create_task(file.read(lambda database: None))
     await asyncio.to_thread(begun.wait, 10)
     using.cancel()

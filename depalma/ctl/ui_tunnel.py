@@ -1,0 +1,55 @@
+"""Passes a browser's connections on to the masters, from a port of 127.0.0.1. It adds TLS, and no token."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from depalma.ctl.failures import Failure
+from depalma.security.trust import Trust, verifying
+
+_CONNECT_S = 1.0
+Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+def serve(masters: list[str], trust: Trust | None, port: int, on_ready: Callable[[str], None]) -> None:
+    """Serves until interrupted; `on_ready` gets the base URL. Errors: Failure."""
+
+    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # Python 3.11 logs a traceback for each connection that ends as cancelled.
+        with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError):
+            if master := await _connect(masters, trust):
+                await asyncio.gather(_copy(reader, master[1]), _copy(master[0], writer))
+
+    async def run() -> None:
+        try:
+            server = await asyncio.start_server(pass_on, "127.0.0.1", port)
+        except OSError as error:
+            raise Failure(f"port {port} cannot be used ({error.strerror}); choose another with --port") from error
+        with contextlib.closing(server):
+            await asyncio.to_thread(on_ready, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            await asyncio.Event().wait()
+
+    asyncio.run(run())
+
+
+async def _connect(masters: list[str], trust: Trust | None) -> Stream | None:
+    """Returns a connection to the first master that takes one; those that do not go to the end of the list."""
+    for url in list(masters):
+        parts = urlsplit(url)
+        tls = verifying(trust) if parts.scheme == "https" else None
+        try:
+            async with asyncio.timeout(_CONNECT_S):
+                return await asyncio.open_connection(parts.hostname, parts.port or (443 if tls else 80), ssl=tls)
+        except OSError:
+            masters.sort(key=url.__eq__)
+    return None
+
+
+async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+    with contextlib.closing(target), contextlib.suppress(OSError):
+        while data := await source.read(256 * 1024):
+            target.write(data)
+            await target.drain()

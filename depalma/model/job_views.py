@@ -1,0 +1,188 @@
+"""Views of jobs whose size does not depend on the number of jobs or tasks. [pure]
+
+Their field names are a promise (docs/api-views.md). Times are seconds since the epoch.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+from depalma.model.views import JobView
+
+#: A line of output: the offset of its first byte, and its text without the line feed.
+Line = tuple[int, str]
+
+
+class JobsFound(Struct, frozen=True):
+    total: int
+    offset: int
+    states: dict[str, int]  #: of all that match, whatever states were asked for
+    newest: int  #: the highest job id so far
+    jobs: list[JobView]
+    notes: list[str]  #: what the archive lacks
+
+
+class BulkAction(Struct, frozen=True, forbid_unknown_fields=True):
+    action: Literal["cancel", "hold", "release", "suspend", "resume", "retry"]
+    search: dict[str, str]  #: the query of a search
+    newest: int  #: from its answer: jobs that were submitted since are left alone
+    without: tuple[int, ...] = ()
+    by: str = ""
+
+
+class BulkOutcome(Struct, frozen=True):
+    matched: int
+    changed: int
+    not_allowed: int  #: jobs of others, which were left alone
+
+
+class TaskMap(Struct, frozen=True):
+    """Cell `n` has the tasks from `first + n * per_cell` on."""
+
+    first: int
+    count: int
+    per_cell: int
+    states: dict[str, list[int]]  #: for each state that occurs, its tasks in each cell
+
+
+class FailedTask(Struct, frozen=True):
+    task: str
+    host: str
+    argument: str
+
+
+class FailureGroup(Struct, frozen=True):
+    """Failed tasks whose messages differ in numbers, paths and quoted text at most."""
+
+    id: int
+    message: str  #: of the first of them
+    state: str
+    count: int
+    hosts: dict[str, int]  #: those with the most
+    error: str  #: of the first: its traceback, or the end of its stderr
+    examples: list[FailedTask]
+
+
+class Failures(Struct, frozen=True):
+    total: int
+    other: int  #: tasks that are in none of these groups
+    pending: int  #: of those, the ones that are not grouped yet: ask again
+    groups: list[FailureGroup]
+
+
+class Timeline(Struct, frozen=True, kw_only=True):
+    """Bin `n` begins at `since + n * step_s`."""
+
+    submitted_at: float
+    started_at: float | None
+    finished_at: float | None
+    since: float
+    step_s: float
+    waiting: list[float]  #: tasks, the mean over the bin
+    running: list[float]
+    started: list[int]  #: attempts in the bin
+    succeeded: list[int]
+    failed: list[int]
+
+
+class Measured(Struct, frozen=True):
+    """One figure over the tasks that have it."""
+
+    count: int
+    total: float
+    mean: float
+    max: float
+    max_task: str
+
+
+class JobUsage(Struct, frozen=True):
+    """What a task asks for, and what the finished ones have used."""
+
+    cpus: float
+    memory_bytes: int
+    timeout_s: float
+    run_s: Measured | None
+    cpu_s: Measured | None
+    peak_memory_bytes: Measured | None
+
+
+class TaskArgument(Struct, frozen=True):
+    argument: str
+
+
+class TaskOutputs(Struct, frozen=True):
+    task: str
+    index: int
+    size_bytes: int  #: packed
+
+
+class JobFiles(Struct, frozen=True):
+    tasks: list[TaskOutputs]
+    more: bool
+
+
+class ResultFile(Struct, frozen=True):
+    name: str
+    size_bytes: int
+
+
+class TaskFiles(Struct, frozen=True):
+    files: list[ResultFile]
+    more: bool
+
+
+class OutputWindow(Struct, frozen=True, kw_only=True):
+    attempt: int
+    offset: int
+    end: int
+    size_bytes: int
+    first: int  #: the lowest offset that is still kept
+    ended: bool  #: the attempt writes no more
+    note: str
+    lines: list[Line]
+
+
+class OutputHits(Struct, frozen=True):
+    hits: list[Line]
+    next: int | None  #: the offset at which to go on; None = all was searched
+    size_bytes: int
+    note: str = ""
+
+
+class HostObstacle(Struct, frozen=True):
+    name: str
+    detail: str
+
+
+class Obstacle(Struct, frozen=True):
+    """The hosts at which the same thing is the first to keep a task away."""
+
+    id: str
+    text: str
+    count: int
+    hosts: list[HostObstacle]  #: the first of them
+
+
+class WhyWaiting(Struct, frozen=True, kw_only=True):
+    job: int
+    state: str
+    waiting: int
+    reason: str  #: what holds the whole job, whatever the hosts have
+    needs: str
+    asked: dict[str, str | int | float]  #: what can be tried otherwise, as it is in this answer
+    what_if: bool
+    obstacles: list[Obstacle]
+    ahead_total: int
+    ahead: list[JobView]
+    position: list[str]
+    starting: int  #: tasks that would start at once, about
+    starts_about: float | None
+    forecast: str
+
+
+class QueuePage(Struct, frozen=True):
+    total: int
+    offset: int
+    jobs: list[JobView]

@@ -1,0 +1,63 @@
+"""Cuts pieces of a task's output into lines, and searches them. [pure]"""
+
+from __future__ import annotations
+
+from itertools import accumulate
+
+#: Text, whether the case of its ASCII letters counts, and the most lines to find.
+Search = tuple[bytes, bool, int]
+MAX_LINES = 2_000
+#: Of a line that was found, so many bytes before and after the text are shown.
+_AROUND = 200
+_CONTINUATION = bytes(range(0x80, 0xC0))
+
+
+def last_lines(data: bytes, *, cut: bool) -> bytes:
+    """Returns the end of a piece. `cut`: it may begin within a line, which is left out unless it is the only one."""
+    if cut:
+        data = data.partition(b"\n")[2] or (data[:3].lstrip(_CONTINUATION) + data[3:]) or data
+    parts = data.rsplit(b"\n", MAX_LINES)
+    return data[len(parts[0]) + 1 :] if len(parts) > MAX_LINES else data
+
+
+def first_lines(data: bytes, *, cut: bool) -> bytes:
+    """Returns the start of a piece. `cut`: it may end within a line, which is left out unless it is the only one."""
+    if cut:
+        data = data[: data.rfind(b"\n") + 1] or (data[:-3] + data[-3:].rstrip(_CONTINUATION))[:-1] or data
+    parts = data.split(b"\n", MAX_LINES)
+    return data[: len(data) - len(parts[-1])] if len(parts) > MAX_LINES else data
+
+
+def numbered(data: bytes, offset: int) -> list[tuple[int, str]]:
+    """Returns the lines of a piece that begins at `offset`, each with its own offset."""
+    lines = data.removesuffix(b"\n").split(b"\n") if data else []
+    offsets = accumulate((len(line) + 1 for line in lines), initial=offset)
+    return [(begin, line.decode(errors="replace")) for begin, line in zip(offsets, lines, strict=False)]
+
+
+def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[list[tuple[int, str]], int]:
+    """Returns the lines of a piece that have the text, and the offset of the next piece. Unless it is the `last` one,
+    a piece must be longer than the text. A line that is longer than a piece counts as several."""
+    text, case, most = wanted
+    end = len(data) if last else data.rfind(b"\n") + 1
+    following = end if end or last else max(1, len(data) - len(text) + 1)
+    end = end or len(data)
+    hits: list[tuple[int, str]] = []
+    if not _may_have(data, text):
+        return hits, offset + following
+    folded, text = (data, text) if case else (data.lower(), text.lower())
+    place = folded.find(text, 0, end)
+    while place >= 0:
+        begin, stop = data.rfind(b"\n", 0, place) + 1, data.find(b"\n", place)
+        stop = len(data) if stop < 0 else stop
+        shown = data[max(begin, place - _AROUND) : min(stop, place + len(text) + _AROUND)]
+        hits.append((offset + begin, shown.decode(errors="replace")))
+        if len(hits) >= most:
+            return hits, offset + min(stop + 1, len(data))
+        place = folded.find(text, stop + 1, end)
+    return hits, offset + following
+
+
+def _may_have(data: bytes, text: bytes) -> bool:
+    """Looking for one byte is many times faster than folding the case, and rules out most pieces of uniform output."""
+    return all(lower in data or upper in data for lower, upper in set(zip(text.lower(), text.upper(), strict=True)))

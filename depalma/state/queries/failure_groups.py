@@ -1,0 +1,66 @@
+"""Groups the failed tasks of a job by their message. [pure]"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from dataclasses import dataclass, field
+
+from depalma.state.completions import FinishedTask
+
+MAX_GROUPS = 1_000
+EXAMPLES = 5
+_MESSAGE_CHARACTERS = 300
+ERROR_CHARACTERS = 4_000
+#: What differs between tasks that fail for one reason: quoted text, file names, and words with a digit.
+_VARYING = re.compile(r"""(?<!\w)'[^']*'|"[^"]*"|(?<![\w./-])[\w.-]*(?:[\d/]|\.[a-z]{1,4}\b(?!\.))[\w./-]*""")
+
+
+@dataclass(slots=True)
+class Group:
+    """Tasks that failed alike; message and error are those of the first."""
+
+    number: int
+    message: str
+    state: str
+    error: str
+    count: int = 0
+    hosts: Counter[str] = field(default_factory=Counter)
+    examples: list[tuple[int, str]] = field(default_factory=list)  #: task and host
+
+
+class FailureGroups:
+    """The groups so far. Tasks that would begin more than MAX_GROUPS are only counted."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._groups: dict[tuple[str, int | None, int | None, str], Group] = {}
+
+    def add(self, index: int, record: FinishedTask | None, stderr: str = "", argument: str = "") -> None:
+        """Adds a task; `record` is None if it runs again by now."""
+        self.count += 1
+        if record is None:
+            return
+        error = stderr.strip() or record.error.strip()
+        message = ": ".join(filter(None, (_last_line(record.error), _last_line(stderr))))
+        own = set(re.split(r"[\s=']+", argument))
+        general = " ".join(word for word in message.split() if word.strip(":,.()") not in own)
+        key = record.state, record.exit_code, record.signal, _VARYING.sub("", general).replace(" ", "")
+        group = self._groups.get(key)
+        if group is None:
+            if len(self._groups) >= MAX_GROUPS:
+                return
+            message = message or record.state
+            group = self._groups[key] = Group(len(self._groups), message, record.state, error[-ERROR_CHARACTERS:])
+        group.count += 1
+        group.hosts[record.host] += 1
+        if len(group.examples) < EXAMPLES:
+            group.examples.append((index, record.host))
+
+    def largest(self, most: int) -> list[Group]:
+        """Returns the groups with the most tasks."""
+        return sorted(self._groups.values(), key=lambda group: -group.count)[:most]
+
+
+def _last_line(text: str) -> str:
+    return text.strip().rpartition("\n")[2][:_MESSAGE_CHARACTERS]

@@ -1,0 +1,86 @@
+"""Groups all hosts by the first thing that keeps a job's tasks away from each. [pure]
+
+Whether a host fits is decided by `eligibility.misfit`, as for the dispatcher; here the cause only gets its name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+
+from depalma.model.job_views import HostObstacle, Obstacle
+from depalma.state.cluster_state import ClusterState
+from depalma.state.hosts import Host
+from depalma.state.queries.explain import fit_of
+from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.label_constraints import broken
+from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
+
+#: Those that pass by themselves come first.
+OBSTACLES = {
+    "free": "fit, and have room now",
+    "busy": "fit, but their slots are in use",
+    "taken": "fit, but their memory, GPUs or resources are in use",
+    "owner": "are used by their owners",
+    "code": "do not have the job's code yet",
+    "drained": "are drained",
+    "down": "are not connected",
+    "slots": "have too few slots",
+    "memory": "have too little memory",
+    "gpus": "have too few GPUs",
+    "resource": "lack a resource",
+    "label": "do not have the labels",
+    "group": "are not in the group",
+    "host": "are not the host that was asked for",
+    "other": "do not fit",
+}
+_RANKS = {name: rank for rank, name in enumerate(OBSTACLES)}
+_OF_STATE = {"owner": "owner", "kicked": "code", "draining": "drained", "drained": "drained"}
+_NAMED = 20
+_BEHIND = "behind the code log"
+
+
+def public_reason(host: Host) -> str:
+    """Returns why a host is as it is, for everybody: why it lags may quote a command or its output."""
+    return _BEHIND if host.shown_state in ("lagging", "kicked") else host.shown_reason
+
+
+def obstacles(
+    state: ClusterState, request: ResourceRequest, reduced: Mapping[str, int]
+) -> Generator[None, None, list[Obstacle]]:
+    """Returns the groups, each host by the alternative that comes nearest; yields between hosts.
+
+    `reduced`: the slots that may be used of hosts that other programs keep busy.
+    """
+    counts = dict.fromkeys(OBSTACLES, 0)
+    named: dict[str, list[HostObstacle]] = {name: [] for name in OBSTACLES}
+    for host in list(state.hosts.values()):
+        slots = reduced.get(host.name, host.slots)
+        name, way = min(((_first(way, host, slots), way) for way in request.variants), key=lambda one: _RANKS[one[0]])
+        counts[name] += 1
+        if counts[name] <= _NAMED:
+            others = f"; other programs leave room for {slots}" if name == "busy" and slots < host.slots else ""
+            detail = _BEHIND if host.lag is not None and host.lag.kicked else fit_of(way, host)
+            named[name].append(HostObstacle(host.name, detail + others))
+        yield
+    return [Obstacle(name, text, counts[name], named[name]) for name, text in OBSTACLES.items() if counts[name]]
+
+
+def _first(request: ResourceRequest, host: Host, slots: int) -> str:
+    if not misfit(request, host, host.slots):
+        if not host.has_room(request.needs, host.taken):
+            return "taken"
+        return "free" if not host.used or slots - host.used >= request.slots else "busy"
+    if request.on_host and request.on_host != host.name:
+        return "host"
+    if request.group and request.group not in host.groups:
+        return "group"
+    if broken(request.labels, host.labels):
+        return "label"
+    if not host.takes_work:
+        return _OF_STATE.get(host.shown_state, "down")
+    if host.code_index < request.code_index:
+        return "code"
+    if host.slots < request.slots:
+        return "slots"
+    lacking = next((name for name, number in request.needs if host.capacity(name) < number), "")
+    return {MEMORY: "memory", GPUS: "gpus", "": "other"}.get(lacking, "resource")

@@ -1,0 +1,1 @@
+"""The web page: its files, the socket that keeps it up to date, and the views that it shows."""

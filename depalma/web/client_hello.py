@@ -1,0 +1,31 @@
+"""Recognises browsers by the beginning of their TLS ClientHello. [pure]
+
+Nothing is granted by it: a client that passes for a browser only loses the chance to show a certificate.
+"""
+
+from __future__ import annotations
+
+HELLO_BYTES = 1024
+#: After the headers of record and handshake, the version and the random bytes.
+_SESSION_AT = 5 + 4 + 2 + 32
+_DELEGATED_CREDENTIALS = b"\x00\x22"
+
+
+def is_of_browser(hello: bytes) -> bool:
+    """Returns whether the first cipher suite is a reserved one (GREASE: Chromium, Safari), or delegated credentials are
+    offered (Firefox). OpenSSL, which agents use, does neither. Both come early, so the first packet is enough."""
+    suites = _after(hello, _SESSION_AT, 1)
+    first = hello[suites + 2 : suites + 4]
+    if len(first) == 2 and first[0] == first[1] and first[0] & 0x0F == 0x0A:
+        return True
+    extension = _after(hello, _after(hello, suites, 2), 1) + 2
+    while extension < len(hello):
+        if hello.startswith(_DELEGATED_CREDENTIALS, extension):
+            return True
+        extension = _after(hello, extension + 2, 2)
+    return False
+
+
+def _after(data: bytes, place: int, length_bytes: int) -> int:
+    """Returns where a field ends that begins with its length."""
+    return place + length_bytes + int.from_bytes(data[place : place + length_bytes])

@@ -1,0 +1,201 @@
+"""Watched views: each is computed once for all who may see the same, and sent as the difference to its last value.
+
+A view is a GET route of the API, answered by its ordinary handler: what is watched cannot differ from what is fetched.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from aiohttp import web
+from yarl import URL
+
+from depalma.api.caller import Caller
+from depalma.api.context import Api
+from depalma.api.problems import Problem, bad_field
+from depalma.api.redaction import may_hold
+from depalma.api.request_parsing import check_query
+from depalma.api.route import READ_QUERY, Mode, Route
+from depalma.model import JobSpec
+from depalma.web.pacing import TICK_S, cost_of, pauses_s
+from depalma.web.patches import difference
+
+#: Turns an error of a handler into what its caller is told.
+Explain = Callable[[Exception, web.Request, Route], Problem]
+#: While the state does not change, views are computed this often, for what is not in it: load, rates, the time.
+_IDLE_S = 1.0
+#: Views that ask other machines or a file, or hardly change, have a pace of their own.
+_OWN_PACE_S = {
+    "/v1/tasks/{task}/output": TICK_S,
+    "/v1/tasks/{task}/output/search": 10.0,
+    "/v1/accounting": 10.0,
+    "/v1/code/{index}/diff": 3600.0,
+    "/v1/tasks/{task}/files": 10.0,
+    "/v1/history": 2.0,
+    "/v1/history/marks": 1.0,
+    "/v1/history/masters": 1.0,
+    "/v1/history/moment": 10.0,
+    "/v1/load": 5.0,
+    "/v1/masters": 1.0,
+    "/v1/overview": 1.0,
+    "/v1/ps": 3.0,
+    "/v1/audit": 1.0,
+    "/v1/whoami": 2.0,
+}
+#: Before compression, which leaves about a quarter. A view that changes faster comes less often, down to _SLOWEST_S.
+_BYTES_PER_S = 12_000
+_SLOWEST_S = 2.0
+#: Routes that tell the same to all who may read the same jobs; any other is computed for each caller.
+SHARED = (
+    "/v1/code", "/v1/groups", "/v1/history", "/v1/host", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
+    "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks",
+)  # fmt: skip
+_OF_OWNERS: frozenset[type] = frozenset({JobSpec})
+_encode = msgspec.json.Encoder().encode
+
+
+def problem_message(api: Api, path: str, problem: Problem) -> bytes:
+    """Returns the message for a view that cannot be had, or without a path for the socket itself."""
+    return _encode({"type": "problem", "path": path, "problem": problem.view(api.leader_url())})
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Watch:
+    """One view on one socket."""
+
+    path: str
+    route: Route
+    request: web.Request
+    caller: Caller
+    send: Callable[[bytes], None]
+
+    @property
+    def key(self) -> Hashable:
+        """Equal for watches that get the same answer."""
+        caller = self.caller
+        # `last` is each person's own last job, and a job's specification shows more to its owner.
+        personal = any(part.startswith("last") for part in self.request.match_info.values())
+        if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
+            return self.path, caller
+        if caller.reads_all or caller.role == "viewer":
+            return self.path, caller.role
+        return self.path, caller.role, caller.name, caller.submits_for
+
+
+async def watch_of(api: Api, socket: web.Request, caller: Caller, path: str, send: Callable[[bytes], None]) -> Watch:
+    """Returns the watch of a path. Errors: Problem bad_field."""
+    allowed = "the path of a GET below /v1/ that answers JSON, percent-encoded"
+    if not (path.startswith("/v1/") and path.isascii()):
+        raise bad_field("watch", path, allowed)
+    request = socket.clone(method="GET", rel_url=URL(path, encoded=True), headers={})
+    match = await socket.app.router.resolve(request)
+    route = api.routes_by_handler.get(match.handler)
+    if route is None or route.returns is None or route.mode not in (Mode.READ, Mode.LOCAL):
+        raise bad_field("watch", path, allowed)
+    check_query(request, route.query - READ_QUERY - {"follow"})
+    match.add_app(socket.app)
+    request._match_info = match  # as aiohttp does for a request from the network; it has no public way
+    return Watch(path, route, request, caller, send)
+
+
+class _Feed:
+    """One view and its watchers."""
+
+    def __init__(self, api: Api, explain: Explain, first: Watch) -> None:
+        self.watches: set[Watch] = set()
+        self.whole = b""  #: the message that a new watcher starts with
+        self.cost_s = 0.0
+        self.task: asyncio.Task[None] | None = None
+        self._api = api
+        self._explain = explain
+        self._first = first
+        self._body = b""
+        self._value: Any = None
+        self._version = -1
+        self._began = 0.0
+        self._sent_bytes = 0
+
+    def start_if_due(self, pause_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        version = self._api.state.version
+        pace_s = _OWN_PACE_S.get(self._first.route.path, _IDLE_S if version == self._version else TICK_S)
+        pause_s = max(pause_s, pace_s, min(_SLOWEST_S, self._sent_bytes / _BYTES_PER_S))
+        if self.task is None or (self.task.done() and loop.time() > self._began + pause_s - TICK_S / 2):
+            self._began, self._version, self._sent_bytes = loop.time(), version, 0
+            self.task = loop.create_task(self._run())
+
+    async def _run(self) -> None:
+        is_first = not self.whole  # it fills the caches, and says nothing about later ones
+        cost_s = await cost_of(self._refresh())
+        if is_first:
+            self._sent_bytes = 0
+        else:
+            self.cost_s += (cost_s - self.cost_s) / 3
+
+    async def _refresh(self) -> None:
+        api, watch = self._api, self._first
+        try:
+            api.access.authorise(watch.caller, watch.route.right, watch.request)
+            response = await watch.route.handler(api, watch.request)
+            assert isinstance(response, web.Response)
+            assert isinstance(response.body, bytes)
+            message = self._changed(response.body, int(response.headers["Depalma-Index"]))
+        except Exception as error:
+            problem = problem_message(api, watch.path, self._explain(error, watch.request, watch.route))
+            message = problem if problem != self.whole else b""
+            self.whole, self._body = problem, b""
+        self._sent_bytes = len(message)
+        for each in list(self.watches) if message else ():
+            each.send(message)
+
+    def _changed(self, body: bytes, index: int) -> bytes:
+        if body == self._body:
+            return b""
+        path, value = self._first.path, msgspec.json.decode(body)
+        message = self.whole = _encode({"type": "value", "path": path, "index": index, "value": msgspec.Raw(body)})
+        if self._body:
+            patch = _encode({"type": "patch", "path": path, "index": index, "patch": difference(self._value, value)})
+            message = min(message, patch, key=len)
+        self._body, self._value = body, value
+        return message
+
+
+class Feeds:
+    """All views that are watched on this master."""
+
+    def __init__(self, api: Api, explain: Explain) -> None:
+        self._api = api
+        self._explain = explain
+        self._feeds: dict[Hashable, _Feed] = {}
+
+    def __len__(self) -> int:
+        return len(self._feeds)
+
+    def add(self, watch: Watch) -> None:
+        """Sends the view's value, and from then on its changes."""
+        feed = self._feeds.get(watch.key)
+        if feed is None:
+            feed = self._feeds[watch.key] = _Feed(self._api, self._explain, watch)
+            feed.start_if_due(0.0)
+        feed.watches.add(watch)
+        if feed.whole:
+            watch.send(feed.whole)
+
+    def remove(self, watch: Watch) -> None:
+        """Ends a watch, if it was added."""
+        feed = self._feeds.get(watch.key)
+        if feed is not None:
+            feed.watches.discard(watch)
+            if not feed.watches and feed.task is not None:
+                feed.task.cancel()
+                del self._feeds[watch.key]
+
+    def tick(self) -> None:
+        """Starts computing the views that are due."""
+        feeds = list(self._feeds.values())
+        for feed, pause_s in zip(feeds, pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds]), strict=True):
+            feed.start_if_due(pause_s)

@@ -1,0 +1,93 @@
+"""/ui: the files of the page, compressed, under a content policy that lets nothing else run."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import hashlib
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem, shown
+from depalma.api.route import Mode, Right, Route
+from depalma.web.origins import master_origins
+
+STATIC = Path(__file__).with_name("static")
+_NAME = re.compile(r"(?:\w[\w.-]*/)*\w[\w.-]*", re.ASCII)
+_TYPES = {
+    ".css": "text/css; charset=utf-8",
+    ".html": "text/html; charset=utf-8",
+    ".js": "text/javascript; charset=utf-8",
+    ".json": "application/json",
+    ".png": "image/png",
+    ".svg": "image/svg+xml",
+}
+_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; worker-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types depalma; "
+    "connect-src 'self'"
+)
+
+
+class _File(NamedTuple):
+    changed_ns: int
+    plain: bytes
+    compressed: bytes
+    etag: str
+
+
+_files: dict[Path, _File] = {}
+
+
+async def page(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns a file below /ui/static; for every other address the page, which picks its view from it."""
+    path = request.match_info["page"]
+    name = path.removeprefix("static/") if path.startswith("static/") else "index.html"
+    file = await asyncio.to_thread(_read, STATIC / name) if _NAME.fullmatch(name) else None
+    if file is None:
+        raise Problem("not_found", f"the page has no file {shown(name)}")
+    # When its own master dies, the page goes on with another.
+    others = "".join(f" {origin} ws{origin.removeprefix('http')}" for origin in master_origins(api))
+    headers = {
+        "Cache-Control": "no-cache",
+        "Content-Security-Policy": _POLICY + others,
+        "Cross-Origin-Resource-Policy": "same-origin",
+        "ETag": file.etag,
+        "Referrer-Policy": "same-origin",
+        "Vary": "Accept-Encoding",
+    }
+    if file.etag in request.headers.get("If-None-Match", ""):
+        return web.Response(status=304, headers=headers)
+    headers["Content-Type"] = _TYPES.get(Path(name).suffix, "text/plain; charset=utf-8")
+    if "gzip" in request.headers.get("Accept-Encoding", ""):
+        return web.Response(body=file.compressed, headers={**headers, "Content-Encoding": "gzip"})
+    return web.Response(body=file.plain, headers=headers)
+
+
+def _read(path: Path) -> _File | None:
+    try:
+        changed_ns = path.stat().st_mtime_ns
+        if path not in _files or _files[path].changed_ns != changed_ns:
+            data = path.read_bytes()
+            etag = f'W/"{hashlib.sha256(data).hexdigest()[:20]}"'
+            _files[path] = _File(changed_ns, data, gzip.compress(data, mtime=0), etag)
+    except OSError:
+        return None
+    return _files[path]
+
+
+async def to_page(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sends a browser to the page."""
+    return web.Response(status=302, headers={"Location": "/ui/"})
+
+
+ROUTES = (
+    Route("GET", "/", Right.ANYBODY, to_page, Mode.LOCAL, "Go to the web page", status=302),
+    Route("GET", "/ui", Right.ANYBODY, to_page, Mode.LOCAL, "Go to the web page", status=302),
+    Route("GET", "/ui/{page}", Right.ANYBODY, page, Mode.LOCAL, "The web page and its files", media="text/html",
+          catch_all=True),
+)  # fmt: skip

@@ -1,0 +1,49 @@
+"""Which pages may use the API from a browser: those that a master of this cluster has served, and no others."""
+
+from __future__ import annotations
+
+import re
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem, shown
+
+#: What a content policy can name; so nothing else of a master's address can get into that header.
+_ADDRESS = re.compile(r"[a-z0-9._-]+:\d+")
+_SCHEMES = {"off": ("http",), "on": ("https",)}
+_DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+_PREFLIGHT = {
+    "Access-Control-Allow-Headers": "Authorization, Content-Type, Depalma-Seen, Idempotency-Key",
+    "Access-Control-Allow-Methods": "GET, POST, PUT, PATCH, DELETE",
+    "Access-Control-Max-Age": "600",
+}
+
+
+def master_origins(api: Api) -> list[str]:
+    """Returns the origins of all masters, as browsers write them."""
+    addresses = [url.partition("://")[2].lower() for url in api.master_urls().split(",")]
+    return [
+        f"{scheme}://{address.removesuffix(_DEFAULT_PORTS[scheme])}"
+        for scheme in _SCHEMES.get(str(api.services.config.settings.api_tls), ("http", "https"))
+        for address in addresses
+        if _ADDRESS.fullmatch(address)
+    ]
+
+
+def check(api: Api, request: web.Request) -> web.Response | None:
+    """Checks a request that names an origin; returns the answer to a preflight. Errors: Problem not_authorised."""
+    origin = request.headers["Origin"]
+    if origin.partition("://")[2] != request.headers.get("Host", "?").lower() and origin not in master_origins(api):
+        raise Problem(
+            "not_authorised",
+            f"a page of {shown(origin)} may not use this cluster; open /ui of a master (a proxy must pass on `Host`)",
+        )
+    return web.Response(status=204, headers=_PREFLIGHT) if request.method == "OPTIONS" else None
+
+
+def add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
+    """Lets the page of another master read the response to a request that names an origin."""
+    if request.headers["Origin"] in master_origins(api):
+        response.headers["Access-Control-Allow-Origin"] = request.headers["Origin"]
+        response.headers["Access-Control-Expose-Headers"] = "*"

@@ -1,0 +1,90 @@
+"""A follower's connection to the leader for one watcher, whose token it passes on: the leader decides on the rights."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+
+import aiohttp
+
+from depalma.api.context import Api
+from depalma.api.forwarding import FORWARDED
+from depalma.security.trust import verifying
+
+log = logging.getLogger(__name__)
+
+PATH = "/v1/watch"
+#: The leader sends something every second.
+_SILENT_S = 3.0
+_AGAIN_S = (0.05, 2.0)
+
+
+class Relay:
+    """Has the leader send the views in `paths`; `send` gets its messages, unread, and `on_live` whether any come."""
+
+    def __init__(
+        self,
+        api: Api,
+        token: str,
+        paths: Collection[str],
+        send: Callable[[bytes], None],
+        on_live: Callable[[bool], None],
+    ) -> None:
+        self._api = api
+        self._token = token
+        self._paths = paths
+        self._send = send
+        self._on_live = on_live
+        self._changed: set[str] | None = None  #: paths that the leader must be told about; None = not connected
+        self._wake = asyncio.Event()
+
+    def changed(self, path: str) -> None:
+        """Notes that a path was added, added again, or removed."""
+        if self._changed is not None:
+            self._changed.add(path)
+            self._wake.set()
+
+    async def run(self) -> None:
+        """Connects to the leader, again and again, until cancelled."""
+        pause_s = _AGAIN_S[0]
+        while True:
+            try:
+                await self._connect()
+            except* (aiohttp.ClientError, OSError) as errors:  # also a leader of a release without the page
+                log.debug("relaying views: %r", errors.exceptions)
+            self._changed = None
+            self._on_live(False)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _AGAIN_S[1])
+
+    async def _connect(self) -> None:
+        api = self._api
+        async with asyncio.timeout(_SILENT_S):
+            socket = await api.forwarder.http().ws_connect(
+                api.leader_url() + PATH,
+                headers={FORWARDED: "1"},
+                ssl=verifying(api.services.trust),
+                max_msg_size=0,
+                timeout=aiohttp.ClientWSTimeout(ws_receive=_SILENT_S, ws_close=0.1),
+            )
+        async with socket, asyncio.TaskGroup() as group:
+            await socket.send_json({"token": self._token})
+            if (await socket.receive()).data != "[]":
+                return  # refused: it does not lead any more, or the token has ended, which this master will notice too
+            self._on_live(True)
+            telling = group.create_task(self._tell(socket))
+            while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
+                if message.data != "[]":
+                    self._send(message.data[1:-1].encode())
+            telling.cancel()
+
+    async def _tell(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        changed = self._changed = set(self._paths)
+        while True:
+            self._wake.clear()
+            paths = sorted(changed, key=self._paths.__contains__)  # removed ones first: their number is limited
+            changed.clear()
+            for path in paths:
+                await socket.send_json({"watch" if path in self._paths else "unwatch": path})
+            await self._wake.wait()

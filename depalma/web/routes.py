@@ -1,0 +1,36 @@
+"""What the page adds to a master's HTTP interface."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.web import files, watchers
+from depalma.web.feeds import Explain, Feeds
+from depalma.web.views import cluster, code, history, job, job_search, output, result_files, waiting
+from depalma.web.views.caches import CACHES, Caches
+
+ROUTES = (
+    *files.ROUTES,
+    *watchers.ROUTES,
+    *cluster.ROUTES,
+    *job_search.ROUTES,
+    *job.ROUTES,
+    *result_files.ROUTES,
+    *output.ROUTES,
+    *waiting.ROUTES,
+    *code.ROUTES,
+    *history.ROUTES,
+)
+
+
+def install(app: web.Application, api: Api, explain: Explain) -> None:
+    """Gives the application what the handlers of ROUTES share."""
+    app[CACHES] = Caches()
+    api.services.notifier.watch(app[CACHES].changed)
+    app[watchers.WATCHERS] = watchers.Watchers(api, Feeds(api, explain))
+
+    async def stop(_: web.Application) -> None:
+        app[watchers.WATCHERS].close()
+
+    app.on_shutdown.append(stop)

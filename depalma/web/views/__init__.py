@@ -1,0 +1,1 @@
+"""Routes of the API whose answers stay small however large the cluster is: for the page, `depalmactl` and programs."""

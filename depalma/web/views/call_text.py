@@ -1,0 +1,116 @@
+"""Shows the arguments of a pickled call as text, without loading the pickle: masters run nothing of users. [pure]"""
+
+from __future__ import annotations
+
+import io
+import pickletools
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any
+
+MAX_CHARACTERS = 200
+_MAX_OPERATIONS = 2_000
+_MAX_DEPTH = 6
+_CONSTANTS = {"NONE": None, "NEWTRUE": True, "NEWFALSE": False}
+_EMPTY = {"EMPTY_LIST": "[]", "EMPTY_SET": "{}", "EMPTY_DICT": "{}"}
+
+
+@dataclass(slots=True, eq=False)
+class _Node:
+    """A container, an object (its class before the bracket), or a name alone."""
+
+    opening: str
+    closing: str = ""
+    items: list[Any] = field(default_factory=list)
+    between: str = ""  #: of keys and values, if the items are those in turns
+
+
+def call_text(data: bytes) -> str:
+    """Returns what stood between the brackets of the call, shortened. Of a pickle that is long, cut off or damaged,
+    what was read until then, and `…`."""
+    stacks: list[list[Any]] = [[]]  # one more for each mark
+    memo: dict[int, Any] = {}
+    try:
+        for operation, value, _ in islice(pickletools.genops(io.BytesIO(data)), _MAX_OPERATIONS):
+            if operation.name == "STOP":
+                _, arguments, keywords = stacks[0][-1].items
+                parts = (_text(_Node("", "", arguments.items)), _text(_Node("", "", keywords.items, "=")))
+                return _short(", ".join(filter(None, parts)))
+            _step(stacks, memo, operation, value)
+    except (ValueError, LookupError, AttributeError, TypeError, DeprecationWarning):
+        pass
+    read = [item for stack in stacks for item in stack if not isinstance(item, _Node) or item.items or not item.closing]
+    return _short(_text(_Node("", "", [*read[1:], _Node("…")])))
+
+
+def _step(stacks: list[list[Any]], memo: dict[int, Any], operation: pickletools.OpcodeInfo, value: Any) -> None:
+    name = operation.name
+    if name == "MARK":
+        stacks.append([])
+    elif name == "MEMOIZE" or name.endswith("PUT"):
+        memo[len(memo) if value is None else value] = stacks[-1][-1]
+    elif name.endswith("GET"):
+        stacks[-1].append(memo[value])
+    else:
+        takes, operands = operation.stack_before, []
+        if pickletools.markobject in takes:
+            takes, operands = takes[: takes.index(pickletools.markobject)], stacks.pop()
+        operands[:0] = [stacks[-1].pop() for _ in takes][::-1]
+        if operation.stack_after:
+            stacks[-1].append(_made(name, value, operands))
+
+
+def _made(name: str, value: Any, operands: list[Any]) -> Any:
+    if name in _EMPTY:
+        return _Node(_EMPTY[name][0], _EMPTY[name][1])
+    if "TUPLE" in name:
+        return _Node("(", ")", operands)
+    if name == "FROZENSET":
+        return _Node("{", "}", operands)
+    if name.startswith(("APPEND", "ADDITEMS", "SETITEM", "BUILD")):
+        target, *items = operands
+        if name.startswith("SETITEM") and not target.items:
+            target.between = ": "
+        elif name == "BUILD" and not target.items and isinstance(items[0], _Node) and items[0].between:
+            target.between, items = "=", items[0].items  # the attributes of a plain object
+        target.items += items[:MAX_CHARACTERS]
+        return target
+    if name == "STACK_GLOBAL":
+        return _Node(operands[1] if isinstance(operands[1], str) else "…")
+    if name in ("REDUCE", "NEWOBJ", "NEWOBJ_EX"):
+        maker, arguments = operands[:2]
+        if maker.opening == "_make_skeleton_class(":  # how cloudpickle sends a class of the user's script
+            maker = _Node(maker.items[1])
+        elif maker.opening == "_class_setstate":
+            return arguments.items[0]
+        return _Node(maker.opening[:MAX_CHARACTERS] + "(", ")", arguments.items[:MAX_CHARACTERS])
+    return _CONSTANTS.get(name, _Node("…") if value is None else value)
+
+
+def _text(node: _Node) -> str:
+    text = ""
+    for piece in _pieces(node, _MAX_DEPTH):
+        text += piece
+        if len(text) > MAX_CHARACTERS:
+            break
+    return text
+
+
+def _pieces(value: Any, depth: int) -> Iterator[str]:
+    if not depth or (isinstance(value, int) and value.bit_length() > 4 * MAX_CHARACTERS):
+        yield "…"
+    elif not isinstance(value, _Node):
+        yield repr(value[:MAX_CHARACTERS] if isinstance(value, str | bytes | bytearray) else value)
+    else:
+        yield value.opening
+        for place, item in enumerate(value.items):
+            yield value.between if value.between and place % 2 else ", " * bool(place)
+            is_name = value.between == "=" and not place % 2 and isinstance(item, str)
+            yield from [item] if is_name else _pieces(item, depth - 1)
+        yield value.closing
+
+
+def _short(text: str) -> str:
+    text = text.encode(errors="replace").decode()
+    return text if len(text) <= MAX_CHARACTERS else text[: MAX_CHARACTERS - 1] + "…"

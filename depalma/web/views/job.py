@@ -1,0 +1,136 @@
+"""/v1/jobs/{job}/map, timeline, usage and failures: all tasks of a job at a glance."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from depalma import items
+from depalma.api.context import Api, now
+from depalma.api.request_parsing import query_integer
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.tasks import find_task
+from depalma.blobs.service import UnknownBlob
+from depalma.model import MAX_TASKS
+from depalma.model.job_views import FailedTask, FailureGroup, Failures, JobUsage, TaskArgument, TaskMap, Timeline
+from depalma.model.output_tail import OutputTail, unpack
+from depalma.slices import in_slices
+from depalma.state.jobs import Job
+from depalma.state.queries.failure_groups import ERROR_CHARACTERS
+from depalma.state.queries.task_map import task_map
+from depalma.web.views.caches import CACHES, JobCache
+from depalma.web.views.call_text import MAX_CHARACTERS, call_text
+from depalma.web.views.parameters import LAST_MOMENT, number_of, with_job
+
+#: Failures that one request puts into groups: some 0.2 s.
+FAILURES_AT_ONCE = 20_000
+_GROUPS = 20
+_ARGUMENT_BYTES = 256 * 1024
+_UNREADABLE = (UnknownBlob, ValueError, IndexError, OSError)
+
+
+@with_job
+async def states(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Counts the states of a job's tasks in cells."""
+    first, count = query_integer(request, "first", 0), query_integer(request, "count", MAX_TASKS, least=1)
+    cells = query_integer(request, "cells", 1_000, least=1, most=10_000)
+    return api.reply(request, await in_slices(task_map(job, first, count, cells)))
+
+
+@with_job
+async def timeline(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows how many tasks of a job waited, ran and ended over time."""
+    since, until = number_of(request.query, "since", 0.0), number_of(request.query, "until", LAST_MOMENT)
+    bins = query_integer(request, "bins", 300, least=2, most=4_000)
+    cache = await request.app[CACHES].of_job(job)
+    return api.reply(request, await in_slices(cache.figures.timeline(since, until, bins, now())))
+
+
+@with_job
+async def usage(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows what the finished tasks of a job have used."""
+    return api.reply(request, (await request.app[CACHES].of_job(job)).figures.usage())
+
+
+@with_job
+async def failures(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows the failed tasks of a job, grouped by their message."""
+    cache = await request.app[CACHES].of_job(job)
+    groups = []
+    async with cache.grouping:
+        await _group(api, job, cache)
+        for group in cache.failures.largest(_GROUPS):
+            for index, _ in group.examples:
+                if index not in cache.arguments:
+                    cache.arguments[index] = await _argument(api, job, index)
+                    await asyncio.sleep(0)
+            examples = [FailedTask(f"{job.id}.{index}", host, cache.arguments[index]) for index, host in group.examples]
+            hosts = dict(group.hosts.most_common(5))
+            groups.append(
+                FailureGroup(group.number, group.message, group.state, group.count, hosts, group.error, examples)
+            )
+    total = len(cache.figures.failed_tasks)
+    other = total - sum(group.count for group in groups)
+    return api.reply(request, Failures(total, other, total - cache.failures.count, groups))
+
+
+async def _group(api: Api, job: Job, cache: JobCache) -> None:
+    groups = cache.failures
+    unreadable: set[str] = set()
+    for index in cache.figures.failed_tasks[groups.count : groups.count + FAILURES_AT_ONCE]:
+        record = job.outcome(index)
+        # All that a command says about its failure is in its output.
+        if record is not None and record.tail is not None and job.spec.kind == "command" and not record.error_code:
+            groups.add(index, record, await _stderr(api, record.tail, unreadable), await _argument(api, job, index))
+        else:
+            groups.add(index, record)
+        if not groups.count % 200:
+            await asyncio.sleep(0)
+
+
+async def _stderr(api: Api, tail: OutputTail, unreadable: set[str]) -> str:
+    if not tail.inline and (not tail.digest or tail.digest in unreadable):
+        return ""
+    try:
+        data = tail.inline or await api.services.blobs.item(tail.digest, tail.item)
+        return unpack(data).stderr[-ERROR_CHARACTERS:].decode(errors="replace")
+    except _UNREADABLE:
+        unreadable.add(tail.digest)
+        return ""
+
+
+async def argument(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows the argument of a task, shortened."""
+    return api.reply(request, TaskArgument(await _argument(api, *find_task(api, request.match_info["task"]))))
+
+
+async def _argument(api: Api, job: Job, index: int) -> str:
+    packed, place = job.argument_of(index)
+    if packed is None:
+        return ""
+    try:
+        if packed.digest:
+            data = await api.services.blobs.item(packed.digest, place, _ARGUMENT_BYTES)
+        else:
+            data = items.read(packed.inline, place)
+    except _UNREADABLE:
+        return "(it cannot be read)"
+    if job.spec.kind == "function" and data:
+        return call_text(data)
+    text = data.decode(errors="replace")
+    return text[:MAX_CHARACTERS] + "…" * (len(text) > MAX_CHARACTERS)
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/map", Right.VIEW, states, Mode.READ, "Count the states of a job's tasks in cells",
+          query=READ_QUERY | {"first", "count", "cells"}, returns=TaskMap),
+    Route("GET", "/v1/jobs/{job}/timeline", Right.VIEW, timeline, Mode.READ, "Show a job's tasks over time, in bins",
+          query=READ_QUERY | {"since", "until", "bins"}, returns=Timeline),
+    Route("GET", "/v1/jobs/{job}/usage", Right.VIEW, usage, Mode.READ, "Show what a job's tasks have used",
+          query=READ_QUERY, returns=JobUsage),
+    Route("GET", "/v1/jobs/{job}/failures", Right.OUTPUT, failures, Mode.READ, "Group a job's failures by message",
+          query=READ_QUERY, returns=Failures),
+    Route("GET", "/v1/tasks/{task}/argument", Right.OUTPUT, argument, Mode.READ, "Show the argument of a task",
+          query=READ_QUERY, returns=TaskArgument),
+)  # fmt: skip

@@ -1,0 +1,289 @@
+"""/v1/watch: the WebSocket on which a page, or a program, is kept up to date. It outlasts changes of the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+
+import msgspec
+from aiohttp import WSCloseCode, WSMsgType, web
+from msgspec import Struct
+
+from depalma.api.caller import Caller
+from depalma.api.context import Api
+from depalma.api.forwarding import FORWARDED
+from depalma.api.problems import Problem
+from depalma.api.route import Mode, Right, Route
+from depalma.consensus import ConsensusError
+from depalma.web.feeds import Feeds, Watch, problem_message, watch_of
+from depalma.web.pacing import TICK_S
+from depalma.web.relay import PATH, Relay
+
+MAX_WATCHES = 200
+_MAX_MESSAGE_BYTES = 64 * 1024
+#: A watcher that leaves so much unread is cut off; it gets whole values when it comes back.
+MAX_UNSENT_BYTES = 4 * 1024 * 1024
+TOKEN_S = 10.0
+#: After so long without the leader, a master shows what it has itself.
+OWN_VIEWS_S = 1.0
+#: Messages are collected this long, so that those of one tick are one frame.
+_GATHER_S = 0.01
+_TICKS_A_BEAT = 4
+
+
+class _Message(Struct, frozen=True, forbid_unknown_fields=True):
+    token: str = ""
+    watch: str = ""
+    unwatch: str = ""
+
+
+_decode = msgspec.json.Decoder(_Message).decode
+
+
+class Watchers:
+    """The open sockets of one master, and their clock, which stands while there are none."""
+
+    def __init__(self, api: Api, feeds: Feeds) -> None:
+        self.api = api
+        self.feeds = feeds
+        self.open: set[_Watcher] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._ticks = 0
+        self._unsent: set[asyncio.Event] = set()
+
+    def leader(self) -> str:
+        """Returns the id of the master that can answer as the leader, or nothing."""
+        leader = self.api.services.replica.leader_id or ""
+        return leader if self.api.leads or leader != self.api.services.master_id else ""
+
+    def add(self, watcher: _Watcher) -> None:
+        """Keeps a socket up to date until it is removed from `open`."""
+        self.open.add(watcher)
+        watcher.follow(self.leader())
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
+
+    def wake_soon(self, sender: asyncio.Event) -> None:
+        """Wakes the sender of a socket, together with the others."""
+        if not self._unsent:
+            asyncio.get_running_loop().call_later(_GATHER_S, self._wake)
+        self._unsent.add(sender)
+
+    def close(self) -> None:
+        """Ends all sockets, as the master stops."""
+        for watcher in self.open:
+            watcher.end(None)
+
+    def _wake(self) -> None:
+        while self._unsent:
+            self._unsent.pop().set()
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self.open else None
+        self._ticks += 1
+        leader = self.leader()
+        for watcher in self.open:
+            watcher.check_token()
+            watcher.follow(leader)
+            if not self._ticks % _TICKS_A_BEAT:
+                watcher.send_status()
+        self.feeds.tick()
+
+
+WATCHERS: web.AppKey[Watchers] = web.AppKey("watchers", Watchers)
+
+
+class _Watcher:
+    """One socket. Its views come from this master's feeds, or from the leader's through a relay; never from both."""
+
+    def __init__(self, request: web.Request, socket: web.WebSocketResponse, token: str, caller: Caller) -> None:
+        self._all = request.app[WATCHERS]
+        self._api = self._all.api
+        self._request = request
+        self._socket = socket
+        self._token = token
+        self._caller = caller
+        self._is_follower = FORWARDED in request.headers  #: the other end is a relay, which tells the status itself
+        self._watches: dict[str, Watch] = {}
+        self._leader: str | None = None
+        self._live = self._own_views = False
+        self._live_at = time.monotonic()
+        self._relay: tuple[Relay, asyncio.Task[None]] | None = None
+        self._unsent: list[bytes] = []
+        self._unsent_bytes = 0
+        self._wake = asyncio.Event()
+        self._tasks = asyncio.TaskGroup()
+        self._ended: asyncio.Future[Problem | None] = asyncio.get_running_loop().create_future()
+
+    async def serve(self) -> Problem | None:
+        """Returns when the socket is to be closed, with what the other side is to be told."""
+        async with self._tasks:
+            tasks = [self._tasks.create_task(self._receive()), self._tasks.create_task(self._keep_sending())]
+            try:
+                self._all.add(self)
+                return await self._ended
+            finally:
+                self._all.open.discard(self)
+                self._stop_views()
+                for task in tasks:
+                    task.cancel()
+
+    def end(self, problem: Problem | None) -> None:
+        if not self._ended.done():
+            self._ended.set_result(problem)
+
+    def check_token(self) -> None:
+        try:
+            self._api.access.confirm(self._caller, self._token)
+        except Problem as problem:
+            self.end(problem)
+
+    def follow(self, leader: str) -> None:
+        """Gets the views from where they are now."""
+        if self._ended.done():
+            return
+        if leader == self._leader:
+            if not self._live and time.monotonic() > self._live_at + OWN_VIEWS_S:
+                self._show_own_views(True)
+            return
+        self._leader = leader
+        self._stop_views()
+        leads = leader == self._api.services.master_id
+        self._set_live(leads)
+        if leads:
+            self._show_own_views(True)
+        elif self._is_follower:
+            self.end(None)
+        elif leader:
+            relay = Relay(self._api, self._token, self._watches, self._send, self._set_live)
+            self._relay = relay, self._tasks.create_task(relay.run())
+        else:
+            self.send_status()
+
+    def send_status(self) -> None:
+        if self._is_follower:
+            self._all.wake_soon(self._wake)  # an empty frame, if there is nothing else
+            return
+        services = self._api.services
+        status = {
+            "type": "status",
+            "live": self._live,
+            "master": services.master_id,
+            "leader": self._leader,
+            "term": services.replica.term,
+            "masters": self._api.master_urls().split(","),
+            "at": round(time.time(), 3),
+        }
+        self._send(msgspec.json.encode(status))
+
+    def _set_live(self, live: bool) -> None:
+        if live != self._live:
+            self._live, self._live_at = live, time.monotonic()
+            self._show_own_views(False)
+            self.send_status()
+
+    def _show_own_views(self, wanted: bool) -> None:
+        if wanted != self._own_views:
+            self._own_views = wanted
+            for watch in self._watches.values():
+                (self._all.feeds.add if wanted else self._all.feeds.remove)(watch)
+
+    def _stop_views(self) -> None:
+        self._show_own_views(False)
+        if self._relay is not None:
+            self._relay[1].cancel()
+            self._relay = None
+
+    async def _receive(self) -> None:
+        try:
+            while (message := await _next(self._socket)) is not None:
+                path = message.watch or message.unwatch
+                if path in self._watches:
+                    self._all.feeds.remove(self._watches.pop(path))
+                if message.watch:
+                    await self._watch(path)
+                if self._relay is not None:
+                    self._relay[0].changed(path)
+        except Problem as problem:
+            self.end(problem)
+        self.end(None)
+
+    async def _watch(self, path: str) -> None:
+        try:
+            if len(self._watches) >= MAX_WATCHES:
+                raise Problem("too_large", f"a socket watches up to {MAX_WATCHES} paths; unwatch some")
+            watch = self._watches[path] = await watch_of(self._api, self._request, self._caller, path, self._send)
+        except Problem as problem:
+            self._send(problem_message(self._api, path, problem))
+            return
+        if self._own_views:
+            self._all.feeds.add(watch)
+
+    def _send(self, message: bytes) -> None:
+        if self._unsent_bytes > MAX_UNSENT_BYTES and self._wake.is_set():
+            self.end(None)
+            return
+        self._unsent.append(message)
+        self._unsent_bytes += len(message)
+        self._all.wake_soon(self._wake)
+
+    async def _keep_sending(self) -> None:
+        with contextlib.suppress(ConnectionError):
+            while await self._wake.wait():
+                self._wake.clear()
+                messages, self._unsent, self._unsent_bytes = self._unsent, [], 0
+                await self._socket.send_frame(b"[%s]" % b",".join(messages), WSMsgType.TEXT)
+        self.end(None)
+
+
+async def _next(socket: web.WebSocketResponse) -> _Message | None:
+    """Returns the next message; None once the socket is closed. Errors: Problem bad_json."""
+    message = await socket.receive()
+    if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
+        return None
+    try:
+        return _decode(message.data)
+    except (msgspec.MsgspecError, UnicodeError):
+        raise Problem("bad_json", 'allowed messages: {"token": TOKEN}, {"watch": PATH}, {"unwatch": PATH}') from None
+
+
+async def _token(socket: web.WebSocketResponse) -> str:
+    """Returns the token of the first message: browsers cannot send it as a header. Errors: Problem."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(TOKEN_S):
+            if (message := await _next(socket)) is not None and message.token:
+                return message.token
+    raise Problem("not_authenticated", f'the first message must be {{"token": TOKEN}}, within {TOKEN_S:g} s')
+
+
+async def watch(api: Api, request: web.Request) -> web.StreamResponse:
+    """Serves one socket."""
+    socket = web.WebSocketResponse(max_msg_size=_MAX_MESSAGE_BYTES, heartbeat=60.0, timeout=0.5)
+    if not socket.can_prepare(request):
+        raise Problem("bad_field", f"{PATH} is a WebSocket; fetch a view's own path to read it once")
+    await socket.prepare(request)
+    try:
+        token = await _token(socket)
+        caller = await api.access.identify(token)
+        api.access.authorise(caller, Right.VIEW, request)
+        problem = await _Watcher(request, socket, token, caller).serve()
+    except Problem as refusal:
+        problem = refusal
+    except ConsensusError as error:
+        problem = Problem("no_leader", f"the token cannot be checked now: {error}; connect again")
+    try:
+        async with asyncio.timeout(1.0):
+            if problem is not None:
+                await socket.send_frame(b"[%s]" % problem_message(api, "", problem), WSMsgType.TEXT)
+            await socket.close(code=4000 + problem.status if problem else WSCloseCode.GOING_AWAY)
+    except (ConnectionError, TimeoutError):
+        if request.transport is not None:
+            request.transport.abort()  # it does not read
+    return socket
+
+
+ROUTES = (
+    Route("GET", PATH, Right.ANYBODY, watch, Mode.LOCAL, "Watch views (WebSocket; its first message is the token)",
+          status=101),
+)  # fmt: skip

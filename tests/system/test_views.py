@@ -1,0 +1,146 @@
+"""The views on a cluster of real processes with TLS: by `depalmactl`, and watched while masters die."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from depalma import Client, LocalCluster
+from depalma.ctl.main import cli
+from depalma.security.trust import Trust
+from tests.system.calm import CALM, START_S
+from tests.watching import watching
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    settings = {**CALM, "api_tls": "on"}
+    with LocalCluster(masters=3, agents=1, slots=2, settings=settings, start_s=START_S) as made:
+        yield made
+
+
+def options_of(cluster: LocalCluster) -> list[str]:
+    masters = ",".join(cluster.masters)
+    return ["--masters", masters, "--token-file", cluster.token_file, "--ca", cluster.ca, "--timeout", "60"]
+
+
+@pytest.fixture
+def say(cluster: LocalCluster) -> Callable[..., str]:
+    def run(*words: object, code: int = 0) -> str:
+        done = CliRunner().invoke(cli, [*options_of(cluster), *map(str, words)])
+        assert done.exit_code == code, done.output
+        return done.stdout
+
+    return run
+
+
+def test_output_is_searched_on_its_host_while_it_runs_and_afterwards(
+    client: Client, say: Callable[..., str], wait_until: Callable[..., Any]
+) -> None:
+    job = client.command(["sh", "-c", "seq 300000; echo The End; exec sleep 600"], name="counting")
+    task = f"{job.id}.0"
+    wait_until(lambda: say("tail", "-n", 2, task), "300000\nThe End\n".__eq__)
+    assert "counting" in say("host", "tasks", "h1")
+    wait_until(lambda: say("rewind", "0s"), lambda text: task in text.split())
+    for _ in range(2):
+        assert say("grep", "777", task).split() == [str(n) for n in range(300_001) if "777" in str(n)]
+        assert say("grep", "the end", job.id) == f"{task}: The End\n"
+        say("grep", "--case", "the end", task, code=1)
+        say("search", "count", "--do", "cancel")
+        job.wait()
+    assert say("tail", "-n", 5_000, task).split("\n")[:-2] == list(map(str, range(295_002, 300_001)))
+    say("search", "--tag", "", "--do", "cancel", code=2)
+
+
+def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..., str]) -> None:
+    assert client.submit(int, "seven", base=10).exception()
+    assert "'seven', base=10" in say("report", "failures", "last")
+    job = client.command(["sh", "-c", "seq 50000 > out.txt"], outputs=["out.txt"])
+    job.wait()
+    assert "run time" in say("report", "usage", job.id)
+    assert say("report", "map", job.id).split() == ["TASKS", "SUCCEEDED", "0-0", "1"]
+    assert "WAITING" in say("report", "timeline", job.id)
+    assert say("report", "files", job.id, "-o", "name") == f"{job.id}.0\n"
+    assert say("report", "files", f"{job.id}.0", "-o", "name") == "out.txt\n"
+    headers = {"Authorization": f"Bearer {Path(cluster.token_file).read_text().strip()}"}
+    for url in cluster.masters:
+        request = urllib.request.Request(f"{url}/v1/tasks/{job.id}.0/file?name=out.txt", headers=headers)
+        with urllib.request.urlopen(request, context=Trust(cluster.ca).context) as answer:
+            assert answer.read().split() == [b"%d" % n for n in range(1, 50_001)]
+    large = say("submit", "--memory", "900T", "--", "true").strip()
+    assert "1 have too little memory" in say("why", large)
+    assert "1 task at once" in say("why", large, "--memory", "10M")
+    assert say("queue", "-o", "name") == f"{large}\n"
+
+
+def test_code_is_compared_between_any_two_entries(say: Callable[..., str], tmp_path: Path) -> None:
+    (folder := tmp_path / "pkg").mkdir()
+    for files in ({"a.py": "x = 1\n", "same.py": "s\n"}, {"a.py": "x = 2\n", "b.bin": "\0"}):
+        for name, text in files.items():
+            (folder / name).write_text(text)
+        say("code", "add", folder)
+    say("code", "rollback", 1)
+    assert "+++ 2/pkg/a.py\n@@ -1,1 +1,1 @@\n-x = 1\n+x = 2\npkg/b.bin: added; not text" in say("code", "diff", 2)
+    assert say("code", "diff", 3, "-o", "name") == "pkg/a.py\npkg/b.bin\n"
+    assert say("code", "diff", 3, "--from", 1) == ""
+
+
+def test_ui_gives_a_link_that_signs_in_also_through_its_tunnel(cluster: LocalCluster, say: Callable[..., str]) -> None:
+    assert say("ui", "--print", "/jobs?q=a b").startswith(f"{cluster.masters[0]}/ui/jobs?q=a%20b#code=")
+    command = [sys.executable, "-m", "depalma.ctl", *options_of(cluster), "ui", "--tunnel", "--print"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as tunnel:
+        try:
+            assert tunnel.stdout is not None
+            origin, _, code = tunnel.stdout.readline().strip().partition("/ui/#code=")
+            assert origin.startswith("http://127.0.0.1:")
+            body = json.dumps({"code": code}).encode()
+            request = urllib.request.Request(f"{origin}/v1/sign-ins/redeem", body, {"Origin": origin})
+            with urllib.request.urlopen(request) as answer:
+                assert json.load(answer)["token"]
+        finally:
+            tunnel.send_signal(signal.SIGTERM)
+
+
+async def test_sockets_outlast_the_leader_and_the_majority_and_the_past_is_kept(
+    cluster: LocalCluster, say: Callable[..., str], tmp_path: Path
+) -> None:
+    token, tls = Path(cluster.token_file).read_text().strip(), Trust(cluster.ca).context
+    old, jobs, past = cluster.leader(), "/v1/search/jobs?q=afterwards", "/v1/history/masters"
+    one, other = (each for each in cluster.processes if each.role == "master" and each.id != old)
+    say("snapshot", "save", tmp_path / "snapshot")
+    async with watching(one.url, token, ssl=tls) as page, watching(other.url, token, ssl=tls) as second:
+        for each in (page, second):
+            await each.watch(jobs)
+        await page.watch("/v1/hosts/h1")
+        await page.until("/v1/hosts/h1", lambda host: host["last_seen_s"] is not None)  # only the leader knows that
+        await page.watch(past)
+        await page.until(past, lambda found: found["snapshots"])
+        before = json.loads(say("rewind", "0s", "-o", "json"))
+        cluster.kill(old)
+        say("submit", "--name", "afterwards", "--hold", "--", "true")
+        for each in (page, second):
+            await each.until(jobs, lambda found: found["total"] == 1)
+            await each.until("status", lambda status: status["live"] and status["leader"] != old)
+        cluster.kill(other.id)
+        await page.until("status", lambda status: not status["live"] and not status["leader"])
+        assert (await page.watch("/v1/summary"))["hosts"]
+        await asyncio.to_thread(cluster.restart, old)
+        await page.until("status", lambda status: status["live"])
+        await asyncio.to_thread(cluster.restart, other.id)
+        say("master", "transfer", one.id)
+        await page.until("status", lambda status: status["live"] and status["leader"] == one.id)
+        await page.watch(past)
+        await page.until(past, lambda found: found["snapshots"])  # which it can only have fetched
+    then = json.loads(say("rewind", f"@{before['at']}", "-o", "json"))
+    assert (then["leader"], then["hosts"]) == (before["leader"], before["hosts"])
+    assert "s without a leader" in say("history", "--kind", "leader.")

@@ -1,0 +1,156 @@
+"""The pure parts, against plain models and with damaged input."""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import json
+import os
+import pickle
+import re
+import ssl
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from random import Random
+from typing import Any
+
+import cloudpickle
+import pytest
+
+from depalma.model import output_lines
+from depalma.web.client_hello import is_of_browser
+from depalma.web.pacing import BUDGET, TICK_S, pauses_s
+from depalma.web.patches import apply, difference
+from depalma.web.views.call_text import MAX_CHARACTERS, call_text
+from depalma.web.views.file_changes import file_change
+
+
+def value_of(chance: Random, depth: int) -> Any:
+    kind = chance.randrange(4) if depth else 0
+    if kind == 1:
+        return {key: value_of(chance, depth - 1) for key in chance.sample("abcd", chance.randrange(4))}
+    if kind:
+        return [value_of(chance, (depth - 1) * (kind - 2)) for _ in range(chance.randrange(25 if kind == 2 else 6))]
+    return chance.choice([None, 0, 0, 0, 2, "x"])
+
+
+def edited(chance: Random, value: Any) -> Any:
+    if chance.random() < 0.1:
+        return value_of(chance, 2)
+    if isinstance(value, list):
+        return [edited(chance, each) for each in value for _ in range(chance.choice([0, 1, 1, 1, 1, 1, 2]))]
+    if isinstance(value, dict):
+        return {key: edited(chance, each) for key, each in value.items()}
+    return value
+
+
+def test_a_patch_makes_the_new_value_of_the_old() -> None:
+    chance = Random(1)
+    for _ in range(1500):
+        old = value_of(chance, 3)
+        new = edited(chance, old)
+        assert apply(copy.deepcopy(old), json.loads(json.dumps(difference(old, new)))) == new
+
+
+@pytest.mark.parametrize("row", [int, lambda n: {"id": n, "state": "queued"}, lambda n: [n, "a line"]])
+def test_a_list_that_moves_on_by_one_takes_a_few_bytes(row: Any) -> None:
+    assert len(json.dumps(difference([*map(row, range(500))], [*map(row, range(1, 501))]))) < 80
+
+
+def test_dear_views_come_less_often_and_do_not_slow_cheap_ones() -> None:
+    views = [(0.0001, 1), (0.001, 30), (0.02, 1), (0.02, 4)]
+    pauses = pauses_s(views)
+    assert pauses[:2] == [TICK_S, TICK_S]
+    assert pauses[2] == pytest.approx(4 * pauses[3])
+    assert sum(cost / pause for (cost, _), pause in zip(views, pauses, strict=True)) == pytest.approx(BUDGET)
+
+
+def test_windows_in_either_direction_give_all_output_once_and_split_no_character() -> None:
+    chance = Random(2)
+    for _ in range(300):
+        data = "".join(chance.choices("aä€😀\n", [5, 2, 2, 2, 1], k=60)).encode()
+        forward, backward = b"", b""
+        while rest := data[len(forward) :]:
+            forward += output_lines.first_lines(rest[:16], cut=len(rest) > 16).decode().encode()
+        while rest := data[: len(data) - len(backward)]:
+            backward = output_lines.last_lines(rest[-16:], cut=len(rest) > 16).decode().encode() + backward
+        assert forward == backward == data
+
+
+@pytest.mark.parametrize("case", [True, False])
+def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: bool) -> None:
+    chance = Random(3)
+    for _ in range(300):
+        data = b"\n".join(bytes(chance.choices(b"aAb", k=chance.randrange(12))) for _ in range(10))
+        found, offset = [], 0
+        while offset < len(data):
+            piece, last = data[offset : offset + 16], offset + 16 >= len(data)
+            hits, offset = output_lines.search(piece, offset, (b"aAb", case, chance.randint(1, 3)), last=last)
+            found += hits
+        assert found == [
+            line for line in output_lines.numbered(data, 0) if re.search("aAb", line[1], re.I * (not case))
+        ]
+
+
+def test_a_search_finds_a_text_that_lies_across_two_pieces_of_one_line() -> None:
+    data = b"." * 14 + b"needle"
+    _, offset = output_lines.search(data[:16], 0, (b"needle", False, 5), last=False)
+    assert output_lines.search(data[offset:], offset, (b"needle", False, 5), last=True)[0]
+
+
+def test_arguments_read_as_they_were_written_and_nothing_of_them_runs(tmp_path: Path) -> None:
+    @dataclass
+    class Trial:
+        rate: float
+
+    class Acts:
+        def __reduce__(self) -> Any:
+            return os.mkdir, (str(tmp_path / "made"),)
+
+    def shown(*arguments: object, **keywords: object) -> str:
+        return call_text(cloudpickle.dumps((lambda: 0, arguments, keywords), 5))
+
+    assert shown(17, "ä", [1.5, None], {"k": (True, b"x")}, n=3) == "17, 'ä', [1.5, None], {'k': (True, b'x')}, n=3"
+    assert shown(PurePosixPath("a"), Trial(0.1)) == "PurePosixPath('a'), Trial(rate=0.1)"
+    assert shown(Acts()).startswith("mkdir(")
+    assert not (tmp_path / "made").exists()
+    endless: list[object] = []
+    endless += [endless] * 50
+    assert len(shown(endless, 10**5000)) == MAX_CHARACTERS
+    assert call_text(pickle.dumps((None, (7, b"x" * 1000), {}), 5)[:100]) == "7, …"
+
+
+def test_damaged_arguments_give_some_short_text() -> None:
+    chance, sound = Random(4), pickle.dumps((None, (1, "a", [2, {3}], PurePosixPath("p")), {"k": {"x": 1.0}}), 5)
+    for _ in range(2000):
+        data = bytearray(sound)
+        for _ in range(chance.randint(1, 3)):
+            data[chance.randrange(len(data))] = chance.choice([*sound, chance.randrange(256)])
+        assert len(call_text(bytes(data)).encode().decode()) <= MAX_CHARACTERS
+
+
+def test_the_hunks_of_a_file_make_the_new_one_of_the_old() -> None:
+    chance = Random(5)
+    for _ in range(300):
+        old = [f"{chance.randrange(4)}\n" for _ in range(chance.randrange(40))]
+        new = [line for each in old for line in chance.choices([[each], [], [each, "new\n"]], [30, 1, 1])[0]]
+        made, taken = [], 0
+        for line in file_change("", "", "".join(old).encode(), "".join(new).encode()).diff.splitlines(keepends=True):
+            if head := re.match(r"@@ -(\d+)", line):
+                made, taken = made + old[taken : int(head[1]) - 1], int(head[1]) - 1
+                continue
+            if line[0] != "+":
+                assert old[taken] == line[1:]
+                taken += 1
+            made += [line[1:]] * (line[0] != "-")
+        assert made + old[taken:] == new
+
+
+def test_only_the_hellos_of_browsers_are_taken_for_such() -> None:
+    sent = ssl.MemoryBIO()
+    with contextlib.suppress(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), sent, server_hostname="m1").do_handshake()
+    hello = sent.read()
+    assert not any(is_of_browser(hello[:length]) for length in range(len(hello) + 1))
+    assert is_of_browser(hello[:78] + b"\x5a\x5a")
+    assert is_of_browser(hello + b"\x00\x22\x00\x00")
