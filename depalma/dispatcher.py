@@ -13,14 +13,16 @@ behind it. The rules of a planning round:
    `scheduler/backfill.py`), all hosts that it could use (rule 3). A job at a limit reserves nothing.
 5. The tasks of a gang are placed together, in free slots, or not at all (`scheduler/gangs.py`).
 6. A task with alternatives runs as the first of them that has room on some host, in a free slot.
+7. The slots of tasks that wait for their own tasks are free, first of all for these (`scheduler/lent_slots.py`).
 
 A round costs time in proportion to the tasks placed, plus a fraction of a microsecond for each connected host and for
 each job class (`state/queue/ready_jobs.py`) and user that comes first and may not start; of these, a class of gangs
-looks at each of its hosts. It does not depend on the length of the queue.
+looks at each of its hosts. Each waiting task costs a look too. It does not depend on the length of the queue.
 """
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from heapq import heapify, heappop, heapreplace
 from math import inf
@@ -30,10 +32,15 @@ from depalma.scheduler.backfill import reserve
 from depalma.scheduler.data_locality import data_of
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
+from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
+from depalma.scheduler.preemption import highest_preempting
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AssignGang, AssignTasks
 from depalma.state.jobs import Job
+from depalma.state.queue.concurrency_limits import tags_of
+from depalma.state.queue.nested_jobs import WaitingTask, lineage
+from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import AlternativeHosts, JobClass, JobQueue
 from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.queue.user_shares import UserUsage
@@ -56,19 +63,29 @@ def plan(
     now: float,
     term: int,
     limit: int,
+    *,
+    nested: bool = False,
 ) -> list[Assignment]:
     """Returns the assignments of one round, at most `limit` tasks; changes nothing.
 
     `hosts`: those that are connected now. `mean_s`: how long tasks of a job take, for jobs where that is known.
+    `nested`: the assignments will be proposed as `AssignNested`.
     """
     if not state.ready or limit <= 0:
         return []
+    waiting = waiting_tasks(state, hosts)
+    if waiting:  # parents are not queued ahead: all of them would start, each in the slot of the one before
+        parents = {task.job.id for task in waiting}
+        mean_s = {job: mean for job, mean in mean_s.items() if job not in parents or mean > AHEAD_S}
     last_short = _last_short(state, mean_s)
-    pool = HostPool(state, hosts, ahead=last_short is not None)
+    pool = HostPool(state, hosts, slots_by_host(waiting), ahead=last_short is not None)
     if not pool:
         return []
     state.ready.put_in_order()
-    _Round(state, pool, mean_s, now, limit).run(last_short)
+    planning = _Round(state, pool, mean_s, now, limit)
+    if waiting:
+        planning.serve_waiting(waiting, uncounted=nested)
+    planning.run(last_short)
     return [*(gang_command(*gang, now, term) for gang in pool.gangs), *pool.commands(now, term)]
 
 
@@ -111,6 +128,53 @@ class _Round:
         #: heaps of candidates that hold certain data
         self.near: dict[tuple[ResourceRequest, tuple[str, ...]], list[Choice]] = {}
         self.ahead = False
+        self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
+
+    def serve_waiting(self, waiting: list[WaitingTask], *, uncounted: bool) -> None:
+        """Places a child of each stalled task. `uncounted`: limits and quotas may leave out the tasks that wait."""
+        by_tag: dict[str, Counter[float]] = defaultdict(Counter)
+        for task in waiting if uncounted else ():
+            self._recount(task, -1)
+            for tag in tags_of(task.job):
+                by_tag[tag][task.slots] += 1
+        self.reserves = False
+        urgent = highest_preempting(self.state)
+        stalled = [task for task in waiting if not (task.children.on_hosts or self._place_child(task, by_tag, urgent))]
+        self.reserves, self.choices, self.near = True, {}, {}
+        self.closed.clear()
+        self.shut.clear()
+        for task in stalled if uncounted else ():
+            self._recount(task, 1)
+        for task in keeping_slots(stalled, self.pool.offers):
+            self.pool.unlend(task.host, task.slots)
+
+    def _recount(self, task: WaitingTask, tasks: int) -> None:
+        for holder in holders_of(task.job):
+            if holder[0] != "tag":
+                self.fair_share.recount(holder, task.slots, tasks)
+
+    def _place_child(self, parent: WaitingTask, by_tag: Mapping[str, Counter[float]], urgent: float) -> bool:
+        """Places one task or gang of a parent's children; returns whether it did. `by_tag`: slots of waiting tasks."""
+        if self.left <= 0 or not self.pool.open:
+            return False
+        # A tag may stand for something that a task holds while it waits: only its own descendants get past it.
+        tags = {tag for job in lineage(parent.job, self.state.jobs) for tag in tags_of(job)} if by_tag else ()
+        passed = [(("tag", tag), *each) for tag in tags for each in by_tag.get(tag, Counter()).items()]
+        for holder, slots, tasks in passed:
+            self.fair_share.recount(holder, slots, -tasks)
+        placed, tried = 0, set()
+        for job in parent.children.ready.values():
+            # It would take the room that was made by preempting it, again and again.
+            yields = parent.job.spec.restartable and max(parent.job.spec.priority, job.spec.priority) < urgent
+            if job.queue in tried or job.request in self.closed or yields:
+                continue
+            tried.add(job.queue)
+            if placed := self._place_before_rival(QueueCursor(self.state, job.queue, (job.id,), {}), 1, inf):
+                self.fair_share.placed_first[job.id] = placed
+                break
+        for holder, slots, tasks in passed:
+            self.fair_share.recount(holder, slots, tasks)
+        return placed > 0
 
     def run(self, last_short: float | None) -> None:
         """Fills free slots, then queues ahead down to the last priority for which that may be done."""
@@ -276,6 +340,8 @@ class _Round:
 
     def _keep(self, job_class: JobClass, alternatives: Sequence[AlternativeHosts | JobClass]) -> None:
         """Reserves hosts for tasks of a job class that found room as none of these alternatives."""
+        if not self.reserves:
+            return
         request, pool, hosts = job_class.request, self.pool, self.state.hosts
         wanted = [(alternative.request, self.state.host_index.of(alternative, hosts)) for alternative in alternatives]
         if self.ahead and not request.gang:
@@ -414,4 +480,5 @@ class _Round:
         means, jobs = self.mean_s, self.state.jobs
         held = [(job, count) for job, count in candidate.host.by_job.items() if means.get(job, AHEAD_S + 1) > AHEAD_S]
         held += [(ref[0], 1) for ref in candidate.placed() if means.get(ref[0], AHEAD_S + 1) > AHEAD_S]
-        return max(0, candidate.slots - sum(count * jobs[job].request.most_slots for job, count in held))
+        long_slots = sum(count * jobs[job].request.most_slots for job, count in held)
+        return max(0, candidate.slots - long_slots + self.pool.lent.get(candidate.host.name, 0))

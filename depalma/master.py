@@ -24,10 +24,11 @@ from pathlib import Path
 from aiohttp import web
 
 from depalma import config as config_module
-from depalma.api.app import make_app
+from depalma.api.app import API, make_app
 from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
+from depalma.api.master_status import master_statuses
 from depalma.audit.archive import AuditArchive
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
@@ -215,6 +216,13 @@ class Master:
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""
         return dict(self._listener.refused) if self._listener is not None else {}
+
+    async def all_masters_know(self, kind: type[AnyCommand]) -> bool:
+        """Returns whether no master that answers is too old for a kind of command."""
+        if self._runner is None:
+            return False
+        statuses = await master_statuses(self._runner.app[API])
+        return all(kind.__struct_config__.tag in status.commands for status in statuses)
 
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""

@@ -45,6 +45,7 @@ from depalma.agent.session import LeaderSession
 from depalma.agent.supervisor import process_tree
 from depalma.agent.supervisor.death_notice import TELL_S
 from depalma.agent.supervisor.messages import ProcessExit
+from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
 from depalma.config import ClusterConfig, HostConfig
 from depalma.model import AttemptRef
 from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToVisit, Welcome
@@ -138,6 +139,7 @@ class Agent:
             core, session = self._core, self._session
             self._leader_queries = LeaderQueries(name, self._runner, self._link, core, meter, session.send)
             self._exec_sessions = ExecSessions(self._runner, self._link, core, session.send_bulk)
+            self._task_access = TaskAccessServer(self._runner, core, self._finder.ordered, self._trust)
             self._code_reconciler = self._make_code_reconciler()
             self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
             tails = OutputTails(self._runner.output, self._blobs)
@@ -153,6 +155,7 @@ class Agent:
             certificate = await keeping(self._trust, http, self._finder, name)
             self._spawn(self._output_retention.watch())
             works = (
+                self._task_access.serve(),
                 self._tick_forever(),
                 self._clean_up_forever(),
                 session.send_heartbeats(),
@@ -423,6 +426,8 @@ class Agent:
                     self._leader_queries.confirm(number)
                 case ("recalled", executor, keys):
                     self._runner.recalled(executor, keys)
+                case ("trees", number, trees) if number == TREES_REQUEST:
+                    self._task_access.take_trees(trees)
                 case ("trees", number, trees):
                     self._spawn(self._leader_queries.answer_processes(number, trees))
 

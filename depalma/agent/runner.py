@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import secrets
 import signal
 import sys
 import time
@@ -48,6 +49,7 @@ from depalma.agent.workers.worker_handle import (
 )
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.jobs import JOB_SLOT
+from depalma.model.nesting import AGENT_SOCKET, JOB_USER
 
 log = logging.getLogger(__name__)
 
@@ -93,6 +95,7 @@ class Runner:
         self.host = host
         self.link = link
         self.emit = emit
+        self.socket_name = f"depalma-{secrets.token_hex(8)}"  #: see task_access.py
         self.output_limit_bytes = output_limit_bytes
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
@@ -156,6 +159,8 @@ class Runner:
         return {
             **environment_of(job.spec),
             "DEPALMA_JOB_ID": str(job.id),
+            JOB_USER: job.spec.user,
+            AGENT_SOCKET: self.socket_name,
             "DEPALMA_CPUS": f"{job.spec.cpus:g}",
             "DEPALMA_CODE_INDEX": str(job.code_index),
             "DEPALMA_CODE_DIR": self.code_dir(job.code_index),

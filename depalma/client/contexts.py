@@ -16,9 +16,11 @@ import msgspec
 from msgspec import Struct
 
 from depalma.client.connections import NEEDS_AUTHORITY
+from depalma.client.task_cluster import access_of_task, file_with
 from depalma.errors import ConfigError
 from depalma.model import saved_text
 from depalma.model.names import normalised, with_normalised_names
+from depalma.model.nesting import AGENT_SOCKET
 from depalma.security.trust import BadAuthority, Trust
 
 
@@ -120,10 +122,13 @@ def resolve(
 
     Each of masters, token and authority comes from the first that has it: the arguments (an explicit `context` counts
     as one), `DEPALMA_MASTERS`, `DEPALMA_TOKEN` or `DEPALMA_TOKEN_FILE`, `DEPALMA_CA`, the context `DEPALMA_CONTEXT`,
-    the current context.
+    the cluster that runs this task, the current context.
     """
     urls, origin = _urls(masters), "argument"
     chosen: Context | None = None
+    if not (urls or context) and AGENT_SOCKET in environ and (access := access_of_task(environ)):
+        urls, origin, ca = access.masters, "the cluster of this task", ca or file_with(access.authority)
+        token = _token(token, token_file, environ) or access.token
     if not urls and context:
         chosen, origin = load().get(context), f"context {context}"
     elif not urls and environ.get("DEPALMA_MASTERS"):

@@ -19,6 +19,7 @@ from depalma.client.functions import Function
 from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.function_names import name_of
 from depalma.model.id_lists import array_bounds
+from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size
 
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
@@ -114,7 +115,9 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, An
     after = (*dependencies("after", values.pop("after", ())), *dependencies("after_each", values.pop("after_each", ())))
     if after:
         values["after"] = after
-    values.setdefault("user", login_name())
+    if parent := parent_variables(os.environ):
+        values["env"] = values.get("env", {}) | parent
+    values.setdefault("user", os.environ.get(JOB_USER, login_name()))
     for name, value in values.items():
         _sendable(name, value)
     return values

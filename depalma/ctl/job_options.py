@@ -33,6 +33,7 @@ from depalma.ctl.option_values import (
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.time_options import MOMENT
 from depalma.model import INLINE_LIMIT_BYTES
+from depalma.model.nesting import JOB_USER, parent_variables
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -212,7 +213,7 @@ def build_spec(argv: Sequence[str], options: dict[str, Any], *, default_name: st
         "kind": "command",
         "argv": list(argv),
         "name": options.get("name") or default_name[:200],
-        "user": options.get("user") or login_name(),
+        "user": options.get("user") or os.environ.get(JOB_USER, login_name()),
         "tags": list(options.get("tags") or ()),
         "priority": options.get("priority"),
         "group": options.get("group"),
@@ -229,7 +230,7 @@ def build_spec(argv: Sequence[str], options: dict[str, Any], *, default_name: st
         "start_at": options.get("start_at"),
         "start_within_s": options.get("start_within"),
         "task_start_within_s": options.get("task_start_within"),
-        "env": env,
+        "env": env | parent_variables(os.environ),
         "cpu_time_s": options.get("cpu_time"),
         "max_processes": options.get("max_processes"),
         "max_files": options.get("max_files"),

@@ -51,6 +51,8 @@ class AgentSession:
         self.tells_history = False  #: what the agent supports, from its hello
         self.suspends_jobs = False  #: likewise
         self.supports_exec = False  #: likewise
+        self.lends_slots = False  #: likewise
+        self.waiting: tuple[AttemptRef, ...] = ()  #: the attempts that the agent was told wait for their own tasks
         self.suspended: set[int] = set()  #: the jobs that the agent was told are suspended
         self.no_ahead_until = 0.0  #: the agent returned waiting tasks, so it gets none ahead before this loop time
         self.leaving = False  #: the agent stops, and gets no more work

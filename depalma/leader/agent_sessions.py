@@ -148,7 +148,7 @@ class AgentSessions:
             raise NotAdmitted(stranger(hello.host))
         session = AgentSession(hello.host, hello.incarnation, hello.facts, websocket)
         session.tells_history, session.suspends_jobs = hello.tells_history, hello.suspends_jobs
-        session.supports_exec = hello.takes_visits
+        session.supports_exec, session.lends_slots = hello.takes_visits, hello.lends_slots
         self.welcome(session)
         # No await from here on: an earlier commit is in the state that _reconcile reads, a later one finds the session.
         earlier = self.by_host.get(hello.host)

@@ -47,6 +47,9 @@ class LeaderContext(Protocol):
     def archive(self) -> ArchiveOfJobs:
         """Keeps the finished jobs that the state forgets."""
 
+    async def all_masters_know(self, kind: type[AnyCommand]) -> bool:
+        """Returns whether no master that answers is too old for a kind of command."""
+
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""
 

@@ -17,10 +17,11 @@ from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.leader.host_capacity import HostCapacity
+from depalma.leader.waiting_tasks import WaitingTasks
 from depalma.model import AttemptRef
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
-from depalma.state.commands import AssignOutcome, AssignTasks
+from depalma.state.commands import AssignNested, AssignOutcome, AssignTasks
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +46,7 @@ class DispatchLoop:
         self._host_capacity = host_capacity
         self._hosts_busy = False  #: a host or a GPU is busy with other programs
         self._sessions = sessions
+        self._waiting = WaitingTasks(context, sessions)
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
@@ -59,8 +61,10 @@ class DispatchLoop:
             began_s, spent_s = context.clock(), context.spent()
             hosts = self._host_capacity.now()
             self._hosts_busy = self._host_capacity.busy
+            self._waiting.look(hosts)
+            nested = self._waiting.are_uncounted
             commands = dispatcher.plan(
-                context.state, hosts, context.rates.mean_s, context.wall(), context.term, ROUND_LIMIT
+                context.state, hosts, context.rates.mean_s, context.wall(), context.term, ROUND_LIMIT, nested=nested
             )
             if not commands:
                 self._preempt(hosts)
@@ -68,6 +72,8 @@ class DispatchLoop:
             wasted_s = context.spent() - spent_s - TASK_S * tasks
             if commands and await self._commit(commands):
                 self._wake.set()  # for tasks beyond the round's limit, and those that came meanwhile
+            if self._waiting.need_newer_masters and await self._waiting.ask_masters():
+                self._wake.set()
             await self._pause(began_s + SHARE * wasted_s)
 
     async def _pause(self, until_s: float) -> None:
@@ -78,9 +84,10 @@ class DispatchLoop:
             await asyncio.sleep(pause_s)
 
     async def _wait_for_change(self) -> None:
-        """Returns after a change. If hosts are busy with other programs, also after RETRY_S: no event tells their
-        end."""
-        timeout_s = RETRY_S if self._hosts_busy and self._context.state.ready else None
+        """Returns after a change. If hosts are busy with other programs or masters too old, also after RETRY_S: no
+        event tells the end of that."""
+        polls = self._hosts_busy or self._waiting.need_newer_masters
+        timeout_s = RETRY_S if polls and self._context.state.ready else None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._wake.wait()
@@ -104,7 +111,8 @@ class DispatchLoop:
 
     async def _commit(self, commands: list[dispatcher.Assignment]) -> bool:
         """Proposes a round's assignments and sends the accepted ones. Returns whether there were any."""
-        outcomes = await asyncio.gather(*(self._context.execute(c) for c in commands), return_exceptions=True)
+        proposed = [AssignNested(c, c.at) for c in commands] if self._waiting.are_uncounted else commands
+        outcomes = await asyncio.gather(*(self._context.execute(c) for c in proposed), return_exceptions=True)
         any_accepted = False
         for command, outcome in zip(commands, outcomes, strict=True):
             if isinstance(outcome, NotLeader | OutcomeUnknown | Rejected):

@@ -59,6 +59,7 @@ class HostCapacity:
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
                 busy_gpus=self._busy_gpus(session, now) if session.load.gpus else (),
                 holds=holdings.of(session.host),
+                lends_slots=session.lends_slots,
             )
             for session in sessions
         }

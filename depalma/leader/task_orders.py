@@ -17,6 +17,7 @@ from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.scheduler.data_locality import data_of
+from depalma.security.tokens import task_token
 from depalma.state.jobs import Attempt
 from depalma.state.queue.gangs import gang_of
 
@@ -86,7 +87,10 @@ class TaskOrders:
         state = self._context.state
         job = state.jobs[job_id]
         person = job.spec.user if job.submitted_by else ""
-        return JobTemplate(job_id, job.spec, job.code_index, state.tree_digest(job.code_index), person=person)
+        token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
+        return JobTemplate(
+            job_id, job.spec, job.code_index, state.tree_digest(job.code_index), person=person, token=token
+        )
 
     def _live(self, session: AgentSession, ref: AttemptRef) -> Attempt | None:
         """Returns the attempt if it lives on the session's host."""

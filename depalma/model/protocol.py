@@ -43,6 +43,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     takes_visits: bool = False  #: OpenExec may be sent
     #: incarnations of this host of which it is certain that nothing lives; None: an older agent, which does not say
     over: tuple[str, ...] | None = None
+    lends_slots: bool = False  #: Waiting may be sent
 
 
 class Heartbeat(Frame, frozen=True, tag="beat"):
@@ -189,6 +190,7 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     code_index: int
     tree_digest: str
     person: str = ""  #: `spec.user` if a personal token has proven it; empty = that name is only claimed
+    token: str = ""  #: with which its tasks may submit
 
 
 class Assign(Frame, frozen=True, tag="assign"):
@@ -226,6 +228,15 @@ class Suspended(Frame, frozen=True, tag="suspended"):
     order: int
     term: int
     jobs: tuple[int, ...]
+
+
+class Waiting(Frame, frozen=True, tag="waiting"):
+    """All attempts on this host that wait for tasks that they have submitted: others may run in their slots. It holds
+    for this connection. Only for agents whose hello says that they lend slots."""
+
+    order: int
+    term: int
+    tasks: tuple[AttemptRef, ...]
 
 
 class ReportsCommitted(Frame, frozen=True, tag="committed"):
@@ -304,7 +315,7 @@ ToVisit = OpenExec | ExecMessage | CloseExec
 FromAgent = Hello | Heartbeat | Started | Reports | CodeAcknowledged | CodeProblem | OwnerReport | Answer | FromVisit
 ToAgent = (
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
-    CodeLog | Question | ToVisit )  # fmt: skip
+    CodeLog | Waiting | Question | ToVisit )  # fmt: skip
 
 _encoder = msgspec.msgpack.Encoder()
 _from_agent: msgspec.msgpack.Decoder[FromAgent] = msgspec.msgpack.Decoder(FromAgent)

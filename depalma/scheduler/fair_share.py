@@ -7,8 +7,9 @@ alternate within a round as they do over time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from heapq import heappop, heappush, heapreplace
+from itertools import islice
 from math import ceil, inf
 
 from depalma.model import MAX_TASKS
@@ -38,6 +39,7 @@ class FairShare:
         self._by_gate: dict[tuple[str, str], int] = {}
         self._quotas = state.quotas
         self._by_holder: dict[Holder, Amounts] = {}
+        self.placed_first: dict[int, int] = {}  #: by job: tasks that were placed before any queue was read
 
     def key(self, usage: UserUsage) -> float:
         """Returns the user's place now: the smallest comes first."""
@@ -95,6 +97,15 @@ class FairShare:
         for key in counted(job):
             self._by_gate[key] = self._by_gate.get(key, 0) + tasks
 
+    def recount(self, holder: Holder, slots: float, tasks: int) -> None:
+        """Has the limit and the quota of a holder count so many more tasks of so many slots each, or fewer."""
+        add(self._by_holder, holder, ResourceRequest("", "", 0, slots), tasks)
+        if holder[0] == "user":
+            number = self._shares.by_user[holder[1]].number
+            self._by_user[number] = self._by_user.get(number, 0) + tasks
+        else:
+            self._by_gate[holder] = self._by_gate.get(holder, 0) + tasks
+
     def _cost(self, request: ResourceRequest, usage: UserUsage, mean_s: float) -> float:
         return request.slots * max(mean_s, _LEAST_S) * self._unit / usage.weight
 
@@ -102,12 +113,13 @@ class FairShare:
 class QueueCursor:
     """A position in a JobQueue: the first job that is not placed in full, and its next task."""
 
-    __slots__ = ("ids", "is_over", "job", "job_class", "left", "position", "positions", "usage")
+    __slots__ = ("ids", "is_over", "job", "job_class", "left", "placed", "position", "positions", "usage")
 
-    def __init__(self, state: ClusterState, queue: JobQueue) -> None:
+    def __init__(self, state: ClusterState, queue: JobQueue, ids: Iterable[int], placed: Mapping[int, int]) -> None:
+        self.placed = placed  #: by job: its first tasks, which are passed over
         self.job_class = queue.job_class
         self.usage = queue.usage
-        self.ids = iter(queue.jobs)
+        self.ids = iter(ids)
         self.is_over = False  #: nothing more of it in this round
         self.job: Job
         self.positions: Iterator[int]
@@ -117,15 +129,18 @@ class QueueCursor:
 
     def next_job(self, state: ClusterState) -> None:
         """Goes to the next job, or is over."""
-        number = next(self.ids, None)
-        if number is None:
-            self.is_over = True
-            return
-        self.job = job = state.jobs[number]
-        self.positions = job.queued_positions()
-        self.position = next(self.positions, -1)
-        limit = job.spec.max_running
-        self.left = limit - len(job.running) if limit else job.queued
+        for number in self.ids:
+            self.job = job = state.jobs[number]
+            self.positions = job.queued_positions()
+            limit = job.spec.max_running
+            self.left = limit - len(job.running) if limit else job.queued
+            if placed := self.placed.get(number):
+                self.positions = islice(self.positions, placed, None)
+                self.left -= placed
+            self.position = next(self.positions, -1)
+            if not placed or (self.position >= 0 and self.left >= (job.request.gang or 1)):
+                return
+        self.is_over = True
 
 
 class _UserCursors:
@@ -209,7 +224,8 @@ class PriorityQueue:
                 cursor = self._cursors.get(queue)
                 if (cursor is None or not cursor.is_over) and admits(queue.job_class, queue.usage):
                     if cursor is None:
-                        cursor = self._cursors[queue] = QueueCursor(self._state, queue)
+                        placed = self._fair_share.placed_first
+                        cursor = self._cursors[queue] = QueueCursor(self._state, queue, queue.jobs, placed)
                     heappush(cursors, (cursor.job.id, read.at, cursor))
             if not cursors:
                 return None

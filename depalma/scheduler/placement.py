@@ -35,6 +35,7 @@ class HostOffer(Struct, frozen=True, gc=False):
     foreign: float = 0.0  #: share of its CPUs that something else uses, 0 to 1
     holds: Collection[str] = ()  #: digests of large files that are there
     busy_gpus: tuple[int, ...] = ()  #: those that something else uses
+    lends_slots: bool = True  #: its agent runs other tasks in the slots of those that wait
 
 
 class HostCandidate:
@@ -46,7 +47,7 @@ class HostCandidate:
         "used", "was",
     )  # fmt: skip
 
-    def __init__(self, host: Host, offer: HostOffer, least_busy: float, number: int = 0) -> None:
+    def __init__(self, host: Host, offer: HostOffer, least_busy: float, number: int = 0, lent: float = 0) -> None:
         self.host = host
         self.number = number  #: its bit
         self.incarnation = offer.incarnation
@@ -55,8 +56,8 @@ class HostCandidate:
         self.ahead = offer.ahead
         self.holds = offer.holds
         self.cpu = offer.load.cpu_percent
-        self.used: float = host.used
-        self.was = host.used
+        self.used: float = host.used - lent
+        self.was = self.used
         self.taken = host.taken  #: replaced when something is placed, never changed
         self.avoid: tuple[int, ...] = ()
         if offer.busy_gpus:
@@ -179,7 +180,10 @@ class HostPool:
     in the phase of queueing ahead, both are the hosts on which a task may still wait.
     """
 
-    def __init__(self, state: ClusterState, hosts: Mapping[str, HostOffer], *, ahead: bool) -> None:
+    def __init__(
+        self, state: ClusterState, hosts: Mapping[str, HostOffer], lent: dict[str, float], *, ahead: bool
+    ) -> None:
+        self.lent = lent  #: by host: slots of waiting tasks, which count as free
         self.state = state
         self.offers = hosts
         self.made: dict[int, HostCandidate] = {}  #: by bit
@@ -206,11 +210,14 @@ class HostPool:
         """Finds the hosts with room."""
         known, numbers, least_busy = self.state.hosts, self.state.host_index.numbers, self.least_busy
         free, waiting, partly_used = [], [], []
+        lent = self.lent
         for name, offer in self.offers.items():
             host = known.get(name)
             if host is None or offer.slots <= 0:
                 continue
             used, limit = host.used, offer.slots
+            if name in lent:
+                used -= lent[name]
             if offer.foreign > least_busy:
                 limit = allowed(limit, offer.foreign, least_busy)
             if used < limit:
@@ -239,7 +246,8 @@ class HostPool:
         candidate = self.made.get(number)
         if candidate is None:
             host = self.state.host_index.host(number, self.state.hosts)
-            candidate = self.made[number] = HostCandidate(host, self.offers[host.name], self.least_busy, number)
+            offer, lent = self.offers[host.name], self.lent.get(host.name, 0)
+            candidate = self.made[number] = HostCandidate(host, offer, self.least_busy, number, lent)
         return candidate
 
     def choices(self, request: ResourceRequest, bits: int) -> list[Choice]:
@@ -287,6 +295,13 @@ class HostPool:
         candidate.used += request.slots
         if request.needs:
             candidate.take(request, ref)
+        self.changed(candidate)
+
+    def unlend(self, host: str, slots: float) -> None:
+        """Counts slots of waiting tasks as taken from now on."""
+        candidate = self.candidate(self.state.host_index.numbers[host])
+        candidate.used += slots
+        self.lent[host] -= slots
         self.changed(candidate)
 
     def changed(self, candidate: HostCandidate) -> None:

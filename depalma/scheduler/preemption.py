@@ -11,11 +11,13 @@ that is made, so nothing is ended for the jobs behind it.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from math import inf
 
 from msgspec import Struct
 
 from depalma.model import AttemptRef
-from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of
+from depalma.scheduler.lent_slots import keeping_slots, waiting_tasks
+from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of, numbers_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.eligibility import misfit
@@ -48,7 +50,10 @@ def preemptions(
     """Yields what is to end now. `ending`: what was told to end already; its room is counted as free."""
     if not state.ready.preempting:
         return
-    freed_hosts = [_FreedHost(state, candidate, ending) for candidate in candidates_of(state, hosts)]
+    waiting = waiting_tasks(state, hosts)
+    keeping = keeping_slots((task for task in waiting if not task.children.on_hosts), hosts)
+    lending = {task.ref for task in waiting} - {task.ref for task in keeping}
+    freed_hosts = [_FreedHost(state, candidate, ending, lending) for candidate in candidates_of(state, hosts)]
     state.host_index.begin(state.hosts)
     left = MOST
     for priority in state.ready.priorities():
@@ -67,6 +72,18 @@ def preemptions(
                 for job in _wanted(state, job_class, left):
                     left -= job_class.request.gang or 1
                     yield from _make_room_for_all(fitting, job_class, f"{_by(job)}of priority {priority}")
+
+
+def highest_preempting(state: ClusterState) -> float:
+    """Returns the highest priority of a job for which room is made; -inf if there is none."""
+    for priority in state.ready.priorities() if state.ready.preempting else ():
+        for job_class in state.ready.levels[priority].classes.values():
+            fitting = numbers_of(state.host_index.of(job_class, state.hosts)) if job_class.request.preempts else ()
+            hosts = (state.host_index.host(number, state.hosts) for number in fitting)
+            slots = min(request.slots for request in job_class.request.variants)
+            if any(host.slots >= slots for host in hosts) and any(_wanted(state, job_class, 1)):
+                return priority
+    return -inf
 
 
 def _by(job: int) -> str:
@@ -101,12 +118,19 @@ def ending_lines(
 class _FreedHost:
     """A host as it will be once everything has ended that was told to."""
 
-    def __init__(self, state: ClusterState, candidate: HostCandidate, ending: Collection[AttemptRef]) -> None:
+    def __init__(
+        self,
+        state: ClusterState,
+        candidate: HostCandidate,
+        ending: Collection[AttemptRef],
+        lending: Collection[AttemptRef],
+    ) -> None:
         self.state = state
+        self.lending = lending  #: waiting tasks whose slots are free already
         self.host = host = candidate.host
         self.slots = candidate.slots
         self.limit = candidate.limit  #: the rest is left to something else; so are GPUs in `taken`
-        self.used = host.used
+        self.used = sum(self.request_of(ref).slots for ref in host.attempts) if lending else host.used
         self.taken = dict(candidate.taken)
         self.left: list[AttemptRef] = []  #: what lives there and may be ended, first what costs least
         for ref in host.attempts:
@@ -133,7 +157,8 @@ class _FreedHost:
 
     def request_of(self, ref: AttemptRef) -> ResourceRequest:
         """Returns what an attempt takes that lives there."""
-        return self.state.jobs[ref[0]].request_of(self.host.attempts[ref])
+        request = self.state.jobs[ref[0]].request_of(self.host.attempts[ref])
+        return request._replace(slots=0) if ref in self.lending else request
 
     def take(self, request: ResourceRequest) -> None:
         """Counts what a task will have as taken."""

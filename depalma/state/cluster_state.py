@@ -21,6 +21,7 @@ from depalma.state.people import People
 from depalma.state.queue.concurrency_limits import ConcurrencyLimits
 from depalma.state.queue.dependencies import Dependents, follow
 from depalma.state.queue.host_index import HostIndex
+from depalma.state.queue.nested_jobs import NestedJobs
 from depalma.state.queue.quotas import Quotas
 from depalma.state.queue.ready_jobs import ReadyJobs
 from depalma.state.queue.resource_requests import ResourceRequest
@@ -50,8 +51,8 @@ class ClusterState:
 
     __slots__ = (
         "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
-        "host_index", "hosts", "invitations", "jobs", "limits", "masters", "next_job", "origin", "people", "quotas",
-        "ready", "removed", "schedules", "shares", "term", "timers", "version", "webhooks",
+        "host_index", "hosts", "invitations", "jobs", "limits", "masters", "nested", "next_job", "origin", "people",
+        "quotas", "ready", "removed", "schedules", "shares", "term", "timers", "version", "webhooks",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -78,6 +79,7 @@ class ClusterState:
         self.ready = ReadyJobs(self.limits, self.shares, self.quotas)  #: derived
         self.host_index = HostIndex()  #: derived
         self.dependents = Dependents()  #: derived
+        self.nested = NestedJobs()  #: derived
         self.timers = Timers()  #: derived
         #: what was counted of jobs with alternatives, by what their tasks take; derived
         self.counted_requests: dict[int, list[tuple[ResourceRequest, int]]] = {}
@@ -140,6 +142,7 @@ class ClusterState:
             self.events.add("job.finished", at, job=job.id, detail={"state": job.state(), "exit_code": job.exit_code})
         self.count(job, at)
         self.ready.refresh(job, at)
+        self.nested.refresh(job)
         self.changes.jobs.add(job.id)
 
     def count(self, job: Job, at: float) -> None:

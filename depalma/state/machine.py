@@ -110,6 +110,7 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.SetOrder: order.set_order,
     commands.SetQuota: order.set_quota,
     commands.AssignGang: assigning.assign_gang,
+    commands.AssignNested: assigning.assign_nested,
 }
 _KINDS: Final = frozenset(kind.__struct_config__.tag for kind in _HANDLERS)
 #: What leaves hosts as they are for whoever asks which fit; one that goes with its last attempt is noted there.
@@ -126,6 +127,7 @@ _OF_TASKS: Final = frozenset(
         commands.SubmitGraph,
         commands.PassTime,
         commands.AssignGang,
+        commands.AssignNested,
     }
 )
 _encoder = msgspec.msgpack.Encoder()

@@ -96,6 +96,10 @@ class SimMaster:
         """See LeaderContext."""
         return self.node.core is not None and self.node.core.leads_term is not None
 
+    async def all_masters_know(self, kind: type[c.AnyCommand]) -> bool:
+        """See LeaderContext; all are of one release."""
+        return True
+
     async def record_masters(self) -> None:
         """See LeaderContext; the members of these clusters do not change."""
 

@@ -32,6 +32,7 @@ from depalma.model.protocol import (
     Refused,
     ReportsCommitted,
     Suspended,
+    Waiting,
     Welcome,
 )
 
@@ -82,6 +83,7 @@ class AgentCore:
         self.stopping = False
         self.owner = ev.OwnerChanged()
         self.suspended_jobs: frozenset[int] = frozenset()
+        self._lending: frozenset[AttemptRef] = frozenset()  #: they wait for their own tasks, and take no slot
         self._actions: list[AnyAction] = []
         self._remembered: dict[AttemptRef, None] = {}
         self._trees: dict[int, str] = {0: ""}
@@ -119,6 +121,7 @@ class AgentCore:
             Kill: self._on_kill,
             Forget: self._on_forget,
             Suspended: self._on_suspended,
+            Waiting: self._on_waiting,
             ReportsCommitted: self._on_committed,
             CodeLog: self._on_code_log,
         }
@@ -145,6 +148,7 @@ class AgentCore:
             tells_history=True,
             suspends_jobs=True,
             takes_visits=True,
+            lends_slots=True,
         )
 
     @property
@@ -193,6 +197,8 @@ class AgentCore:
     def _on_disconnected(self, event: ev.Disconnected, now: float) -> None:
         self.connected = False
         self._heartbeats.clear()
+        self._lending = frozenset()
+        self.executors.lend_slots(self._lending)
         for attempt in self.attempts.values():
             attempt.announced = False  # the next leader may not have heard
         # The next connection brings the templates again.
@@ -257,6 +263,7 @@ class AgentCore:
             known.clear()
         for forgotten in (self._heartbeats, self._start_failures, self._suspended_heads):
             forgotten.clear()
+        self._lending = frozenset()
         self.ready_reports.clear()
         self._dropped.clear()
         self.needs = {need: None for need, waiting in self.needs.items() if waiting is None}
@@ -353,6 +360,15 @@ class AgentCore:
             for attempt in list(self.attempts.values()):
                 if attempt.job.id in fresh:
                     self._end(attempt, "returned", JOB_SUSPENDED)
+        self._finish_event(now)
+
+    def _on_waiting(self, frame: Waiting, now: float) -> None:
+        if self._is_stale(frame.term):
+            return
+        self._lending = frozenset(frame.tasks)
+        if not self._lending:
+            self.executors.lend_slots(self._lending)
+            self.executors.stop_spare_workers(self._actions)
         self._finish_event(now)
 
     # ------------------------------------------------------------ code, and what attempts need before they start
@@ -759,6 +775,9 @@ class AgentCore:
             self._dropped.clear()
         if self.suspended_jobs or self._suspended_heads:
             self._suspend_heads(now)
+        for executor in self.executors.lend_slots(self._lending) if self._lending else ():
+            if len(executor.queue) > 1:
+                self._recall(executor)  # what was handed ahead may be what it waits for
         if not self._closed:
             self.executors.dispatch(now, self._actions)
         if self.ready_reports:

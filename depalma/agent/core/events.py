@@ -25,6 +25,7 @@ from depalma.model.protocol import (
     Refused,
     ReportsCommitted,
     Suspended,
+    Waiting,
     Welcome,
 )
 
@@ -201,6 +202,7 @@ AnyEvent = (
     | Kill
     | Forget
     | Suspended
+    | Waiting
     | ReportsCommitted
     | CodeLog
 )
@@ -222,7 +224,7 @@ class LocalJob:
         self.spec: JobSpec = template.spec
         self.is_function = template.spec.kind == "function"
         self.code_index: int = max(0, template.code_index)
-        self.worker_key = worker_key(self.spec, self.code_index) if self.is_function else None
+        self.worker_key = worker_key(self.spec, self.code_index, template.person) if self.is_function else None
         self.needs = needs  #: blobs and trees that every attempt waits for
         self.problem = problem  #: why this host cannot run it; empty = it can
         self.average_s = -1.0  #: how long its tasks take; negative = not known yet

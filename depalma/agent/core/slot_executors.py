@@ -8,11 +8,12 @@ an executor several at a time, at most about `AHEAD_S` seconds of work; what has
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from itertools import count
 
 from depalma.agent.core.events import AnyAction, Launch, LocalAttempt, LocalJob, SendTasks, StartWorker, StopWorker
 from depalma.agent.core.worker_key import WorkerKey
+from depalma.model import AttemptRef
 
 #: Work handed ahead to an executor, in seconds and in tasks.
 AHEAD_S = 0.05
@@ -100,6 +101,23 @@ class SlotExecutors:
         busy = {other.slot for other in self.by_id.values()}
         executor.slot = next(slot for slot in count(self.slots) if slot not in busy)
         self._shrinking = True
+
+    def lend_slots(self, waiting: Container[AttemptRef]) -> list[SlotExecutor]:
+        """Has exactly the executors that run these attempts take no slot. Returns those for which that is new."""
+        fresh = []
+        for executor in self.by_id.values():
+            if executor.queue:
+                weight = 0.0 if executor.queue[0].ref in waiting else executor.queue[0].job.weight
+                if executor.weight and not weight:
+                    fresh.append(executor)
+                self.load += weight - executor.weight
+                executor.weight = weight
+        return fresh
+
+    def stop_spare_workers(self, actions: list[AnyAction]) -> None:
+        """Ends the idle workers beyond two a slot, which nested tasks have needed."""
+        for worker in self._idle[: -2 * self.slots]:
+            self.stop(worker, 0.0, actions)
 
     def dispatch(self, now: float, actions: list[AnyAction]) -> None:
         """Starts what can start."""

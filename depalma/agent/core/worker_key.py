@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from depalma.model import JobSpec
+from depalma.model.nesting import PARENT
 
 #: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
 THREAD_VARIABLES = (
@@ -31,7 +32,9 @@ class WorkerKey(NamedTuple):
 
 def worker_key(spec: JobSpec, code_index: int, person: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
-    return WorkerKey(code_index, spec.user, tuple(sorted(environment_of(spec).items())), is_isolated(spec), person)
+    environment = environment_of(spec)
+    environment.pop(PARENT, None)
+    return WorkerKey(code_index, spec.user, tuple(sorted(environment.items())), is_isolated(spec), person)
 
 
 def environment_of(spec: JobSpec) -> dict[str, str]:

@@ -60,7 +60,7 @@ from depalma.state.commands.people import (
     UnpauseHost,
 )
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
-from depalma.state.commands.tasks import AssignGang, AssignTasks, ExecTask, FinishTasks, StartTasks
+from depalma.state.commands.tasks import AssignGang, AssignNested, AssignTasks, ExecTask, FinishTasks, StartTasks
 from depalma.state.commands.webhooks import (
     AddWebhook,
     DeliverWebhooks,
@@ -85,6 +85,7 @@ __all__ = [
     "AppendCode",
     "Applied",
     "AssignGang",
+    "AssignNested",
     "AssignOutcome",
     "AssignTasks",
     "CancelJobs",
@@ -160,6 +161,7 @@ AnyCommand = (
     | PassTime
     | AssignTasks
     | AssignGang
+    | AssignNested
     | StartTasks
     | FinishTasks
     | ExecTask

@@ -35,6 +35,14 @@ class AssignGang(Command, frozen=True, tag="task.assign_gang"):
     gpus: dict[str, tuple[tuple[int, ...], ...]] = msgspec.field(default_factory=dict)
 
 
+class AssignNested(Command, frozen=True, tag="task.assign_nested"):
+    """An assignment for which limits and quotas of slots do not count the tasks that wait for their own tasks.
+    Proposed only while one of these is under a limit or a quota, and all masters know it."""
+
+    assignment: AssignTasks | AssignGang
+    at: float
+
+
 class StartTasks(Command, frozen=True, tag="task.start"):
     """Records that attempts run (proposed only for those that run longer than a moment)."""
 

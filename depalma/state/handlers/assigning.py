@@ -7,11 +7,14 @@ and a job is settled once a command. `AssignGang` gives a whole gang to hosts, o
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from depalma.model import MAX_TASKS, AttemptRef
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     Applied,
     AssignGang,
+    AssignNested,
     AssignOutcome,
     AssignTasks,
     CommandRejected,
@@ -243,6 +246,22 @@ def _gpus_of_members(job: Job, host: Host, command: AssignGang, members: int) ->
             taken[name] = taken.get(name, 0) + number
         chosen.append(gpus)
     return chosen
+
+
+def assign_nested(state: ClusterState, command: AssignNested) -> Applied | CommandRejected:
+    """Applies an assignment while the waiting tasks are taken out of what limits and quotas have counted."""
+    waiting, inner = state.nested.waiting(state.jobs, state.hosts), replace(command.assignment, at=command.at)
+
+    def count(sign: int) -> None:
+        for task in waiting:
+            state.shares.usage(task.job.spec.user).tasks += sign
+            state.limits.count(task.job, sign)
+            state.quotas.count(task.job, _NO_REQUEST._replace(slots=task.slots), sign)
+
+    count(-1)
+    outcome = assign_tasks(state, inner) if isinstance(inner, AssignTasks) else assign_gang(state, inner)
+    count(1)
+    return outcome
 
 
 def _stale_term(state: ClusterState, term: int) -> CommandRejected:

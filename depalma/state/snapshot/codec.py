@@ -373,6 +373,7 @@ def _settle(state: ClusterState, job: Job) -> None:
         job.done.seal()
     recount(state, job)
     state.ready.refresh(job, 0.0)
+    state.nested.refresh(job)
     state.timers.add_job(job)
     if job.unmet:
         state.dependents.add(job, {each.job: len(state.jobs[each.job].finished_order) for each in job.unmet})

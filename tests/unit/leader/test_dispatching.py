@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 
 from depalma.blobs.service import BlobService, BlobStore
-from depalma.config import ClusterConfig
+from depalma.config import ClusterConfig, Secrets
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.dispatch_loop import DispatchLoop
@@ -40,6 +40,7 @@ class StubLeader:
     config: ClusterConfig
     rates: Rates
     term: int = 1
+    secrets = Secrets(token="", agent_token="", raft_secret=b"", folder=Path())
     master_id: str = "m1"
     clock = staticmethod(time.monotonic)
     wall = staticmethod(time.time)

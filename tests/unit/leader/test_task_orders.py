@@ -12,6 +12,7 @@ from aiohttp import web
 from depalma import items
 from depalma.agent.workers.worker import read_item
 from depalma.blobs.service import BlobService, BlobStore
+from depalma.config import Secrets
 from depalma.leader.agent_session import QUEUED_BYTES, AgentSession
 from depalma.leader.task_orders import MAX_SENT_JOBS, TaskOrders, frames_of
 from depalma.model import HostFacts, JobSpec, Payload, protocol
@@ -33,6 +34,7 @@ class StubLeader:
     machine: ClusterStateMachine
     blobs: BlobService
     term: int = 1
+    secrets = Secrets(token="", agent_token="", raft_secret=b"", folder=Path())
 
     @property
     def state(self) -> ClusterState:

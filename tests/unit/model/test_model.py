@@ -141,6 +141,7 @@ def every_command() -> list[commands.AnyCommand]:
         commands.PauseHost("r", "h", None, 1.0, "ann"),
         commands.UnpauseHost("r", "h", 1.0),
         commands.SetQuota("r", "user", "ann", {"slots": 2.5, "gpus": 1.0}, 1.0),
+        commands.AssignNested(commands.AssignTasks(1, "h", "i", ((1, 0, 1),), 1.0), 1.0),
         commands.AssignGang(1, (("h", "i", ((1, 0, 1),)), ("g", "j", ((1, 1, 1),))), 1.0, "why", {"h": (2,)}),
     ]
 
@@ -164,7 +165,8 @@ def test_tags_of_commands_never_change():
         "job.release", "job.resume", "job.retry", "job.set", "job.submit", "job.submit_graph", "job.suspend",
         "master.change",
         "order.limit", "order.quota", "order.set", "order.share", "schedule.add",
-        "schedule.remove", "schedule.tick", "task.assign", "task.assign_gang", "task.finish", "task.start",
+        "schedule.remove", "schedule.tick", "task.assign", "task.assign_gang", "task.assign_nested",
+        "task.finish", "task.start",
         "task.visit", "time.pass",
         "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.token",
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",

@@ -80,7 +80,8 @@ class JobMakers:
         """As it is planned, or with something that is wrong."""
         planned = [command for command in self.bench.plan() if isinstance(command, c.AssignGang)]
         if not planned:
-            return c.AssignGang(1, (("h1", "h1-1", ((self.job_id(), 0, 1),)),), self.bench.now)
+            unplanned = c.AssignGang(1, (("h1", "h1-1", ((self.job_id(), 0, 1),)),), self.bench.now)
+            return c.AssignNested(unplanned, unplanned.at) if self.rng.random() < 0.5 else unplanned
         command = self.rng.choice(planned)
         (host, incarnation, refs), *rest = command.parts
         wrong = self.rng.choice(

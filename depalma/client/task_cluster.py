@@ -1,0 +1,45 @@
+"""Inside a task: asks the agent for the cluster that runs it."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Mapping
+from functools import cache
+
+import msgspec
+
+from depalma.errors import ConfigError
+from depalma.model.nesting import AGENT_SOCKET, CLUSTER_VARIABLES, TaskAccess
+
+
+def access_of_task(environ: Mapping[str, str]) -> TaskAccess | None:
+    """Returns how to reach it; None if the task names a cluster itself, or got no token. Errors: ConfigError."""
+    named = {name: environ[name] for name in CLUSTER_VARIABLES if environ.get(name)}
+    try:
+        access = _ask(environ[AGENT_SOCKET])
+    except (OSError, msgspec.MsgspecError) as error:
+        if named:
+            return None
+        raise ConfigError(
+            f"{AGENT_SOCKET} is set, but no agent knows this process as part of a running task: "
+            "unset it, or name a cluster (masters, or DEPALMA_MASTERS)"
+        ) from error
+    return access if access.token and named.items() <= access.inherited.items() else None
+
+
+def _ask(name: str) -> TaskAccess:
+    with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
+        agent.settimeout(None)  # the task may be suspended meanwhile, and does not outlive its agent
+        agent.connect(f"\0{name}")
+        return msgspec.json.decode(answer.read(), type=TaskAccess)
+
+
+@cache
+def file_with(text: str) -> str:
+    """Returns the path of a file in memory that lasts as long as this process; empty for no text."""
+    if not text:
+        return ""
+    fd = os.memfd_create("depalma-authority")
+    os.write(fd, text.encode())
+    return f"/proc/self/fd/{fd}"

@@ -1,0 +1,68 @@
+"""The leader's part in nested work: it tells agents which tasks wait, and knows whether limits may leave them out."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+
+from depalma.leader.agent_sessions import AgentSessions
+from depalma.leader.context import LeaderContext
+from depalma.model import AttemptRef
+from depalma.model.protocol import Waiting
+from depalma.scheduler.lent_slots import is_limited, waiting_tasks
+from depalma.scheduler.placement import HostOffer
+from depalma.state.commands import AssignNested
+
+#: How often masters of an earlier release are asked again.
+_ASK_S = 5.0
+
+
+class WaitingTasks:
+    """What one leader has told and found out."""
+
+    def __init__(self, context: LeaderContext, sessions: AgentSessions) -> None:
+        self._context = context
+        self._sessions = sessions
+        self._hosts: set[str] = set()  #: where tasks waited at the last look
+        self._limited = False  #: a limit or a quota counted one of them
+        self._masters_know = False
+        self._asked_s = -inf
+
+    @property
+    def are_uncounted(self) -> bool:
+        """Whether this round's assignments are `AssignNested`."""
+        return self._limited and self._masters_know
+
+    @property
+    def need_newer_masters(self) -> bool:
+        """Whether they would be, if it were known that all masters can apply that."""
+        return self._limited and not self._masters_know
+
+    def look(self, offers: Mapping[str, HostOffer]) -> None:
+        """Call this before each round: an agent has to know that a slot is free before it gets a task for it."""
+        state = self._context.state
+        waiting = waiting_tasks(state, offers)
+        if not (waiting or self._hosts):
+            return
+        # A child may bring a limit for a tag that its parent has.
+        self._limited = any(
+            is_limited(state, task.job)
+            or (task.job.spec.tags and any(j.spec.limits for j in task.children.ready.values()))
+            for task in waiting
+        )
+        by_host: dict[str, list[AttemptRef]] = {}
+        for task in waiting:
+            by_host.setdefault(task.host, []).append(task.ref)
+        for host in sorted(self._hosts | by_host.keys()):
+            session, refs = self._sessions.by_host.get(host), tuple(by_host.get(host, ()))
+            if session is not None and session.waiting != refs:
+                session.waiting = refs
+                session.send(Waiting(self._sessions.orders.next_order(), self._context.term, refs))
+        self._hosts = set(by_host)
+
+    async def ask_masters(self) -> bool:
+        """Finds out whether all masters know `AssignNested`, unless they were just asked. Returns whether they do."""
+        if self._context.clock() >= self._asked_s + _ASK_S:
+            self._asked_s = self._context.clock()
+            self._masters_know = await self._context.all_masters_know(AssignNested)
+        return self._masters_know

@@ -1,0 +1,47 @@
+"""How a job says that a task has submitted it, and how a task finds its cluster. [pure]
+
+The parent is a variable of the job and no field of its spec: masters and agents of every release can read that.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from msgspec import Struct
+
+from depalma.model.jobs import AttemptRef
+
+#: Of a job: `JOB.TASK.ATTEMPT.FENCE` of the task that submitted it. The fence tells it from one of another cluster.
+PARENT = "DEPALMA_PARENT"
+#: Of a task: whose job it is.
+JOB_USER = "DEPALMA_JOB_USER"
+#: Of a task: the name of the abstract Unix socket at which its agent answers with a `TaskAccess`.
+AGENT_SOCKET = "DEPALMA_AGENT_SOCKET"
+#: The variables that name a cluster.
+CLUSTER_VARIABLES = ("DEPALMA_MASTERS", "DEPALMA_CONTEXT")
+_OF_THE_TASK = ("DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_FENCE")
+
+
+class TaskAccess(Struct, frozen=True):
+    """How a task reaches the cluster that runs it."""
+
+    masters: tuple[str, ...]
+    token: str  #: acts as the user of the task's job until that ends; empty = the leader is too old to give one
+    authority: str  #: PEM; empty = plain http
+    inherited: dict[str, str]  #: the agent's own CLUSTER_VARIABLES, which say nothing about what the task wants
+
+
+def parent_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables for a job that a process with this environment submits; none unless it is of a task."""
+    if AGENT_SOCKET not in environ:
+        return {}
+    return {PARENT: ".".join(environ.get(name, "") for name in _OF_THE_TASK)}
+
+
+def parent_of(text: str) -> tuple[AttemptRef, int] | None:
+    """Returns the attempt and the fence that a value of PARENT names; None if it is anything else."""
+    if not re.fullmatch(r"([0-9]{1,20}\.){3}[0-9]{1,20}", text):
+        return None
+    job, task, attempt, fence = map(int, text.split("."))
+    return (job, task, attempt), fence
