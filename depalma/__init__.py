@@ -51,9 +51,11 @@ if TYPE_CHECKING:
         JobTimeout,
         NoLeader,
         Rejected,
+        RemoteError,
     )
     from depalma.local import LocalCluster
     from depalma.model.requirements import BadRequirements
+    from depalma.shipping.stored_value import StoredValue as StoredValue
 
 __version__ = "0.1.0"
 
@@ -83,6 +85,8 @@ _HOME = {
     "JobCancelled": "depalma.errors",
     "JobTimeout": "depalma.errors",
     "HostMismatch": "depalma.errors",
+    "RemoteError": "depalma.errors",
+    "StoredValue": "depalma.shipping.stored_value",
     "ArchiveError": "depalma.archive",
     "BadRequirements": "depalma.model.requirements",
 }
@@ -106,6 +110,7 @@ __all__ = [
     "LocalCluster",
     "NoLeader",
     "Rejected",
+    "RemoteError",
     "TaskFuture",
 ]
 

@@ -2,7 +2,7 @@
 
 Layout: magic `DPI1`, count (u32), count + 1 offsets (u64, little endian, from the start of the data), the data.
 So a map with 100,000 short arguments has one value of modest size, and a master reads the argument of a task without
-decoding or unpickling the others.
+decoding or unpickling the others. What stands in the data before the first item is a header (model/attachments.py).
 """
 
 from __future__ import annotations
@@ -21,13 +21,21 @@ class BadItems(ValueError):
     """The packed arguments are damaged, or not made by `pack`."""
 
 
-def pack(items: Sequence[bytes]) -> bytes:
+def pack(items: Sequence[bytes], header: bytes = b"") -> bytes:
     """Returns the packed form of `items`; `read(pack(items), i) == items[i]`."""
-    offsets = [0]
+    offsets = [len(header)]
     for item in items:
         offsets.append(offsets[-1] + len(item))
     head = _HEAD.pack(MAGIC, len(items)) + struct.pack(f"<{len(offsets)}Q", *offsets)
-    return head + b"".join(items)
+    return b"".join((head, header, *items))
+
+
+def header(packed: bytes | memoryview) -> bytes:
+    """Returns what stands before the first item. Errors: BadItems."""
+    if len(packed) < _HEAD.size + _OFFSET.size:
+        raise BadItems("packed arguments are shorter than their header")
+    start = _HEAD.size + _OFFSET.size * (_HEAD.unpack_from(packed)[1] + 1)
+    return bytes(packed[start : start + _OFFSET.unpack_from(packed, _HEAD.size)[0]])
 
 
 def count(packed: bytes | memoryview) -> int:

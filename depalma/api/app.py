@@ -19,6 +19,7 @@ from aiohttp.typedefs import Handler, Middleware
 from depalma.api import (
     agents,
     archived_jobs,
+    attachments,
     audit,
     blobs,
     cluster,
@@ -82,6 +83,7 @@ ROUTES: tuple[Route, ...] = (
     *exec.ROUTES,
     *result_streams.ROUTES,
     *blobs.ROUTES,
+    *attachments.ROUTES,
     *code.ROUTES,
     *hosts.ROUTES,
     *masters.ROUTES,

@@ -90,7 +90,8 @@ def _routes(path: str, public: bool) -> tuple[Route, ...]:
               returns=BlobStored, status=201, other_statuses=(200,)),
         Route("GET", path, right, get if public else get_here, Mode.LOCAL, "Read a blob (supports ranges)",
               query=frozenset({"check"}) if public else frozenset(), other_statuses=(206, 304)),
-        Route("HEAD", path, right, get if public else get_here, Mode.LOCAL, "Check whether a blob exists"),
+        Route("HEAD", path, right, get if public else get_here, Mode.LOCAL, "Check whether a blob exists",
+              query=frozenset() if public else frozenset({"attachments"})),  # see `peers_take_attachments`
     )  # fmt: skip
 
 

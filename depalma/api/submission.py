@@ -13,6 +13,7 @@ from depalma import items
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
+from depalma.model.attachments import digests_in
 from depalma.state.handlers.validation import bad_spec
 
 
@@ -27,6 +28,8 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         given: Payload | None = getattr(spec, field)
         if given is not None and (payload := await prepare_payload(given, field, blobs)) is not given:
             spec = msgspec.structs.replace(spec, **{field: payload})
+    if spec.function_pickle is not None:
+        await _require_attachments(spec.function_pickle, "function_pickle", blobs)
     wrong = bad_spec(spec)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
@@ -53,7 +56,13 @@ async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Pay
         raise Problem("unknown_blob", f"arguments: {error}") from None
     if found != count:
         raise bad_field("arguments", f"{found} packed items", f"as many as count says ({count})")
+    await _require_attachments(payload, "arguments", blobs)
     return await prepare_payload(payload, "arguments", blobs)
+
+
+async def _require_attachments(payload: Payload, field: str, blobs: BlobService) -> None:
+    for digest in digests_in(await blobs.attachments(payload)):
+        await require_blob(digest, 0, f"an attachment of {field}", blobs)
 
 
 async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> Payload:

@@ -14,7 +14,7 @@ import mmap
 import time
 from collections import OrderedDict
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
 
 import aiohttp
@@ -22,6 +22,8 @@ import aiohttp
 from depalma import items
 from depalma.blobs.store import BadBlob, BlobStore, is_digest
 from depalma.config import ClusterConfig, Secrets
+from depalma.model import Payload
+from depalma.model.attachments import Table, table_of
 from depalma.security.trust import Trust, verifying
 
 __all__ = ["BadBlob", "BlobService", "BlobStore", "NoMajority", "UnknownBlob", "is_digest", "master_token"]
@@ -40,6 +42,8 @@ KNOWN_DIGESTS = 50_000
 TRUST_S = 20.0
 _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
+_BRIEF_TIMEOUT = aiohttp.ClientTimeout(total=0.3)
+_TABLES = 4096
 
 
 def master_token(raft_secret: bytes) -> str:
@@ -89,6 +93,9 @@ class BlobService:
         self._cache: OrderedDict[str, bytes] = OrderedDict()
         self._cache_bytes = 0
         self._mapped: OrderedDict[str, memoryview] = OrderedDict()
+        self._tables: OrderedDict[str, Table] = OrderedDict()
+        self._older_peers: set[str] = set()  #: of a release without attachments, when they last answered
+        self._ask_peers_at = 0.0
 
     @classmethod
     def for_master(
@@ -242,6 +249,20 @@ class BlobService:
         except (aiohttp.ClientError, TimeoutError, ValueError):
             return None
 
+    async def peers_take_attachments(self) -> bool:
+        """Returns False if another master is known to be too old: it would neither keep nor assign them."""
+
+        async def ask(peer: str) -> None:
+            url = f"{self._url(peer, '0' * 64)}?attachments=1"  # they refuse a parameter that they do not know
+            with suppress(aiohttp.ClientError, TimeoutError):
+                async with self._http().head(url, timeout=_BRIEF_TIMEOUT, ssl=verifying(self._trust)) as answer:
+                    (self._older_peers.add if answer.status == 400 else self._older_peers.discard)(peer)
+
+        if time.monotonic() >= self._ask_peers_at:
+            await asyncio.gather(*map(ask, self._peers))
+            self._ask_peers_at = time.monotonic() + TRUST_S
+        return self._older_peers.isdisjoint(self._peers)
+
     def peers(self) -> Collection[str]:
         """Returns the ids of the other masters."""
         return self._peers.keys()
@@ -352,6 +373,17 @@ class BlobService:
     async def check_items(self, digest: str) -> None:
         """Returns if each item of a blob can be read. Errors: UnknownBlob, items.BadItems."""
         await asyncio.to_thread(items.check, await self._map(digest))
+
+    async def attachments(self, payload: Payload) -> Table:
+        """Returns the table of attachments of a function or packed arguments. Errors: UnknownBlob, BadBlob, OSError."""
+        if not payload.digest:
+            return table_of(payload.inline)
+        table = self._tables.get(payload.digest)
+        if table is None:
+            table = self._tables[payload.digest] = table_of(await self._map(payload.digest))
+            if len(self._tables) > _TABLES:
+                self._tables.popitem(last=False)
+        return table
 
     async def _map(self, digest: str) -> memoryview:
         view = self._mapped.get(digest)

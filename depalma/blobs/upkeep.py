@@ -14,7 +14,10 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain, islice
 
-from depalma.blobs.service import BlobService, UnknownBlob
+from depalma.blobs.attached import payloads_of_job, payloads_of_schedules
+from depalma.blobs.service import BadBlob, BlobService, UnknownBlob
+from depalma.model import Payload
+from depalma.model.attachments import digests_in
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_schedules
@@ -37,10 +40,12 @@ class ReferencedBlobs:
     became half a second and caused an election.
     """
 
-    def __init__(self, state: Callable[[], ClusterState]) -> None:
+    def __init__(self, state: Callable[[], ClusterState], blobs: BlobService) -> None:
+        self._blobs = blobs
         self._state = state
         self._changed: set[int] = set()
         self._by_job: dict[int, set[str]] = {}  #: only jobs that reference any
+        self._unread: dict[int, set[str]] = {}  #: by job, blobs that may name attachments and are not here yet
 
     def changed(self, jobs: Iterable[int]) -> None:
         """Notes jobs whose references may have changed; after a snapshot was restored, these are all jobs."""
@@ -50,6 +55,10 @@ class ReferencedBlobs:
         """Returns all referenced blobs. References added during the scan may be missing: those blobs were just used."""
         changed, self._changed = self._changed, set()
         jobs = self._state().jobs
+        for number, unread in list(self._unread.items()):
+            if number not in jobs or any(map(self._blobs.has, unread)):
+                del self._unread[number]
+                changed.add(number)
         for gone in [job for job in self._by_job if job not in jobs]:
             del self._by_job[gone]
         for place, number in enumerate(changed, 1):
@@ -58,16 +67,34 @@ class ReferencedBlobs:
                 await self._scan_job(job)
             if place % _AT_ONCE == 0:
                 await asyncio.sleep(0)
-        return self._outside_jobs().union(*self._by_job.values())
+        return (await self._outside_jobs()).union(*self._by_job.values())
 
     async def scan_all(self) -> set[str]:
         """Returns all referenced blobs by scanning every job."""
-        found = self._outside_jobs()
+        found = await self._outside_jobs()
         digests = chain.from_iterable(blobs_of_job(job) for job in list(self._state().jobs.values()))
         while some := list(islice(digests, _AT_ONCE)):
             found.update(some)
             await asyncio.sleep(0)
+        for place, job in enumerate(list(self._state().jobs.values()), 1):
+            await self._add_attachments(payloads_of_job(job), found)
+            if place % _AT_ONCE == 0:
+                await asyncio.sleep(0)
         return found
+
+    async def _add_attachments(self, payloads: Iterable[Payload], found: set[str]) -> set[str]:
+        """Returns the payloads that are not here to be read; they are referenced themselves, and so will be fetched."""
+        unread = set()
+        for place, payload in enumerate(payloads, 1):
+            try:
+                if payload.digest and not self._blobs.has(payload.digest):
+                    raise UnknownBlob(payload.digest)
+                found |= digests_in(await self._blobs.attachments(payload))
+            except (UnknownBlob, BadBlob, OSError):
+                unread.add(payload.digest)
+            if place % _AT_ONCE == 0:
+                await asyncio.sleep(0)
+        return unread
 
     async def _scan_job(self, job: Job) -> None:
         found: set[str] = set()
@@ -76,16 +103,19 @@ class ReferencedBlobs:
             found.update(some)
             if len(some) == _AT_ONCE:
                 await asyncio.sleep(0)
+        if unread := await self._add_attachments(payloads_of_job(job), found):
+            self._unread[job.id] = unread
         found.discard("")
         if found:
             self._by_job[job.id] = found
         else:
             self._by_job.pop(job.id, None)
 
-    def _outside_jobs(self) -> set[str]:
+    async def _outside_jobs(self) -> set[str]:
         state = self._state()
         found = blobs_of_code(state)
         found.update(blobs_of_schedules(state))
+        await self._add_attachments(payloads_of_schedules(state), found)
         found.discard("")
         return found
 
@@ -105,7 +135,7 @@ class BlobUpkeep:
     ) -> None:
         self._blobs = blobs
         self._state = state
-        self.referenced = ReferencedBlobs(state)
+        self.referenced = ReferencedBlobs(state, blobs)
         self._newest = newest
         self._grace_s = grace_s
         self._unreferenced: dict[str, float] = {}  #: digest → since when nothing has referenced it

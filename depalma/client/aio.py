@@ -36,6 +36,7 @@ from depalma.client.request_trace import RequestTrace, noting
 from depalma.client.specs import JobOptions
 from depalma.client.task_outcome import error_of, unpack_outputs, value_of
 from depalma.client.transport import Exchange, Request, Response, SendTo, Wait
+from depalma.client.value_methods import ValueMethods
 from depalma.client.webhook_methods import WebhookMethods
 from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError
@@ -46,7 +47,9 @@ from depalma.security.trust import verifying
 T = TypeVar("T")
 
 
-class AsyncClient(JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, WebhookMethods, AsyncCaller):
+class AsyncClient(
+    JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, ValueMethods, WebhookMethods, AsyncCaller
+):
     """A connection to one cluster for asyncio; arguments and guarantees are those of `Client`.
 
     Use it as `async with AsyncClient() as client`. It may outlive an event loop, and go on in the next.

@@ -11,11 +11,11 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import Struct
 
-from depalma import items
 from depalma.accounting import AccountingPage
 from depalma.client.api_call import ApiCall
 from depalma.client.specs import PreparedJob, login_name
 from depalma.client.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
+from depalma.client.uploads import Uploaded, upload_attachments
 from depalma.client.wire import ResultsRequest
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
@@ -121,21 +121,24 @@ def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
 def submit_many(prepared_jobs: Sequence[PreparedJob], session: str = "") -> ApiCall[list[Submitted]]:
     """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
     specs = []
+    uploaded = yield from upload_attachments(one for prepared in prepared_jobs for one in prepared.pickles)
     for prepared in prepared_jobs:
-        specs.append((yield from stored(prepared)))
+        specs.append((yield from stored(prepared, uploaded)))
     headers = (("Depalma-Session", session),) if session else ()
     answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK, headers=headers)
     master = answer.master if "depalma-streamed" in answer.headers else ""
     return [Submitted(int(job), master) for job in answer.json()["ids"]]
 
 
-def stored(prepared: PreparedJob) -> ApiCall[JobSpec]:
+def stored(prepared: PreparedJob, uploaded: Uploaded | None = None) -> ApiCall[JobSpec]:
     """Returns the spec as it is sent, after what is too large for it was uploaded."""
     spec = prepared.spec
+    if uploaded is None:
+        uploaded = yield from upload_attachments(prepared.pickles)
     if prepared.arguments:
-        spec = msgspec.structs.replace(spec, arguments=(yield from store(items.pack(prepared.arguments))))
+        spec = msgspec.structs.replace(spec, arguments=(yield from store(uploaded.arguments(prepared.arguments))))
     if prepared.function:
-        spec = msgspec.structs.replace(spec, function_pickle=(yield from store(prepared.function)))
+        spec = msgspec.structs.replace(spec, function_pickle=(yield from store(uploaded.function(prepared.function))))
     if prepared.stdin:
         spec = msgspec.structs.replace(spec, stdin=(yield from store(prepared.stdin)))
     if prepared.inputs:
@@ -146,7 +149,8 @@ def stored(prepared: PreparedJob) -> ApiCall[JobSpec]:
 
 def add_tasks(job: int, arguments: list[bytes]) -> ApiCall[int]:
     """Adds tasks to an open job and returns the index of the first."""
-    payload = yield from store(items.pack(arguments))
+    uploaded = yield from upload_attachments(arguments)
+    payload = yield from store(uploaded.arguments(arguments))
     body = msgspec.msgpack.encode({"arguments": payload, "count": len(arguments)})
     answer = yield Request("POST", f"/v1/jobs/{job}/tasks", body, MSGPACK)
     return int(answer.json()["first"])

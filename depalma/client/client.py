@@ -31,17 +31,21 @@ from depalma.client.single_calls import SingleCalls
 from depalma.client.specs import JobOptions
 from depalma.client.stream import ResultStream
 from depalma.client.transport import Endpoints, Request, Response
+from depalma.client.value_methods import ValueMethods
 from depalma.client.webhook_methods import WebhookMethods
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, Payload
 from depalma.model.views import ExecGranted
+from depalma.shipping import large_data
 
 T = TypeVar("T")
 _FETCHERS = 4
 _CLOSE_S = 5.0  #: after this time a closed client gives up background work that waits for a master
 
 
-class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, WebhookMethods, Caller):
+class Client(
+    JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, ValueMethods, WebhookMethods, Caller
+):
     """A connection to one cluster; it follows the leader, and is thread-safe.
 
     Without arguments it connects to the cluster of `DEPALMA_MASTERS`, `DEPALMA_CONTEXT` or the current context. Masters
@@ -300,6 +304,7 @@ class Client(JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethod
             self._end_fetchers()
         finally:
             self._finalizer()
+            large_data.recent.forget()
 
     def __enter__(self) -> Client:
         return self

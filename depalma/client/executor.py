@@ -57,6 +57,7 @@ class Executor(StandardExecutor):
         self._own_client = client is None
         self._client = client or Client()
         self._client._of_executor |= self._own_client
+        self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None
         #: what stands for each function in a call; None: it is the job's own
         self._pickled: weakref.WeakKeyDictionary[Any, Pickled | None] = weakref.WeakKeyDictionary()
@@ -181,7 +182,8 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, fn: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         prepared = self._prepared or self._prepare(fn)
-        self._job.add(Call(future, functions.pack_call(self._sent_as(fn, prepared), args, kwargs), prepared))
+        call = functions.pack_call(self._sent_as(fn, prepared), args, kwargs)
+        self._job.add(Call(future, self._code.add_to(call, prepared.function), prepared))
 
     def _prepare(self, fn: Function) -> PreparedJob:
         """Returns the job without tasks. The first function is its own, if the same object surely means the same call

@@ -6,48 +6,109 @@ own function.
 
 from __future__ import annotations
 
+import os
 import pickle
-import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from depalma.model.function_names import find, name_of
+from depalma.shipping import pickling, results
+from depalma.shipping.large_data import REPEATED_BYTES
+from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
-PROTOCOL = 5
+if TYPE_CHECKING:
+    from depalma.shipping.own_code import OwnCode, Version
+
+_SCALARS = frozenset({int, float, bool, str, type(None)})
 Function = Callable[..., Any] | str
 
 
 def python_version() -> str:
     """Returns the Python version that pickled functions need on the host, like `3.11`."""
-    return f"{sys.version_info.major}.{sys.version_info.minor}"
+    return results.PYTHON
 
 
-def dumps(value: object) -> bytes:
-    """Returns the pickle of any value; what a worker cannot import (`__main__`, lambdas) is pickled by value."""
-    data = b""
-    if not _by_value_wanted():
-        try:
-            data = pickle.dumps(value, PROTOCOL)
-        except (pickle.PicklingError, AttributeError, TypeError):
-            data = b""
-    # Plain pickle would refer to the user's script, which no worker has. A text that says so costs only time.
-    if data and b"__main__" not in data:
-        return data
-    import cloudpickle
-
-    return bytes(cloudpickle.dumps(value, PROTOCOL))
-
-
-def _by_value_wanted() -> bool:
-    """Returns whether the user asked cloudpickle to send whole modules (`cloudpickle.register_pickle_by_value`)."""
-    module = sys.modules.get("cloudpickle")
-    return module is not None and bool(module.list_registry_pickle_by_value())
+def dumps(value: object, name: str = "the function", *, stored: bool = False) -> bytes:
+    """Returns the pickle of any value. Errors: those of pickling, with the part of `name` that is to blame."""
+    try:
+        return pickling.dumps(value, stored=stored)
+    except Exception as error:
+        _explain(error, {name: value})
+        raise
 
 
 def pack_call(function: object, arguments: tuple[object, ...], keywords: dict[str, object]) -> bytes:
-    """Returns the bytes of one task."""
-    return dumps((function, arguments, keywords))
+    """Returns the bytes of one task. Errors: those of pickling, with the argument that is to blame."""
+    if function is None and not keywords and _SCALARS.issuperset(map(type, arguments)):
+        data = pickle.dumps((None, arguments, keywords), PROTOCOL)
+        if len(data) < REPEATED_BYTES:
+            return data
+    try:
+        return pickling.dumps((function, arguments, keywords))
+    except Exception as error:
+        named = {f"args[{position}]": value for position, value in enumerate(arguments)}
+        _explain(error, {"the function": function, **named, **keywords})
+        raise
+
+
+def _explain(error: Exception, values: dict[str, object]) -> None:
+    """Adds to the error which object cannot be pickled. It keeps its class: programs catch that."""
+    from depalma.shipping.unpicklable import culprit, refuses
+
+    name = next((name for name, value in values.items() if refuses(pickling.dumps, value)), None)
+    if name is None:
+        return
+    text = (
+        f"{culprit(name, values[name], pickling.dumps)}, which cannot be sent to another process: "
+        "create it inside the function, or pass plain data in its place"
+    )
+    if error.args == (str(error),):
+        error.args = (f"{error}; {text}",)
+    else:
+        error.add_note(text)
+
+
+def code_of(pickles: Sequence[bytes]) -> Version | None:
+    """Returns the own code that these pickles need together, as it is now."""
+    modules = frozenset[str]().union(*{one.modules for one in pickles if isinstance(one, Packed)})
+    return _own_code(modules).for_calls(pickles).version() if modules else None
+
+
+def _own_code(modules: frozenset[str]) -> OwnCode:
+    from depalma.shipping.own_code import own_code  # not for workers, nor for most commands
+
+    return own_code(modules)
+
+
+def with_code(pickled: bytes, code: Version | None) -> bytes:
+    """Returns the pickle of a call or function, to be run with this own code."""
+    if code is None:
+        return pickled
+    packed = pickled if isinstance(pickled, Packed) else Packed(pickled)
+    packed.code = code
+    return packed
+
+
+class ExecutorCode:
+    """The own code of an executor's calls. Each gets what any before it needed, so that they can share workers."""
+
+    def __init__(self) -> None:
+        self._code: OwnCode | None = None
+        self._function = b""
+
+    def add_to(self, call: bytes, function: bytes) -> bytes:
+        """Returns the call with its code as it is now; `function` is the pickle of the job's own function."""
+        pickles = (call,) if function is self._function else (call, function)
+        code = self._code
+        for one in (call, function):
+            if isinstance(one, Packed) and one.modules and (code is None or not one.modules <= code.modules):
+                code = _own_code(one.modules | code.modules if code else one.modules)
+        if code is None:
+            return call
+        self._code = code = code.for_calls(pickles)
+        self._function = function
+        return with_code(call, code.version())
 
 
 def display_name(function: Function) -> str:
@@ -71,21 +132,21 @@ class Reference:
         return Reference, (self.name,)
 
 
-class Pickled:
-    """A function as bytes, so that it is pickled once here and loaded once in each worker."""
+class Pickled(Nested):
+    """A function as bytes, so that it is pickled once here and loaded once for each job and worker."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls the function."""
-        return _opened(self.data)(*arguments, **keywords)
+        return _opened(self.data, os.environ.get("DEPALMA_JOB_ID"))(*arguments, **keywords)
 
-    def __reduce__(self) -> tuple[type[Pickled], tuple[bytes]]:
-        return Pickled, (self.data,)
+    def _opener(self) -> Callable[[bytes], Any]:
+        return Pickled
 
 
 @lru_cache(maxsize=64)
-def _opened(data: bytes) -> Callable[..., Any]:
+def _opened(data: bytes, job: str | None) -> Callable[..., Any]:
     function: Callable[..., Any] = pickle.loads(data)
     return function

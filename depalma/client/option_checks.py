@@ -9,6 +9,7 @@ from typing import Any
 from depalma.client import functions, specs
 from depalma.client.functions import Function
 from depalma.client.specs import JobOptions, bad_option
+from depalma.shipping.stored_value import StoredValue
 
 _OPTIONS = frozenset(JobOptions.__annotations__)
 _SET_UP = "workers belong to the cluster, not to one executor: set up in the function, or pass env={…}"
@@ -61,7 +62,7 @@ def of_call(fn: Function, keywords: Mapping[str, object]) -> None:
     """Refuses `submit(f(x))` and `submit(f, x, cpus=2)`. Errors: TypeError."""
     if isinstance(fn, str):
         return
-    if not callable(fn):
+    if not callable(fn) and not isinstance(fn, StoredValue):
         raise TypeError(f"a function is needed, not {type(fn).__name__}: write submit(f, x), not submit(f(x))")
     if not keywords or _OPTIONS.isdisjoint(keywords):
         return

@@ -21,6 +21,7 @@ from depalma.model.function_names import name_of
 from depalma.model.id_lists import array_bounds
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size
+from depalma.shipping.pickling import Packed
 
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
 
@@ -288,6 +289,11 @@ class PreparedJob(Struct, frozen=True):
     stdin: bytes = b""
 
     @property
+    def pickles(self) -> list[bytes]:
+        """Its function and the arguments of its tasks."""
+        return [self.function, *(self.arguments or ())]
+
+    @property
     def count(self) -> int | None:
         """How many tasks the job has; None if more may be added."""
         return None if self.spec.open else self.spec.count
@@ -328,7 +334,12 @@ def packed_items(kind: str, items: Iterable[Any]) -> list[bytes]:
     """
     if kind == "command":
         return _encoded("items", items)
-    return [functions.pack_call(None, (item,), {}) for item in items]
+    return _with_their_code([functions.pack_call(None, (item,), {}) for item in items])
+
+
+def _with_their_code(calls: Sequence[bytes]) -> list[bytes]:
+    code = functions.code_of(calls)
+    return [functions.with_code(call, code) for call in calls]
 
 
 def _encoded(name: str, given: Iterable[str]) -> list[bytes]:
@@ -351,12 +362,16 @@ def function_job(
     values = fields(options)
     inputs = packed_inputs(values)
     values.setdefault("name", functions.display_name(function))
-    is_open = values.pop("open", False) or is_open
+    for_executor, is_open = is_open, values.pop("open", False) or is_open
     values.update(count=len(arguments), open=is_open)
     if isinstance(function, str) or by_reference:
         # Calls that are added to an open job may carry pickled functions whatever the first one was.
-        python = functions.python_version() if is_open else ""
+        has_bytecode = is_open or any(isinstance(call, Packed) and call.has_bytecode for call in arguments)
+        python = functions.python_version() if has_bytecode else ""
         spec = JobSpec(kind="function", function=name_of(function), python=python, **values)
-        return PreparedJob(spec, arguments=arguments, inputs=inputs)
+        return PreparedJob(spec, arguments=_with_their_code(arguments), inputs=inputs)
     spec = JobSpec(kind="function", python=functions.python_version(), **values)
-    return PreparedJob(spec, function=functions.dumps(function), arguments=arguments, inputs=inputs)
+    pickled = functions.dumps(function)
+    if not for_executor:  # there each call brings the code of its own moment
+        pickled = functions.with_code(pickled, functions.code_of([pickled, *arguments]))
+    return PreparedJob(spec, function=pickled, arguments=arguments, inputs=inputs)

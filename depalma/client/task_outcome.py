@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-import pickle
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from depalma.client.remote_errors import remote_exception
 from depalma.client.wire import TaskResult
-from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout
+from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
+from depalma.shipping import results
+from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
 
 #: Gets the bytes of a payload, wherever they are.
 Fetch = Callable[[Payload], bytes]
@@ -23,8 +25,23 @@ def value_of(job: int, result: TaskResult, data: bytes | None) -> Any:
     Errors: JobFailed and its kin, the remote exception as cause with the remote traceback in a note.
     """
     if result.state == "succeeded":
-        return pickle.loads(data) if data else result.exit_code
+        return _loaded(job, result, data) if data else result.exit_code
     raise error_of(job, result, data)
+
+
+def _loaded(job: int, result: TaskResult, data: bytes) -> Any:
+    python = results.details_of(data).get("python", results.PYTHON)
+    try:
+        return results.loads(data, python)
+    except Exception as error:  # unpickling runs user code
+        what = f"the result of task {job}.{result.task} on {result.host} cannot be unpickled here"
+        if python != results.PYTHON:
+            raise HostMismatch(
+                f"{what} ({name_of(error)}: {error}): that host runs Python {python}, this program Python "
+                f"{results.PYTHON}. Return built-in types, or use the same version"
+            ) from error
+        add_note(error, f"{what}: install the same packages as on that host, or return built-in types")
+        raise
 
 
 def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
@@ -42,8 +59,12 @@ def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
         late.code = "time_limit"
         return late
     if data is None and message.startswith("HostMismatch"):
-        return HostMismatch(f"{where}: {message}")
-    return _failed(where, message, result, data)
+        return HostMismatch(f"{where}: {message}. Run the program with the hosts' version, or add a host with yours")
+    error = _failed(where, message, result, data)
+    python = results.details_of(data or b"").get("python", results.PYTHON)
+    if python != results.PYTHON:
+        error.args = (f"{error} (the host runs Python {python}, this program Python {results.PYTHON})",)
+    return error
 
 
 def _failed(where: str, message: str, result: TaskResult, data: bytes | None) -> JobFailed:
@@ -53,37 +74,38 @@ def _failed(where: str, message: str, result: TaskResult, data: bytes | None) ->
         how = f"ended with exit code {result.exit_code}"
     else:
         how = "failed"
+    host = result.host or "its host"
+    cause = remote_exception(data, host, message) if data else None
     last = message.splitlines()[-1] if message else ""
+    if cause is not None:
+        last = (
+            str(cause)
+            if isinstance(cause, RemoteError)
+            else f"{name_of(cause)}: {message_of(cause)}".removesuffix(": ")
+        )
     error = JobFailed(f"{where} {how}" + (f": {last}" if last else ""))
     error.code = result.error_code
-    error.__cause__ = _remote_exception(data)
+    error.__cause__ = cause
     if "\n" in message:
-        (error.__cause__ or error).add_note(f"On {result.host or 'its host'}:\n{message}")
+        add_note(error if cause is None else cause, f"On {host}:\n{message}")
     return error
 
 
-def _remote_exception(data: bytes | None) -> BaseException | None:
-    if not data:
-        return None
-    try:
-        value = pickle.loads(data)
-    except Exception as error:  # user classes may refuse to be rebuilt in any way; the traceback text remains
-        error.add_note("the remote exception could not be unpickled")
-        return error
-    return value if isinstance(value, BaseException) else None
-
-
 def original_error(error: DepalmaError) -> BaseException:
-    """Returns the exception that the function raised, if there is one, with JobFailed as its cause.
+    """Returns the exception that the function raised, if there is one, with JobFailed at the end of its causes.
 
     This is what an executor of the standard library raises.
     """
-    cause = error.__cause__
-    if not isinstance(error, JobFailed) or cause is None:
+    raised = error.__cause__
+    if not isinstance(error, JobFailed) or raised is None:
         return error
     error.__cause__ = None
-    cause.__cause__ = error
-    return cause
+    last, seen = raised, {id(raised)}
+    while last.__cause__ is not None and id(last.__cause__) not in seen:
+        last = last.__cause__
+        seen.add(id(last))
+    set_field(last, "__cause__", error)
+    return raised
 
 
 def unpack_outputs(data: bytes, folder: str | os.PathLike[str] | None) -> Path:

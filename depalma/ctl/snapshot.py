@@ -80,8 +80,9 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
             remove_secrets(temporary)
         found = inspect(temporary)
         if blobs and found.blobs_missing:
-            unknown = _append_blobs(session, temporary, found.blobs_missing)
+            _append_blobs(session, temporary, found.blobs_missing)
             found = inspect(temporary)
+            unknown = list(found.blobs_missing)
     value = {**_fields(found), "file": str(file)}
     show_value(session, value, _lines(value), key="file")
     if not (blobs or for_others):
@@ -134,27 +135,31 @@ def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) 
     return got
 
 
-def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> list[str]:
-    """Puts blobs behind the snapshot; returns those that no master has."""
+def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> None:
+    """Puts blobs, and the attachments that they name, behind the snapshot, as far as a master has them."""
+    from depalma.blobs.attached import table_in_file
     from depalma.blobs.backup import BlobWriter
     from depalma.errors import Rejected
+    from depalma.model.attachments import digests_in
 
-    unknown: list[str] = []
+    wanted, seen = list(digests), set(digests)
     with file.open("ab") as snapshot_file:
         writer = BlobWriter(snapshot_file)
-        for digest in digests:
+        for digest in wanted:
             with tempfile.TemporaryFile(dir=file.parent) as blob:
                 try:
                     length = _download(session, f"/v1/blobs/{digest}", blob, wait_s=_READ_S)
                 except Rejected as refusal:
                     if refusal.code != "unknown_blob":
                         raise
-                    unknown.append(digest)
                     continue
                 blob.seek(0)
                 writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""))
+                blob.flush()
+                attached = digests_in(table_in_file(blob)) - seen
+                seen |= attached
+                wanted += sorted(attached)
         writer.finish()
-    return unknown
 
 
 # ---------------------------------------------------------------- inspect

@@ -14,6 +14,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
+from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.scheduler.data_locality import data_of
@@ -48,9 +49,10 @@ class TaskOrders:
         """Sends the attempts that are still live on the session's host, with arguments from the log or from a blob."""
         templates: dict[int, JobTemplate] = {}
         tasks: list[Assignment] = []
+        tables: dict[Payload | None, Table] = {}
         size_bytes = 0
         for ref in refs:
-            assignment = await self._assignment(session, ref)
+            assignment = await self._assignment(session, ref, tables)
             # While its argument was awaited, the attempt may have ended and its job been forgotten.
             if assignment is None or self._live(session, ref) is None:
                 continue
@@ -61,6 +63,7 @@ class TaskOrders:
                 self.data_locations.note(session.host, data_of(templates[job].spec))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
+            size_bytes += 66 * len(assignment.own_code + assignment.attached)
             if size_bytes > _FRAME_LIMIT_BYTES:
                 self._send(session, templates, tasks)
                 templates, tasks, size_bytes = {}, [], 0
@@ -97,7 +100,9 @@ class TaskOrders:
         host = self._context.state.hosts.get(session.host)
         return host.attempts.get(ref) if host is not None else None
 
-    async def _assignment(self, session: AgentSession, ref: AttemptRef) -> Assignment | None:
+    async def _assignment(
+        self, session: AgentSession, ref: AttemptRef, tables: dict[Payload | None, Table]
+    ) -> Assignment | None:
         job_id, task, number = ref
         job = self._context.state.jobs.get(job_id)
         attempt = self._live(session, ref)
@@ -108,11 +113,29 @@ class TaskOrders:
             job_id, task, number, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative
         )
         payload, position = job.argument_of(task)
+        if job.spec.kind == "function":
+            if (of_function := tables.get(job.spec.function_pickle)) is None:
+                of_function = tables[job.spec.function_pickle] = await self._attachments(job.spec.function_pickle)
+            if (of_calls := tables.get(payload)) is None:
+                of_calls = tables[payload] = await self._attachments(payload)
+            if of_function or of_calls:
+                own, shared = attached_to(of_calls, position), attached_to(of_function, 0)
+                code = own.code if own.code == shared.code else own.code + shared.code
+                bare = replace(bare, own_code=code, attached=own.data + shared.data)
         if payload is None:
             return bare
         if not payload.digest:
             return replace(bare, argument=items.read(payload.inline, position))
         return await self._from_blob(bare, payload, position)
+
+    async def _attachments(self, payload: Payload | None) -> Table:
+        if payload is None or not payload.digest:
+            return table_of(payload.inline) if payload else ()
+        try:
+            return await self._context.blobs.attachments(payload)
+        except (UnknownBlob, BadBlob, OSError) as error:  # as in `_from_blob`
+            log.error("attachments in blob %s: %s", payload.digest, error)
+            return ()
 
     async def _from_blob(self, bare: Assignment, payload: Payload, position: int) -> Assignment:
         try:

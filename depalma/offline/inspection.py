@@ -11,6 +11,7 @@ from typing import BinaryIO
 
 from msgspec import Struct
 
+from depalma.blobs.attached import attachments_of, table_in_file
 from depalma.blobs.backup import BackupDamaged, StoredBlob, check, read_blobs
 from depalma.consensus import SnapshotDamaged, SnapshotTooNew
 from depalma.consensus.recovery import SavedSnapshot, read_file
@@ -70,7 +71,12 @@ def inspect(path: Path) -> Inspection:
     for job in state.jobs.values():
         counts = job.counts()
         tasks.update({field: getattr(counts, field) for field in _TASK_FIELDS})
-    named, included = blobs_of(state), {blob.digest for blob in loaded.blobs}
+    offsets = {blob.digest: blob.offset for blob in loaded.blobs}
+    with path.open("rb") as file:
+        attached = attachments_of(
+            state, lambda digest: table_in_file(file, offsets[digest]) if digest in offsets else ()
+        )
+    named, included = blobs_of(state) | attached, set(offsets)
     return Inspection(
         file=str(path),
         size_bytes=os.stat(path).st_size,

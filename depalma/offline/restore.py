@@ -12,6 +12,7 @@ from pathlib import Path
 from msgspec import Struct, structs
 
 from depalma import __version__
+from depalma.blobs.attached import attachments_of, table_at
 from depalma.blobs.backup import CHUNK_BYTES, BlobWriter, StoredBlob, chunks_of
 from depalma.blobs.store import BlobStore
 from depalma.config import ClusterConfig
@@ -105,7 +106,7 @@ def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path
     try:
         with saved.open("ab") as file:
             writer = BlobWriter(file)
-            for digest in sorted(blobs_of(machine.state)):
+            for digest in sorted(_named(machine, store)):
                 if (size_bytes := store.size(digest)) is not None:
                     writer.add(digest, size_bytes, _read(store.path(digest)))
             writer.finish()
@@ -114,6 +115,10 @@ def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path
     finally:
         store.close()
     return saved
+
+
+def _named(machine: ClusterStateMachine, store: BlobStore) -> set[str]:
+    return blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
 
 
 def _read(path: Path) -> Iterator[bytes]:
@@ -198,7 +203,7 @@ def _prepare(
     """Creates one master's directory. Blobs first, so that the state never references missing ones."""
     directory = config.master(master_id).directory
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    missing = asyncio.run(_store(directory / _BLOBS, blobs, blobs_of(machine.state)))
+    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine))
     with _held(directory / _RAFT), converted_errors():
         aside = recovery.create_directory(
             directory / _RAFT,
@@ -212,14 +217,16 @@ def _prepare(
     )
 
 
-async def _store(folder: Path, blobs: Iterable[tuple[StoredBlob, Iterator[bytes]]], named: set[str]) -> set[str]:
+async def _store(
+    folder: Path, blobs: Iterable[tuple[StoredBlob, Iterator[bytes]]], machine: ClusterStateMachine
+) -> set[str]:
     """Copies blobs into a master's folder; returns the referenced ones that are still missing."""
     store = BlobStore(folder)
     try:
         for blob, chunks in blobs:
             if store.size(blob.digest) is None:
                 await store.put(_stream(chunks), blob.digest, _BLOB_LIMIT_BYTES)
-        return {digest for digest in named if store.size(digest) is None}
+        return {digest for digest in _named(machine, store) if store.size(digest) is None}
     finally:
         store.close()
 

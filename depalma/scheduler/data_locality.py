@@ -7,6 +7,7 @@ preference only, so a mistake costs nothing.
 from __future__ import annotations
 
 from depalma.model import JobSpec, Payload
+from depalma.model.attachments import attached_to, table_of
 
 #: Smaller files are not worth filling hosts unevenly.
 LEAST_BYTES = 1 << 20
@@ -14,7 +15,8 @@ LEAST_BYTES = 1 << 20
 
 def data_of(spec: JobSpec) -> tuple[str, ...]:
     """Returns the digests of what a host has to fetch before it runs tasks of the job, if that is much."""
-    return tuple(payload.digest for payload in (spec.inputs, spec.function_pickle) if payload and _is_large(payload))
+    files = tuple(payload.digest for payload in (spec.inputs, spec.function_pickle) if payload and _is_large(payload))
+    return files + attached_to(table_of(spec.function_pickle.inline), 0).data if spec.function_pickle else files
 
 
 def _is_large(payload: Payload) -> bool:

@@ -35,11 +35,11 @@ def is_shipped(module: str) -> bool:
     return module.partition(".")[0] in _shipped
 
 
-def assemble(pieces: list[Piece], buffers: list[str], read_only: bool) -> Any:
-    """Returns the value of a pickle made of `pieces`, whose out-of-band buffers are these attachments."""
+def assemble(pieces: list[Piece], buffers: list[str | bytes], read_only: bool) -> Any:
+    """Returns the value of a pickle made of `pieces`, whose out-of-band buffers are these attachments or bytes."""
     from depalma.shipping import mapped_files
 
-    views = [mapped_files.private_view(_path(digest)) for digest in buffers]
+    views = [mapped_files.private_view(_path(one)) if isinstance(one, str) else memoryview(one) for one in buffers]
     ranges = [piece if isinstance(piece, bytes) else (_path(piece[0]), piece[1], piece[2]) for piece in pieces]
     return mapped_files.unpickle(ranges, [view.toreadonly() for view in views] if read_only else views)
 

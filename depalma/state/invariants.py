@@ -17,7 +17,7 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.concurrency_limits import Gate, tags_of
 from depalma.state.queue.dependencies import check_dependencies
-from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.eligibility import misfit, no_host_has_python
 from depalma.state.queue.gangs import check_gangs
 from depalma.state.queue.quotas import Quotas
 from depalma.state.queue.ready_jobs import JobClass, JobQueue
@@ -164,7 +164,10 @@ def _check_host_index(state: ClusterState, classes: list[JobClass]) -> None:
     state.host_index.begin(state.hosts)
     for job_class in classes:
         bits = state.host_index.of(job_class, state.hosts)
-        requests = job_class.request.variants
+        requests = [
+            request._replace(python="") if no_host_has_python(job_class.request, state.hosts.values()) else request
+            for request in job_class.request.variants
+        ]
         fitting = {
             name for name, host in state.hosts.items() if any(not misfit(request, host, inf) for request in requests)
         }

@@ -119,6 +119,10 @@ class Exchange:
                 error.add_note("\n".join([f"a function on {name}:", *job.explain(), *logs]))
                 raise
             (found,) = job.results()
+            # Large data is an attachment only if all can take one.
+            assert list(client.map(len, [bytes(1 << 20)], on_host=name, name=f"large-{len(self.steps)}").results()) == [
+                1 << 20
+            ]
         package = self.cluster.releases[name].source / "depalma" / "__init__.py"
         assert found == [code_version, str(package)], f"a function on {name}"
 

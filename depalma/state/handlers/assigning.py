@@ -144,7 +144,8 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
     if job.code_index > host.code_index:
         return "code_lag", 0
     # Slots are the leader's to count (it may assign ahead); a task too large for the whole host is refused here too.
-    if misfit(request, host, host.slots or request.slots):
+    # So is the Python: logs have assignments to hosts with another one.
+    if misfit(request, host, host.slots or request.slots, any_python=True):
         return "constraint", 0
     limit = job.spec.max_running
     room = limit - len(job.running) if limit else MAX_TASKS

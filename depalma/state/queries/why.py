@@ -43,6 +43,7 @@ def needs_line(job: Job) -> str:
     parts = [" or ".join(f"({each})" for each in choices) if request.alternatives else choices[0]]
     parts += [f"group {request.group}"] * bool(request.group) + [f"host {request.on_host}"] * bool(request.on_host)
     parts += [f"label {rule}" for rule in request.labels]
+    parts += [f"Python {request.python}"] * bool(request.python)
     parts += [f"code index {request.code_index}"] * bool(request.code_index)
     preferred = f"; prefers {', '.join(request.prefer)}" if request.prefer else ""
     gang = f"; {request.gang} tasks at once" if request.gang else ""

@@ -12,7 +12,7 @@ from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import ResourceRequest
 
 
-def misfit(request: ResourceRequest, host: Host, slots: float) -> str:
+def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bool = False) -> str:
     """Returns why no task with this request may ever start on the host as it is now; empty when one may.
 
     Free slots are not looked at, only whether `slots` would do when all are free.
@@ -23,6 +23,8 @@ def misfit(request: ResourceRequest, host: Host, slots: float) -> str:
         return f"not in group {request.group}"
     if request.labels and (wrong := broken(request.labels, host.labels)):
         return wrong
+    if request.python and not any_python and host.facts is not None and host.facts.python != request.python:
+        return f"runs Python {host.facts.python}, the job needs {request.python}"
     if host.state != "up":
         return f"{host.state}: {host.reason}" if host.reason else host.state
     if host.state == "up" and host.lag is not None and host.lag.kicked:
@@ -34,6 +36,22 @@ def misfit(request: ResourceRequest, host: Host, slots: float) -> str:
     if slots < request.slots:
         return f"has {slots:g} slots, a task needs {request.slots:g}"
     return host.lacks(request.needs) if request.needs else ""
+
+
+def no_host_has_python(request: ResourceRequest, hosts: Iterable[Host]) -> bool:
+    """Returns whether it is no use to wait for a host with the request's Python: none that could run it has that.
+
+    Its tasks then go to other hosts, whose agents fail them with a message that names both versions.
+    """
+    return bool(request.python) and not any(
+        host.facts is not None
+        and host.facts.python == request.python
+        and request.on_host in ("", host.name)
+        and (not request.group or request.group in host.groups)
+        and not broken(request.labels, host.labels)
+        and any(host.slots >= each.slots and not host.lacks(each.needs) for each in request.variants)
+        for host in hosts
+    )
 
 
 def tasks_beside(

@@ -15,7 +15,7 @@ from math import inf
 from typing import Any
 
 from depalma.state.hosts import Host
-from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.eligibility import misfit, no_host_has_python
 from depalma.state.queue.resource_requests import ResourceRequest
 
 #: Changes that are remembered; a requirement that was not used for longer is compared with all hosts.
@@ -101,6 +101,8 @@ class HostIndex:
         if request.needs:
             asked.append(_ANYTHING._replace(needs=request.needs))
         asked += [_ANYTHING._replace(labels=(text,)) for text in request.labels]
+        if request.python:
+            asked.append(_ANYTHING._replace(python=request.python))
         if len(self._requirements) > _MOST_REQUIREMENTS:
             self._requirements.clear()
         return tuple(
@@ -126,9 +128,12 @@ class HostIndex:
             requirements = job_class.requirements
             if requirements is None:
                 requirements = job_class.requirements = self.requirements(job_class.request)
-            bits = -1
+            bits, whole = -1, getattr(job_class, "whole", job_class.request)
             for requirement in requirements:
-                bits &= self._bits(requirement, hosts)
+                fewer = bits & self._bits(requirement, hosts)
+                if fewer != bits and requirement.request.python and no_host_has_python(whole, hosts.values()):
+                    continue
+                bits = fewer
                 if not bits:
                     break
             job_class.fitting = bits

@@ -39,11 +39,12 @@ class JobQueue:
 class AlternativeHosts:
     """The hosts that fit one of several alternatives of a job class."""
 
-    __slots__ = ("fitting", "fitting_version", "request", "requirements")
+    __slots__ = ("fitting", "fitting_version", "request", "requirements", "whole")
     alternatives: tuple[AlternativeHosts, ...] = ()  #: a way has none of its own
 
-    def __init__(self, request: ResourceRequest) -> None:
+    def __init__(self, request: ResourceRequest, whole: ResourceRequest) -> None:
         self.request = request
+        self.whole = whole  #: of the job class
         self.requirements: tuple[Requirement, ...] | None = None
         self.fitting = 0
         self.fitting_version = -1
@@ -63,7 +64,7 @@ class JobClass:
         self.fitting = 0
         self.fitting_version = -1
         #: of jobs with alternatives: each way to run their tasks by itself; empty = there is one
-        self.alternatives = tuple(AlternativeHosts(each) for each in request.variants) if request.alternatives else ()
+        self.alternatives = tuple(AlternativeHosts(each, request) for each in request.variants if request.alternatives)
 
 
 class UserQueues:

@@ -34,6 +34,7 @@ class ResourceRequest(NamedTuple):
     ends_within_s: float = 0.0  #: its tasks have ended so long after their start; a power of two, 0 = not known
     gang: int = 0  #: so many tasks start at once or none; 0 = each for itself
     alternatives: tuple[ResourceRequest, ...] = ()  #: what a task may take instead, the best first; they have no others
+    python: str = ""  #: the version that its pickles need; empty = any
 
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
@@ -54,7 +55,7 @@ def request_of(spec: JobSpec, code_index: int) -> ResourceRequest:
     alternatives = tuple(request_of(spec_as(spec, number + 1), code_index) for number in range(len(spec.alternatives)))
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
-        ends_within_s, gang_size(spec), alternatives,
+        ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "",
     )  # fmt: skip
 
 

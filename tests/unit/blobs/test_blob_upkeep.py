@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from depalma import items
 from depalma.blobs import upkeep
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
-from depalma.model import JobSpec, Payload
+from depalma.model import HostFacts, JobSpec, Payload, Report
+from depalma.model.attachments import Attached, header
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
@@ -256,3 +258,28 @@ async def test_time_without_a_leader_does_not_count(keeping: Keeping, clock: Clo
     clock.now += 2
     assert await keeping.round() == (0, 1)
     assert not keeping.blobs.has(digest)
+
+
+async def test_attachments_stay_as_long_as_a_task_may_need_them(keeping: Keeping, clock: Clock) -> None:
+    """Also if the arguments that name them are a blob, and while the job stays open."""
+    digests = of_function, *of_calls = [await keeping.put(data) for data in (b"code", b"ok", b"fails", b"waits")]
+    pickled = Payload(inline=header([Attached(code=(of_function,))]) + b"pickle")
+    keeping.do(c.SubmitJob("", JobSpec(kind="function", function_pickle=pickled, count=0, open=True), 1.0))
+    for digest in of_calls:
+        packed = items.pack([b"call"], header([Attached(data=(digest,))]))
+        keeping.do(c.AddTasks("", 1, Payload(digest=await keeping.put(packed)), 1, 1.0))
+    keeping.do(c.AddHost("", "h1", (), {}, 0, 2, 0, 1.0))
+    keeping.do(c.HostUp("h1", "life", HostFacts(2, 2, 1 << 30, 0, "0.1.0", "3.11", ""), 1.0))
+    keeping.do(c.AssignTasks(1, "h1", "life", ((1, 0, 1), (1, 1, 1)), 2.0, ""))
+
+    async def kept() -> list[bool]:
+        await keeping.round()
+        clock.now += GRACE_S + 1
+        await keeping.round()
+        return [keeping.blobs.has(digest) for digest in digests]
+
+    assert await kept() == [True] * 4
+    keeping.do(c.FinishTasks("h1", "life", (Report(1, 0, 1, "succeeded"), Report(1, 1, 1, "failed")), 3.0))
+    assert await kept() == [True, False, True, True]
+    keeping.do(c.CancelJobs("", (1,), 4.0, "ann"))
+    assert await kept() == [False] * 4

@@ -16,7 +16,7 @@ from depalma.client import functions, specs
 from depalma.client.futures import LoneFuture, TaskFuture
 from depalma.client.task_outcome import original_error, value_of
 from depalma.client.wire import TaskResult
-from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout
+from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
 from depalma.model.function_names import name_of
 
@@ -182,8 +182,9 @@ class Unbuildable(Exception):
 
 def test_an_exception_that_cannot_be_rebuilt_still_tells_its_story() -> None:
     with pytest.raises(JobFailed, match="last words") as caught:
-        value_of(1, failed("Traceback\nlast words"), pickle.dumps(Unbuildable(1, 2)))
-    assert isinstance(caught.value.__cause__, TypeError)
+        value_of(1, failed("Traceback\nUnbuildable: last words"), pickle.dumps(Unbuildable(1, 2)))
+    assert isinstance(caught.value.__cause__, RemoteError)
+    assert caught.value.__cause__.type_name == "Unbuildable"
     assert any("could not be unpickled" in note for note in caught.value.__cause__.__notes__)
 
 

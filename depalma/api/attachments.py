@@ -1,0 +1,52 @@
+"""/v1/attachments: what a client has to upload before it submits calls with own code or large data."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Right, Route
+from depalma.blobs.service import BlobService, UnknownBlob
+from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
+from depalma.state.cluster_state import ClusterState
+
+_ASKED = BodyDecoder(AttachmentsToSend)
+_AT_ONCE = 32
+
+
+async def missing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Says which blobs have to be uploaded, and keeps the others for another grace period."""
+    asked: AttachmentsToSend = _ASKED.decode(request, await api.body(request))
+    blobs, lacking = api.services.blobs, []
+    for first in range(0, len(asked.digests), _AT_ONCE):
+        some = asked.digests[first : first + _AT_ONCE]
+        held = await asyncio.gather(*(_is_held(blobs, digest) for digest in some))
+        lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
+    everywhere = _agents_take_attachments(api.state) and await blobs.peers_take_attachments()
+    return api.reply(request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes))
+
+
+async def _is_held(blobs: BlobService, digest: str) -> bool:
+    # Others are not asked for what is not here: it is mostly new, and a frozen one would hold up every new blob.
+    if not blobs.has(digest):
+        return False
+    try:
+        await blobs.ensure_majority(digest)
+    except UnknownBlob:
+        return False
+    return True
+
+
+def _agents_take_attachments(state: ClusterState) -> bool:
+    """A machine that was switched off before an upgrade does not hold back the others."""
+    hosts = [host for host in state.hosts.values() if host.state not in ("lost", "down")] or state.hosts.values()
+    return all(host.facts is None or host.facts.attachments for host in hosts)
+
+
+ROUTES = (
+    Route("POST", "/v1/attachments", Right.SUBMIT, missing, Mode.WRITE, "Ask which blobs of a submission are missing",
+          body=_ASKED, returns=AttachmentsMissing),
+)  # fmt: skip

@@ -1,0 +1,61 @@
+"""Which attachments (model/attachments.py) jobs still need: those of tasks that may run, now or after a retry."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import re
+from collections.abc import Callable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import IO
+
+from depalma.model import Payload
+from depalma.model.attachments import Table, digests_in, table_of
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Job
+from depalma.state.task_states import CANCELLED, SUCCEEDED
+
+_MAY_RUN = re.compile(b"[^%c%c]" % (SUCCEEDED, CANCELLED))
+
+
+def payloads_of_job(job: Job) -> Iterator[Payload]:
+    """Yields the function and the packed arguments whose attachments the job needs."""
+    if job.spec.kind != "function" or (job.is_final and (job.cancelled or not _MAY_RUN.search(job.states))):
+        return
+    if job.spec.function_pickle is not None:
+        yield job.spec.function_pickle
+    for first, count, payload in job.chunks:
+        if job.spec.gang or _MAY_RUN.search(job.states, first, first + count):  # a gang runs again as a whole
+            yield payload
+
+
+def payloads_of_schedules(state: ClusterState) -> list[Payload]:
+    """Returns the same of jobs to come."""
+    specs = [schedule.spec for schedule in state.schedules.values() if schedule.spec.kind == "function"]
+    return [payload for spec in specs for payload in (spec.function_pickle, spec.arguments) if payload is not None]
+
+
+def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -> set[str]:
+    """Returns the digests of all attachments that the state needs."""
+    found: set[str] = set()
+    for payload in chain(payloads_of_schedules(state), *map(payloads_of_job, state.jobs.values())):
+        found |= digests_in(table_of_blob(payload.digest) if payload.digest else table_of(payload.inline))
+    return found
+
+
+def table_in_file(file: IO[bytes], offset: int = 0) -> Table:
+    """Returns the table of the blob at this offset of a file, without reading the rest of it."""
+    if not os.fstat(file.fileno()).st_size:
+        return ()
+    with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
+        return table_of(memoryview(mapped)[offset:])
+
+
+def table_at(path: Path) -> Table:
+    """Returns the table of a blob's file; no rows if it is not there."""
+    try:
+        with path.open("rb") as file:
+            return table_in_file(file)
+    except FileNotFoundError:
+        return ()

@@ -1,0 +1,51 @@
+"""Rebuilds the exception of a task, and adds what only this side knows: the missing package, the other Python."""
+
+from __future__ import annotations
+
+import pickle
+import shlex
+import sys
+from functools import partial
+
+from depalma.shipping import exception_parts, installed, results
+from depalma.shipping.exception_parts import add_note, set_field
+
+
+def remote_exception(data: bytes, host: str, traceback: str) -> BaseException | None:
+    """Returns what the function raised, from the bytes of its result."""
+    details = results.details_of(data)
+    if "exceptions" not in details:
+        return _of_older_worker(data, traceback)
+    python = details["python"]
+    errors = exception_parts.put_together(details["exceptions"], partial(results.loads, python=python))
+    for error in errors:
+        # One that has a note of ours comes from a task that this task submitted, and is about another host.
+        is_new = not any(str(note).startswith("On ") for note in getattr(error, "__notes__", ()))
+        if isinstance(error, ModuleNotFoundError) and error.name and is_new:
+            text = f"{error.msg} on {host}. {_advice(error.name, python, details['installer'])}"
+            set_field(error, "msg", text)
+            set_field(error, "args", (text,))
+    if python != results.PYTHON:
+        add_note(errors[0], f"{host} runs Python {python}, this program Python {results.PYTHON}.")
+    return errors[0]
+
+
+def _of_older_worker(data: bytes, traceback: str) -> BaseException | None:
+    try:
+        value = pickle.loads(data)
+    except Exception as error:  # user classes may refuse to be rebuilt in any way; the traceback text remains
+        name, _, message = traceback.rpartition("\n")[2].partition(": ")
+        return exception_parts.stand_in(name, message, f"{type(error).__name__}: {error}")
+    return value if isinstance(value, BaseException) else None
+
+
+def _advice(module: str, python: str, installer: list[str]) -> str:
+    top = module.partition(".")[0]
+    if top in sys.stdlib_module_names:
+        return f"Its Python {python} lacks this part of the standard library; this program runs on {results.PYTHON}."
+    requirement = installed.requirement_for(module)
+    command = shlex.join([*installer, requirement or top])
+    how = f"install it there with `{command}`, or on all hosts with `depalmactl code run -- {command}`"
+    if requirement:
+        return f"It belongs to the package {requirement}: {how}."
+    return f"If it is a package, {how}. If it is your own, name it in an import statement or use `depalmactl code add`."

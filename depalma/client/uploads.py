@@ -1,0 +1,98 @@
+"""Uploads the attachments that the masters lack, and makes the bytes that name them (model/attachments.py)."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from depalma import items
+from depalma.client.api_call import ApiCall
+from depalma.client.transport import BYTES, JSON, Request
+from depalma.errors import Rejected
+from depalma.model.attachments import MOST_DIGESTS, NOTHING, Attached, AttachmentsMissing, AttachmentsToSend, header
+from depalma.shipping.pickling import Packed, self_contained
+
+if TYPE_CHECKING:
+    from depalma.shipping.large_data import Blob
+
+#: Masters drop a blob that no job names after a minute at the earliest; during long uploads they are reminded.
+_REMIND_S = 20.0
+
+
+class Uploaded(NamedTuple):
+    """Which attachments the masters have now. With an older release data stays in its pickle, and code at home."""
+
+    code: bool = False
+    data: bool = False
+
+    def function(self, pickled: bytes) -> bytes:
+        """Returns the bytes of a job's function."""
+        if not isinstance(pickled, Packed):
+            return pickled
+        return b"".join((header([self._attached(pickled)]), pickled if self.data else self_contained(pickled)))
+
+    def arguments(self, calls: Sequence[bytes]) -> bytes:
+        """Returns the packed arguments of tasks."""
+        if Packed not in set(map(type, calls)):
+            return items.pack(calls)
+        return items.pack(calls if self.data else list(map(self_contained, calls)), header(map(self._attached, calls)))
+
+    def _attached(self, pickled: bytes) -> Attached:
+        if not isinstance(pickled, Packed):
+            return NOTHING
+        bundle = pickled.code.bundle() if self.code and pickled.code else None
+        data = tuple(blob.digest for blob in pickled.blobs) if self.data and pickled.blobs else ()
+        return Attached((bundle.digest,) if bundle else (), data)
+
+
+def upload_attachments(pickles: Iterable[bytes]) -> ApiCall[Uploaded]:
+    """Returns when a majority of masters has the attachments of these pickles. Errors: Rejected (too_large)."""
+    packed = [one for one in pickles if isinstance(one, Packed)]
+    bundles = (version.bundle() for version in {one.code for one in packed} if version is not None)
+    code = {blob.digest: blob for blob in bundles if blob is not None}
+    blobs = code | {blob.digest: blob for one in packed for blob in one.blobs}
+    if not blobs:
+        return Uploaded()
+    if (most := max(len(one.blobs) for one in packed)) > MOST_DIGESTS:
+        raise Rejected(f"a call has {most} large values; allowed: {MOST_DIGESTS}. Join or split them", code="too_large")
+    try:
+        answer = yield from _ask(list(blobs))
+    except Rejected as error:
+        if error.code == "not_found":
+            return Uploaded()
+        raise
+    asked_s = time.monotonic()
+    for digest in answer.missing:
+        if answer.everywhere or digest in code:
+            yield from _upload(blobs[digest], answer.limit_bytes, is_code=digest in code)
+        if time.monotonic() - asked_s > _REMIND_S:
+            yield from _ask(list(blobs))
+            asked_s = time.monotonic()
+    return Uploaded(code=True, data=answer.everywhere)
+
+
+def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:
+    missing: list[str] = []
+    for first in range(0, len(digests), MOST_DIGESTS):
+        body = msgspec.json.encode(AttachmentsToSend(tuple(digests[first : first + MOST_DIGESTS])))
+        response = yield Request("POST", "/v1/attachments", body, JSON)
+        answer = msgspec.json.decode(response.body, type=AttachmentsMissing)
+        missing += answer.missing
+    return msgspec.structs.replace(answer, missing=tuple(missing))
+
+
+def _upload(blob: Blob, limit_bytes: int, *, is_code: bool) -> ApiCall[None]:
+    if len(blob.data) > limit_bytes:
+        what, advice = (
+            ("your own code", "List what tasks do not need in .depalmaignore")
+            if is_code
+            else ("a value in the call", "Split it, or let the tasks read it from shared storage")
+        )
+        raise Rejected(
+            f"{what} has {len(blob.data)} bytes; allowed: {limit_bytes} (the setting max_blob_bytes). {advice}",
+            code="too_large",
+        )
+    yield Request("PUT", f"/v1/blobs/{blob.digest}", blob.data, BYTES)

@@ -1,0 +1,314 @@
+"""Finds the files of own code: from some modules on, import by import. No folder is sent for being near a script."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import sys
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from importlib.machinery import PathFinder
+from itertools import islice
+from typing import Any, NamedTuple
+
+from depalma.model.ignore_rules import IgnoreRules
+from depalma.shipping import bundle, import_scan, installed
+
+#: Of data files together; the largest are left out.
+DATA_BYTES = 64 << 20
+#: A folder in a package that is no package itself, and has more entries, is taken for a data set.
+FOLDER_ENTRIES = 2000
+#: Left out of packages like hidden files, unless `.depalmaignore` takes them back.
+NOT_SENT = (
+    "*.pem", "*.key", "*.p12", "*.pfx", "*.token", "*.env", "id_rsa*", "id_ecdsa*", "id_ed25519*", "secret.*",
+    "secrets.*", "credentials", "credentials.*", "token.*", "**/secrets/*", "![!.]*.py", "*.log", "*~", "node_modules/",
+)  # fmt: skip
+_CODE = (".py", ".so", ".pyd")
+
+
+class Stamp(NamedTuple):
+    """What changes when a file or folder does."""
+
+    modified_ns: int
+    changed_ns: int
+    size_bytes: int
+    inode: int
+    mode: int
+
+    @property
+    def is_young(self) -> bool:
+        """Whether another edit could still get the same time: clocks of file systems tick in steps."""
+        step_ns = 50_000_000 if self.modified_ns % 1_000_000_000 else 2_100_000_000
+        return abs(time.time_ns() - self.modified_ns) < step_ns
+
+
+def stamp_of(path: str) -> Stamp | None:
+    """Returns the stamp of a path; None if there is nothing."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return None
+    return Stamp(status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino, status.st_mode)
+
+
+class OwnFiles:
+    """The own code that some modules need, as it is on disk now."""
+
+    def __init__(self, modules: Iterable[str]) -> None:
+        self.files: dict[str, tuple[str, Stamp]] = {}  #: by path in the bundle
+        self.left_out: dict[str, str] = {}  #: the reason, by path in the bundle
+        self.importable: frozenset[str] = frozenset()  #: top-level names in own folders, if the code computes names
+        self._units: dict[str, object] = {}  #: modules and whole packages, with their `__file__` if they are imported
+        self._young: set[str] = set()
+        self._watched: dict[str, Stamp | None] = {}
+        self._metadata: dict[str, bytes] = {}
+        self._located: dict[str, tuple[str, list[str]]] = {}
+        self._search_path = _search_path()
+        self._wanted, seen = set(modules), set[str]()
+        while new := sorted(self._wanted - seen):
+            seen.update(new)
+            for name in new:
+                self._follow(name)
+        self._limit_data()
+
+    def is_current(self) -> bool:
+        """Returns whether looking again would find the same."""
+        return (
+            not self._young
+            and self._search_path == _search_path()
+            and all(installed.attributes_of(name).get("__file__") == file for name, file in self._units.items())
+            and all(stamp_of(path) == stamp for path, stamp in self._watched.items())
+        )
+
+    def has_files_of(self, earlier: OwnFiles) -> bool:
+        """Returns whether it surely gives the same bundle."""
+        is_certain = earlier._young.isdisjoint(path for path, _ in earlier.files.values())
+        return is_certain and (self.files, self.left_out) == (earlier.files, earlier.left_out)
+
+    def packed(self) -> bytes:
+        """Returns the bundle."""
+        contents, left_out = dict(self._metadata), dict(self.left_out)
+        for name, (path, _) in self.files.items():
+            try:
+                with open(path, "rb") as file:
+                    contents[name] = file.read()
+            except OSError as error:
+                left_out[name] = f"it cannot be read ({error.strerror})"
+        contents[bundle.MODULES] = "\n".join(sorted(self._units)).encode()
+        contents[bundle.LEFT_OUT] = "\n".join(map("\t".join, sorted(left_out.items()))).encode(errors="replace")
+        return bundle.pack(contents)
+
+    # ------------------------------------------------------------ from names to modules
+
+    def _follow(self, name: str) -> None:
+        """Takes the outermost regular package of a module, or the module alone; a namespace may be any folder."""
+        if name == import_scan.COMPUTED:
+            self.importable = frozenset(self._names_in(self._own_folders()))
+            return
+        if not installed.may_be_own(name):
+            return
+        prefix, folders = "", None
+        for part in name.split("."):
+            if part.endswith("*"):
+                near = self._names_in(self._own_folders() if folders is None else folders)
+                self._wanted.update(prefix + one for one in near if one.startswith(part[:-1]))
+                return
+            file, folders = self._locate(prefix + part, folders)
+            if file:
+                self._take(prefix + part, file)
+                return
+            prefix += f"{part}."
+
+    def _locate(self, name: str, within: list[str] | None) -> tuple[str, list[str]]:
+        if name not in self._located:
+            file, _ = self._located[name] = _locate(name, within)
+            if not file:  # it may be written later
+                for folder in self._own_folders() if within is None else within:
+                    self._watch(folder)
+        return self._located[name]
+
+    def _own_folders(self) -> list[str]:
+        return [folder for folder in self._search_path if folder and not installed.is_installed(f"{folder}/_")]
+
+    def _names_in(self, folders: list[str]) -> set[str]:
+        names: set[str] = set()
+        for folder in folders:
+            self._watch(folder)
+            with suppress(OSError):
+                names.update(name.removesuffix(".py") for name in os.listdir(folder))
+        return {name for name in names if name.isidentifier() and not name.startswith("__")}
+
+    def _watch(self, path: str) -> Stamp | None:
+        if path not in self._watched:
+            stamp = self._watched[path] = stamp_of(path)
+            if stamp is not None and stamp.is_young:
+                self._young.add(path)
+        return self._watched[path]
+
+    # ------------------------------------------------------------ from modules to files
+
+    def _take(self, name: str, file: str) -> None:
+        if name in self._units or installed.is_installed(file) or (stamp := self._watch(file)) is None:
+            return
+        folder, base = os.path.split(file)
+        target, is_package = name.replace(".", "/"), base.startswith("__init__.")
+        whole = folder if is_package else file
+        if self._is_ignored(whole, is_package, [os.path.dirname(whole)]):
+            return
+        self._units[name] = installed.attributes_of(name).get("__file__")
+        if is_package:
+            self._walk(folder, target, [os.path.dirname(folder), folder], (os.path.dirname(os.path.realpath(file)),))
+            return
+        target += base[base.index(".") :] if base.endswith((".so", ".pyd", ".pyc")) else ".py"
+        for named in self._add(target, file, stamp).files:
+            path = os.path.join(folder, named)
+            if (found := self._watch(path)) is not None and stat.S_ISREG(found.mode):
+                beside = target[: target.rfind("/") + 1] + named
+                if self._may_go(path, beside, [folder], os.path.realpath(folder)):
+                    self._add(beside, path, found)
+
+    def _walk(self, folder: str, target: str, ruled_by: list[str], above: tuple[str, ...]) -> None:
+        """`above`: the real paths of the folders from the package down to this one."""
+        self._watch(folder)
+        for name in _listing(folder):
+            path, inner = os.path.join(folder, name), f"{target}/{name}"
+            if name == "__pycache__" or not self._may_go(path, inner, ruled_by, above[0]):
+                continue
+            if os.path.isdir(path):
+                if reason := _why_no_code(path):
+                    self.left_out[inner] = reason
+                elif (real := os.path.realpath(path)) not in above:
+                    self._walk(path, inner, ruled_by, (*above, real))
+            elif (stamp := self._watch(path)) is not None and stat.S_ISREG(stamp.mode):
+                self._add(inner, path, stamp)
+
+    def _may_go(self, path: str, target: str, ruled_by: list[str], home: str) -> bool:
+        if self._is_ignored(path, os.path.isdir(path), ruled_by):
+            self.left_out[target] = "it is hidden, looks like a secret or a log, or is listed in .depalmaignore"
+        elif os.path.islink(path) and not _is_code(path) and not os.path.realpath(path).startswith(home + os.sep):
+            self.left_out[target] = "it is a link that leads out of the package"
+        return target not in self.left_out
+
+    def _is_ignored(self, path: str, is_folder: bool, ruled_by: list[str]) -> bool:
+        """`ruled_by`: folders whose `.depalmaignore` counts; the last one that differs from the defaults decides."""
+        is_package = is_folder and _is_code(path)
+        relative = path[len(ruled_by[0]) + 1 :].replace(os.sep, "/")
+        usual = _rules("", None, is_package).leaves_out(relative, is_folder=is_folder)
+        for folder in ruled_by:
+            file = os.path.join(folder, ".depalmaignore")
+            if (stamp := self._watch(file)) is not None:
+                relative = path[len(folder) + 1 :].replace(os.sep, "/")
+                ruled = _rules(file, stamp, is_package).leaves_out(relative, is_folder=is_folder)
+                if ruled != _rules("", None, is_package).leaves_out(relative, is_folder=is_folder):
+                    usual = ruled
+        return usual
+
+    def _add(self, target: str, path: str, stamp: Stamp) -> _Mentions:
+        self.files[target] = path, stamp
+        if not target.endswith(".py"):
+            return _Mentions()
+        read = _mentions.__wrapped__ if path in self._young else _mentions
+        mentions = read(path, stamp, target.rpartition("/")[0].replace("/", "."))
+        self._wanted.update(mentions.modules)
+        for name in mentions.distributions:
+            self._metadata.update(installed.metadata_of(name))
+        return mentions
+
+    def _limit_data(self) -> None:
+        room = DATA_BYTES
+        for size_bytes, name in sorted((stamp.size_bytes, name) for name, (_, stamp) in self.files.items()):
+            if not name.endswith(_CODE):
+                room -= size_bytes
+                if room < 0:
+                    del self.files[name]
+                    self.left_out[name] = f"data files may have {DATA_BYTES >> 20} MiB together"
+
+
+class _Mentions(NamedTuple):
+    """What a source file refers to."""
+
+    modules: Iterable[str] = ()
+    files: Iterable[str] = ()  #: that it may read beside itself
+    distributions: Iterable[str] = ()  #: whose version it may ask for
+
+
+@lru_cache(maxsize=20_000)
+def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
+    try:
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
+            source = file.read()
+    except OSError:
+        return _Mentions()
+    files, distributions = [], set()
+    if "__file__" in source or ("importlib" in source and "resources" in source):
+        joined = re.sub(r"""["']\s*[/,]\s*["']""", "/", source)  # "data" / "table.csv"
+        files = re.findall(r"""["']/?((?:\w[\w-]*/)*\w[\w.-]*\.\w+)["']""", source + joined)
+    if "importlib" in source and "metadata" in source:
+        asked = re.findall(r"""(?:version|metadata|distribution)\(\s*["']([\w.-]+)["']""", source)
+        distributions = {*asked, package.partition(".")[0]} - {"", "depalma"}
+    return _Mentions(import_scan.in_source(source, package), set(files), distributions)
+
+
+@lru_cache(maxsize=256)
+def _rules(file: str, stamp: Stamp | None, for_package: bool) -> IgnoreRules:
+    lines = [] if for_package else list(NOT_SENT)
+    with suppress(OSError), open(file, encoding="utf-8-sig", errors="replace") as opened:
+        lines += opened.read().splitlines()
+    return IgnoreRules(lines)
+
+
+def _search_path() -> list[str]:
+    """Returns `sys.path`, and the working folder."""
+    try:
+        return [*sys.path, os.getcwd()]
+    except OSError:  # it was removed
+        return [*sys.path, ""]
+
+
+def _locate(name: str, within: list[str] | None) -> tuple[str, list[str]]:
+    """Returns the file of a module, or else the folders of a namespace package. Imports nothing."""
+    loaded: dict[str, Any] = installed.attributes_of(name)
+    if loaded:
+        file = loaded.get("__file__")
+        return (os.path.abspath(file), []) if isinstance(file, str) else ("", list(loaded.get("__path__") or ()))
+    spec = None
+    if within is None:
+        with suppress(ImportError, ValueError):
+            finders = (finder for finder in sys.meta_path if hasattr(finder, "find_spec"))
+            spec = next(filter(None, (finder.find_spec(name, None) for finder in finders)), None)
+    spec = spec or PathFinder.find_spec(name.rpartition(".")[2], _search_path()[-1:] if within is None else within)
+    if spec is None:
+        return "", []
+    if spec.has_location and spec.origin:
+        return os.path.abspath(spec.origin), []
+    return "", list(spec.submodule_search_locations or ())
+
+
+def _listing(folder: str, most: int | None = None) -> list[str]:
+    try:
+        with os.scandir(folder) as entries:
+            return [entry.name for entry in islice(entries, most)]
+    except OSError:
+        return []
+
+
+def _is_code(path: str) -> bool:
+    return path.endswith(_CODE) or os.path.exists(os.path.join(path, "__init__.py"))
+
+
+def _why_no_code(folder: str) -> str:
+    """Returns why a folder in a package is not a part of it; empty if it is. Looks at a bounded number of entries."""
+    if _is_code(folder):
+        return ""
+    if any(os.path.exists(os.path.join(folder, name)) for name in ("pyvenv.cfg", "conda-meta")):
+        return "it is in a Python environment"
+    paths = [folder]
+    for path in paths:
+        if not os.path.islink(path):
+            paths += [os.path.join(path, name) for name in _listing(path, FOLDER_ENTRIES + 1)]
+        if len(paths) > FOLDER_ENTRIES + 1:
+            return f"its folder has more than {FOLDER_ENTRIES} entries"
+    return ""

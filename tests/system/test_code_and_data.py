@@ -1,0 +1,211 @@
+"""Own code and large data reach real workers, from programs as people write them."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from depalma import Client, LocalCluster, Rejected
+from tests.system.calm import START_S, STEADY
+
+MIB = 1 << 20
+Run = Callable[..., str]
+
+
+@pytest.fixture(scope="module")
+def on_hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A folder from which the hosts import by themselves."""
+    return tmp_path_factory.mktemp("hosts")
+
+
+@pytest.fixture(scope="module")
+def cluster(on_hosts: Path) -> Iterator[LocalCluster]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(on_hosts), prepend=os.pathsep)
+        made = LocalCluster(
+            masters=1, agents=1, slots=2, settings={**STEADY, "max_blob_bytes": 32 * MIB}, start_s=START_S
+        )
+    yield made
+    assert made.stop() == []
+
+
+def write(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+
+
+@pytest.fixture
+def run(environment: dict[str, str], tmp_path: Path) -> Run:
+    """Runs a script beside some files; returns what it printed."""
+
+    def run(script: str, files: dict[str, str]) -> str:
+        write(tmp_path, {"main.py": script, **files})
+        done = subprocess.run(
+            [sys.executable, "main.py"], cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=110
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    return run
+
+
+PROJECT = {
+    "helpers.py": """
+import importlib
+def double(x): return 2 * x
+def late():
+    from lab.tables import read
+    return read("table.txt")
+def plugin(name): return importlib.import_module(name).NAME
+def needs_package(): import only_here
+def nested(masters, token_file):
+    import depalma
+    with depalma.Client(masters, token_file=token_file) as client:
+        return client.submit(late).result()
+""",
+    "shapes.py": "class Square:\n    def __rmul__(self, n): return f'{n} squares'",
+    "chosen.py": "NAME = 'chosen'",
+    "space/lazy.py": "NAME = 'lazy'",
+    "src/lab/__init__.py": "from importlib.metadata import version\nVERSION = version('the-lab')",
+    "src/lab/tables.py": "from importlib.resources import files\ndef read(n): return (files('lab') / n).read_text()",
+    "src/lab/table.txt": "a table",
+    "src/lab/tls.key": "secret",
+    "site-packages/lab.pth": "../src",
+    "site-packages/the_lab-2.dist-info/METADATA": "Name: the-lab\nVersion: 2",
+    "site-packages/the_lab-2.dist-info/direct_url.json": '{"dir_info": {"editable": true}}',
+    "site-packages/only_here.py": "",
+    "site-packages/rare-1.5.dist-info/METADATA": "Name: rare\nVersion: 1.5",
+    "site-packages/rare-1.5.dist-info/top_level.txt": "only_here",
+}
+SCRIPT = """
+import functools, os, pathlib, site
+site.addsitedir("site-packages")
+import depalma, helpers, shapes
+
+class Quota(Exception):
+    def __init__(self, user, limit):
+        super().__init__(f"{user}\\nis over {limit}")
+
+def over():
+    raise Quota("ann", 3) from KeyError("k")
+
+def inside():
+    from space import lazy
+    return lazy.NAME
+
+@functools.cache
+def fib(n): return n if n < 2 else fib(n - 1) + fib(n - 2)
+
+with depalma.Client() as client, client.executor() as executor:
+    assert list(client.map(helpers.double, range(3), isolate=True).results()) == [0, 2, 4]
+    cluster = os.environ["DEPALMA_MASTERS"], os.environ["DEPALMA_TOKEN_FILE"]
+    assert client.submit(helpers.late).result() == client.submit(helpers.nested, *cluster).result() == "a table"
+    assert client.submit(helpers.plugin, "chosen").result() == "chosen"
+    assert (client.submit(inside).result(), client.submit(fib, 50).result()) == ("lazy", 12586269025)
+
+    job = client.map(helpers.double, [], open=True)
+    client.job(job.id).add([shapes.Square()])
+    job.close()
+    assert list(job.results()) == ["2 squares"]
+
+    assert executor.submit(helpers.double, 1).result() == 2
+    held = client.map(helpers.double, [1], hold=True)
+    source = pathlib.Path("helpers.py")
+    source.write_text(source.read_text().replace("2 * x", "3 * x"))
+    assert executor.submit(helpers.double, 1).result() == client.submit(helpers.double, 1).result() == 3
+    held.release()
+    assert list(held.results()) == [2]
+
+    error = executor.submit(over).exception()
+    assert (type(error), str(error), type(error.__cause__)) == (Quota, "ann\\nis over 3", KeyError)
+    assert ", in over" in error.__notes__[0]
+    print(executor.submit(helpers.needs_package).exception())
+    import lab.tables
+    print(executor.submit(lab.tables.read, "tls.key").exception().__notes__[0])
+"""
+
+
+def test_a_script_with_modules_and_an_editable_package(run: Run) -> None:
+    missing, not_sent = run(SCRIPT, PROJECT).splitlines()
+    assert re.match(r"No module named 'only_here' on h1\. .* pip install .*rare==1\.5`", missing)
+    assert not_sent.startswith("lab/tls.key was not sent with your code: it is hidden, looks like a secret")
+
+
+def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, on_hosts: Path, tmp_path: Path) -> None:
+    """The code log before own code, own code before the host's, but in the host's place if it is the same."""
+    shared = "import os\ndef f(): return os.path.dirname(__file__)"
+    write(on_hosts, {"tools.py": "def f(): return 'host'", "shared.py": shared})
+    write(tmp_path, {"log/added.py": "def f(): return 'log'"})
+    client.add_code(tmp_path / "log/added.py")
+    script = "import depalma, added, shared, tools\n"
+    script += "print(*depalma.Client().submit(lambda: (added.f(), tools.f(), shared.f())).result())"
+
+    for person in ("ann", "bob"):
+        assert client.submit("tools:f").result(60) == "host"
+        own = f"def f(): return {person!r}"
+        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"log {person} {on_hosts}\n"
+
+
+def where() -> str:
+    return __name__
+
+
+def test_a_function_of_a_test_runs(client: Client) -> None:
+    assert client.submit(where).result(60) == __name__
+
+
+def test_the_program_of_the_manual(run: Run) -> None:
+    page = (Path(__file__).parents[2] / "docs/python/code-and-data.md").read_text()
+    helpers, *program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    script = "\n".join(program)
+    assert run(script, {"helpers.py": helpers}).splitlines() == re.findall(r"print\(.*  # (.*)", script)
+
+
+def stored_bytes(cluster: LocalCluster) -> int:
+    return sum(path.stat().st_size for path in Path(cluster.directory).glob("**/blobs/*/*"))
+
+
+def test_a_large_closure_is_stored_once_a_machine(cluster: LocalCluster, client: Client) -> None:
+    data, before = os.urandom(2 * MIB), stored_bytes(cluster)
+    with client.executor() as executor:
+        futures = [each.submit(lambda n=n: data[n]) for each in (client, executor) for n in range(10)]
+        futures += [executor.submit(data.__getitem__, n) for n in range(10)]
+    assert bytes(future.result(60) for future in futures) == 3 * data[:10]
+    assert 4 * MIB <= stored_bytes(cluster) - before < 5 * MIB
+
+
+def test_a_value_that_is_too_large_is_refused_at_the_call(client: Client) -> None:
+    with pytest.raises(Rejected, match=r"a value in the call has 34603008 bytes; allowed: 33554432 .* Split it"):
+        client.submit(len, bytes(33 * MIB))
+
+
+def test_a_backup_has_what_waiting_tasks_need(client: Client, value: Callable[..., Any], tmp_path: Path) -> None:
+    data = os.urandom(MIB)
+    job = client.map(len, [client.put(data)] * 100, hold=True)  # so many that the arguments are a blob themselves
+    assert value("snapshot", "save", "all.snap", "--blobs")["blobs_missing"] == []
+    assert (tmp_path / "all.snap").read_bytes().count(data) == 1
+    job.cancel()
+
+
+def test_a_handle_outlives_the_leader_and_the_masters_copies(fresh_cluster: Callable[..., LocalCluster]) -> None:
+    cluster = fresh_cluster(masters=3, agents=1)
+    with cluster.client() as client:
+        held = client.map(len, [client.put(bytes(MIB))], hold=True)
+        cluster.kill(cluster.leader())
+        held.release()
+        assert list(held.results()) == [MIB]
+
+        handle = client.put(bytes(2 * MIB))
+        copies = list(Path(cluster.directory).glob("**/blobs/??/*"))
+        assert copies
+        for path in copies:
+            path.unlink()
+        assert client.submit(len, handle).result(60) == 2 * MIB
