@@ -10,7 +10,8 @@ export const number = (value) => (value == null ? NOTHING : NUMBERS.format(value
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const percent = (value) => `${Math.round(value)}%`;
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
-export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** Begins a sentence with a capital, unless it begins with a name such as `h1` or `memory_bytes`. */
+export const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,:;]|$))/, (letter) => letter.toUpperCase());
 
 export function size(bytes) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, bytes)) / 10));

@@ -4,6 +4,8 @@ import { dateTime, duration, number, time } from "../core/format.js";
 import { html, useMemo, useState } from "../core/html.js";
 import { Table } from "./table.js";
 
+const rounded = (value) => number(value >= 10 ? Math.round(value) : value);
+
 /** Returns the outline and the area of the values; null is a gap. */
 function shapes(values, top) {
   let line = "";
@@ -21,13 +23,13 @@ function shapes(values, top) {
 }
 
 /** `at` is the index of the value to name; without one, the highest is named. */
-export function Lane({ label, tone, values, top, format = number, at }) {
+export function Lane({ label, tone, values, top, format = rounded, at }) {
   const peak = Math.max(0, ...values);
   const { line, area } = useMemo(() => shapes(values, Math.max(top ?? 0, peak) || 1), [values, top]);
   const figure = at == null ? `peak ${format(peak)}` : values[at] == null ? "not recorded" : format(values[at]);
   return html`
     <div class="lane ${tone}">
-      <div class="row apart">
+      <div class="row">
         <span class="state">${label}</span>
         <span class="muted figure">${figure}</span>
       </div>
@@ -57,7 +59,7 @@ export function shareAt(event) {
 
 export function AsTable({ lanes, since, step }) {
   const [open, setOpen] = useState(false);
-  const column = ({ label, values, format = number }) => ({
+  const column = ({ label, values, format = rounded }) => ({
     title: label,
     class: "figure",
     cell: (bin) => format(values[bin]),

@@ -134,7 +134,7 @@ export const tags = (words) => words.length > 0 &&
   words.map((word) => html`<span class="tag">${word}</span>`);
 export const hostLink = (name) =>
   name ? html`<a href=${href(path`/hosts/${name}`)}>${name}</a>` : NOTHING;
-export const taskLink = (id) => html`<a href=${href(`/tasks/${id}`)}>${id}</a>`;
+export const taskLink = (id, query) => html`<a href=${href(`/tasks/${id}`, query)}>${id}</a>`;
 export const jobLink = (id, name) => html`
   <a class="job" href=${href(`/jobs/${id}`)}>
     <span class="id">${id}</span> <bdi>${name}</bdi>

@@ -65,7 +65,7 @@ function Window({ latest, context, query, following }) {
   const [earlier, later] = [part.offset > part.first, part.end < latest.size_bytes];
   if (!latest.size_bytes)
     return html`
-      <${Empty}>${latest.note || (latest.ended ? "Nothing was written here." : "Nothing is written yet.")}<//>
+      <${Empty}>${latest.note || (latest.ended ? "Nothing was written to this stream." : "Nothing is written yet.")}<//>
     `;
   return html`
     <div class="output" ref=${box} data-output role="group" aria-label="Output" tabindex="0" onScroll=${scrolled}>

@@ -62,6 +62,7 @@ export const Counts = ({ counts, states = Object.keys(counts) }) => html`
 
 export function Progress({ tasks }) {
   const states = COUNTED.filter((state) => tasks[state]);
+  const failed = tasks.failed + tasks.lost;
   const words = states.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
   return html`
     <span class="gauge" title=${words}>
@@ -69,6 +70,7 @@ export function Progress({ tasks }) {
         ${states.map((state) => html`<i class=${toneOf(state)} style=${{ flexGrow: tasks[state] }} />`)}
       </span>
       <span>${number(tasks.total - tasks.queued - tasks.running)}/${number(tasks.total)}</span>
+      ${failed > 0 && html`<${State} state="failed">${number(failed)} failed<//>`}
     </span>
   `;
 }

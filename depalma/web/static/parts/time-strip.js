@@ -6,7 +6,7 @@ import { AsTable, Axis, Cursor, Lane, shareAt } from "./chart.js";
 import { Icon } from "./icon.js";
 import { lookOf } from "./marks.js";
 
-const MARK_PLACES = 50;
+const MARK_PX = 28;
 
 function bands({ leaders, marks }, share) {
   const term = ({ leader, since, until }) => {
@@ -15,7 +15,7 @@ function bands({ leaders, marks }, share) {
   };
   // Of marks that would cover each other, the one that matters most is drawn.
   const byWeight = [...marks].sort((one, other) => lookOf(other).rank - lookOf(one).rank);
-  const placed = new Map(byWeight.map((mark) => [Math.round(share(mark.at) * MARK_PLACES), mark]));
+  const placed = new Map(byWeight.map((mark) => [Math.round((share(mark.at) * innerWidth) / MARK_PX), mark]));
   const sign = (mark) => html`
     <span class="state ${lookOf(mark).tone}" style=${{ left: `${100 * share(mark.at)}%` }} title=${mark.text}>
       <${Icon} name=${lookOf(mark).icon} />
@@ -39,7 +39,7 @@ function recorded(history, latest) {
   const lanes = [
     lane("Running tasks", "busy", history.running),
     lane("Waiting tasks", "idle", history.queued),
-    lane("Hosts up", "good", history.hosts_up),
+    lane("Hosts connected", "good", history.hosts_up),
   ];
   return { lanes, step, since: history.since + first * step, until: history.since + end * step };
 }

@@ -16,7 +16,7 @@ import { FINAL, State, wordOf } from "../parts/state.js";
 import { Onward, Table } from "../parts/table.js";
 
 const EXAMPLES = [
-  { title: "Task", cell: ({ task }) => taskLink(task) },
+  { title: "Task", cell: ({ task }) => taskLink(task, { stream: "stderr" }) },
   { title: "Argument", class: "fill", cell: ({ argument }) => html`<code>${argument || "–"}</code>` },
   { title: "Host", cell: ({ host }) => hostLink(host) },
 ];
@@ -32,7 +32,7 @@ function Failures({ job }) {
       </div>
       ${tasks > examples.length && html`<p class="note">On ${countsByHost(hosts)}. For example:</p>`}
       <${Table} label="Tasks that failed so" columns=${EXAMPLES} rows=${examples} />
-      ${error && error !== message &&
+      ${!error.split("\n").every((line) => message.includes(line)) &&
       html`
         <details>
           <summary>The whole error</summary>
@@ -58,7 +58,7 @@ function Timeline({ job }) {
   const show = ({ since, step_s: step, waiting, running, started, failed }) => {
     const lanes = [
       { label: "Waiting", tone: "idle", values: waiting },
-      { label: "Started a second", tone: "good", values: perSecond(started, step) },
+      { label: "Started per second", tone: "good", values: perSecond(started, step) },
       { label: "Running", tone: "busy", values: running },
       { label: "Failed", tone: "bad", values: failed },
     ];
@@ -67,13 +67,13 @@ function Timeline({ job }) {
   };
   return html`
     <${Card} title="Timeline" command=${ctl("report", "timeline", job.id)}>
-      ${loaded(useView(`/v1/jobs/${job.id}/timeline`, { bins: 120 }), show)}
+      ${loaded(useView(`/v1/jobs/${job.id}/timeline`, { bins: 80 }), show)}
     <//>
   `;
 }
 
 const USE = [
-  { title: "A task's", class: "muted", cell: ({ name }) => name },
+  { title: "Per task", class: "muted", cell: ({ name }) => name },
   { title: "Mean", class: "figure", cell: ({ mean, format }) => format(mean) },
   {
     title: "Most",
@@ -112,7 +112,7 @@ function Usage({ job }) {
 }
 
 function Files({ job, query }) {
-  const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: 10 });
+  const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: 5 });
   if (!data || !(data.tasks.length || query.files)) return null;
   const columns = [
     { title: "Of task", cell: ({ task }) => taskLink(task) },

@@ -86,14 +86,14 @@ const TROUBLED = [
 ];
 
 const Activity = () =>
-  loaded(useView("/v1/history", { last_s: 900, bins: 180 }), ({ running, finished, since, step_s }) => {
+  loaded(useView("/v1/history", { last_s: 900, bins: 240 }), ({ running, finished, since, step_s }) => {
     const first = Math.max(
       0,
       running.findIndex((value) => value != null),
     );
     const lanes = [
       { label: "Running tasks", tone: "busy", values: running.slice(first) },
-      { label: "Finished a second", tone: "good", values: perSecond(finished.slice(first), step_s) },
+      { label: "Finished per second", tone: "good", values: perSecond(finished.slice(first), step_s) },
     ];
     return html`<${Chart} lanes=${lanes} since=${since + first * step_s} step=${step_s} />`;
   });

@@ -72,7 +72,7 @@ const remove = ({ name }) => ({
 });
 
 const token = ({ id, expires_at: end, used_at: used }) => html`
-  <div>
+  <div class="token">
     <code>${id}</code>${" "}
     ${end < now() ? html`<${State} state="timed_out">Expired<//>` : `until ${dateTime(end).slice(0, 10)}`}
     <p class="note">${used ? `last used ${time(used)}` : "never used"}</p>
@@ -94,7 +94,7 @@ export function People({ me }) {
     },
     {
       title: "Workstations",
-      class: "fill minor",
+      class: "minor",
       cell: ({ hosts }) => html`<div class="names">${hosts.map(hostLink)}</div>`,
     },
     { title: "Tokens", cell: ({ tokens }) => (tokens.length ? tokens.map(token) : "None") },

@@ -105,7 +105,7 @@ function Limits({ order, me }) {
 }
 
 function readyJobs({ jobs, total, offset }) {
-  const turn = { title: "Turn", class: "figure muted", cell: (job) => number(offset + jobs.indexOf(job) + 1) };
+  const turn = { title: "Turn", class: "muted", cell: (job) => number(offset + jobs.indexOf(job) + 1) };
   const waiting = { title: "Waiting tasks", class: "figure", cell: (job) => number(job.tasks.queued) };
   return html`
     <${Table}

@@ -1,6 +1,6 @@
 // The audit record: who changed what.
 
-import { isoTime } from "../core/format.js";
+import { dateTime, isoTime } from "../core/format.js";
 import { html, useMemo } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { ctl, flags } from "../core/text.js";
@@ -8,17 +8,27 @@ import { Card, loaded, momentLink, Notes, Page } from "../parts/layout.js";
 import { MomentField } from "../parts/moment-field.js";
 import { Filter, Onward, Table, useSettled } from "../parts/table.js";
 
+function readable(detail) {
+  const pair = ([name, value]) =>
+    `${name}: ${name.endsWith("_at") ? dateTime(value) : typeof value === "string" ? value : JSON.stringify(value)}`;
+  try {
+    return Object.entries(JSON.parse(detail)).map(pair).join(" · ");
+  } catch {
+    return detail; // empty, or cut short
+  }
+}
+
 const COLUMNS = [
   { title: "Time", cell: ({ at }) => momentLink(at) },
   {
     title: "Person",
     cell: ({ person, proven }) => html`
-      <bdi>${person || "–"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}
+      <bdi>${person || "(no name)"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}
     `,
   },
   { title: "Action", cell: ({ action }) => action },
   { title: "Target", cell: ({ target }) => target },
-  { title: "Values", class: "prose minor muted", cell: ({ detail }) => html`<code class="clamp">${detail}</code>` },
+  { title: "Values", class: "prose minor muted", cell: ({ detail }) => html`<span class="clamp">${readable(detail)}</span>` },
   { title: "Token", class: "minor muted", cell: ({ token }) => html`<code>${token}</code>` },
   { title: "Address", class: "minor muted", cell: ({ address }) => address },
 ];

@@ -58,19 +58,39 @@ function parametersOf(query) {
 function startOf({ starting, starts_about: about, what_if: trial }) {
   if (starting) return `${count(starting, "task")} would start at once.`;
   if (about == null) return "It would still wait.";
-  return `It ${trial ? "would" : "may"} start in about ${duration(Math.max(1, Math.round(about - now())))}, at ${time(about)}.`;
+  const wait = duration(Math.max(1, Math.round(about - now())));
+  return `It ${trial ? "would" : "may"} start in about ${wait}, at ${time(about)}.`;
+}
+
+const withSizes = (text) => text.replace(/(\d{4,}) bytes/g, (_, bytes) => size(Number(bytes)));
+
+function headline({ reason, obstacles }) {
+  const has = (...ids) => obstacles.some(({ id }) => ids.includes(id));
+  if (reason) return capital(withSizes(reason));
+  if (has("free")) return "It waits for its turn.";
+  return has("busy", "taken") ? "The hosts that fit it are busy." : "No host can take it.";
+}
+
+function answer(why) {
+  const facts = {
+    Waiting: count(why.waiting, "task"),
+    "Each needs": withSizes(why.needs),
+    Start: why.starts_about && startOf(why),
+    Forecast: capital(why.forecast),
+  };
+  return html`<p class="lead">${headline(why)}</p><${Facts} facts=${facts} />`;
 }
 
 function Obstacles({ why }) {
   const total = sum(why.obstacles.map((obstacle) => obstacle.count));
   const columns = [
     { title: "Host", cell: ({ name }) => hostLink(name) },
-    { title: "Obstacle", class: "prose muted", cell: ({ detail }) => detail },
+    { title: "Obstacle", class: "prose muted", cell: ({ detail }) => withSizes(detail) },
   ];
   const line = ({ id, text, count: many, hosts }) => html`
     <li key=${id}>
       <div class="row apart">
-        <b>${capital(text)}</b>
+        <b>Hosts that ${text}</b>
         <span class="figure">${count(many, "host")}</span>
       </div>
       <${Meter} value=${many} of=${total} tone=${TONES[id] ?? "bad"} />
@@ -134,7 +154,7 @@ function WhatIf({ why, query, trial, error }) {
       title="What if"
       tools=${Object.keys(query).length > 0 && html`<a href=${href(`/jobs/${why.job}/why`)}>Reset</a>`}
     >
-      <p class="muted">Try other wishes against the cluster as it is now. Nothing is submitted or changed.</p>
+      <p class="muted">Try other requests against the cluster as it is now. Nothing is submitted or changed.</p>
       <div class="fields">${Object.entries(TRIALS).map(field)}</div>
       <${MomentField} label="Start no earlier than" name="at" />
       <${Problem} error=${error} />
@@ -143,7 +163,7 @@ function WhatIf({ why, query, trial, error }) {
         html`
           <${Notice} ...${look}>
             <b>${startOf(trial)}</b>
-            ${!trial.starting && html`<p>${capital(trial.reason)}</p>`}
+            ${!trial.starting && html`<p>${headline(trial)}</p>`}
           <//>
         `}
       </div>
@@ -161,17 +181,7 @@ export function Why({ id, query }) {
     at: isoTime(query.at),
   };
   const show = (why) => html`
-    <${Card}>
-      <p class="lead">
-        ${why.waiting ? capital(why.reason || `${count(why.waiting, "task")} wait for room on a host`) : "No task of this job waits."}
-      </p>
-      ${why.waiting > 0 &&
-      html`
-        <${Facts}
-          facts=${{ Waiting: count(why.waiting, "task"), "Each needs": why.needs, Start: why.starts_about && startOf(why), Forecast: capital(why.forecast) }}
-        />
-      `}
-    <//>
+    <${Card}>${why.waiting ? answer(why) : html`<p class="lead">No task of this job waits.</p>`}<//>
     <div class="columns">
       <div class="stack">
         <${Obstacles} why=${trial.data ?? why} />
