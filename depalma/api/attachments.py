@@ -9,6 +9,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Right, Route
+from depalma.api.submission import check_digest
 from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
 from depalma.state.cluster_state import ClusterState
@@ -20,6 +21,8 @@ _AT_ONCE = 32
 async def missing(api: Api, request: web.Request) -> web.StreamResponse:
     """Says which blobs have to be uploaded, and keeps the others for another grace period."""
     asked: AttachmentsToSend = _ASKED.decode(request, await api.body(request))
+    for digest in asked.digests:
+        check_digest(digest, "digests")
     blobs, lacking = api.services.blobs, []
     for first in range(0, len(asked.digests), _AT_ONCE):
         some = asked.digests[first : first + _AT_ONCE]

@@ -13,6 +13,7 @@ from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, query_ch
 from depalma.api.route import Mode, Right, Route
 from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
+from depalma.blobs.service import TAKES_ATTACHMENTS
 
 
 async def put(api: Api, request: web.Request) -> web.StreamResponse:
@@ -40,6 +41,8 @@ async def get_here(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a blob that this master has, and keeps it from being collected for a while."""
     digest = _digest(request)
     if not api.services.blobs.use(digest):
+        if request.method == "HEAD":
+            return web.Response(status=404, headers={TAKES_ATTACHMENTS: "1"})
         raise Problem("unknown_blob", f"this master does not have blob {digest}")
     return await send_file(api, digest, {})
 
@@ -90,8 +93,7 @@ def _routes(path: str, public: bool) -> tuple[Route, ...]:
               returns=BlobStored, status=201, other_statuses=(200,)),
         Route("GET", path, right, get if public else get_here, Mode.LOCAL, "Read a blob (supports ranges)",
               query=frozenset({"check"}) if public else frozenset(), other_statuses=(206, 304)),
-        Route("HEAD", path, right, get if public else get_here, Mode.LOCAL, "Check whether a blob exists",
-              query=frozenset() if public else frozenset({"attachments"})),  # see `peers_take_attachments`
+        Route("HEAD", path, right, get if public else get_here, Mode.LOCAL, "Check whether a blob exists"),
     )  # fmt: skip
 
 

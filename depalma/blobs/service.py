@@ -40,6 +40,8 @@ MAPPED_FILES = 64
 KNOWN_DIGESTS = 50_000
 #: How long another master is assumed to still have a blob: a small part of the shortest grace period.
 TRUST_S = 20.0
+#: Header with which masters that know attachments tell each other that they lack a blob.
+TAKES_ATTACHMENTS = "Depalma-Attachments"
 _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
 _BRIEF_TIMEOUT = aiohttp.ClientTimeout(total=0.3)
@@ -253,10 +255,13 @@ class BlobService:
         """Returns False if another master is known to be too old: it would neither keep nor assign them."""
 
         async def ask(peer: str) -> None:
-            url = f"{self._url(peer, '0' * 64)}?attachments=1"  # they refuse a parameter that they do not know
+            url = self._url(peer, "0" * 64)
             with suppress(aiohttp.ClientError, TimeoutError):
                 async with self._http().head(url, timeout=_BRIEF_TIMEOUT, ssl=verifying(self._trust)) as answer:
-                    (self._older_peers.add if answer.status == 400 else self._older_peers.discard)(peer)
+                    if TAKES_ATTACHMENTS in answer.headers:
+                        self._older_peers.discard(peer)
+                    elif answer.status == 404:
+                        self._older_peers.add(peer)
 
         if time.monotonic() >= self._ask_peers_at:
             await asyncio.gather(*map(ask, self._peers))

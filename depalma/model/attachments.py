@@ -40,7 +40,7 @@ _decoder: msgspec.msgpack.Decoder[Table] = msgspec.msgpack.Decoder(Table)
 class AttachmentsToSend(Struct, frozen=True, forbid_unknown_fields=True):
     """The body of `POST /v1/attachments`."""
 
-    digests: Annotated[tuple[Digest, ...], Meta(max_length=MOST_DIGESTS)]
+    digests: Annotated[tuple[str, ...], Meta(max_length=MOST_DIGESTS)]
 
 
 class AttachmentsMissing(Struct, frozen=True):

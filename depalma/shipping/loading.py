@@ -44,6 +44,11 @@ def assemble(pieces: list[Piece], buffers: list[str | bytes], read_only: bool) -
     return mapped_files.unpickle(ranges, [view.toreadonly() for view in views] if read_only else views)
 
 
+def is_large(pickled: bytes) -> bool:
+    """Returns whether a pickle has parts that are attachments, so that its value may take much memory."""
+    return __name__.encode() in pickled
+
+
 def _path(digest: str) -> str:
     if not _root:
         raise RuntimeError("this pickle refers to large data that only the worker of its task can read")

@@ -199,6 +199,7 @@ def test_a_handle_outlives_the_leader_and_the_masters_copies(fresh_cluster: Call
     cluster = fresh_cluster(masters=3, agents=1)
     with cluster.client() as client:
         held = client.map(len, [client.put(bytes(MIB))], hold=True)
+        assert client.post("/v1/attachments", {"digests": []})["everywhere"]
         cluster.kill(cluster.leader())
         held.release()
         assert list(held.results()) == [MIB]
