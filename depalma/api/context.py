@@ -20,6 +20,7 @@ from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import query_integer, query_wait_s, read_body
 from depalma.leader.change_notifier import ANY, LEADER, Key
 from depalma.leader.known_masters import known_masters, urls
+from depalma.model import MasterAddress
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AddSchedule, AnyCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
 from depalma.state.commands.origin import Origin
@@ -61,6 +62,7 @@ class Api:
         self.authentication = Authentication(services)
         self.access = Access(self)
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
+        self.commands_of_masters: dict[MasterAddress, tuple[str, ...]] = {}  #: the kinds that each said it knows
         self._code_names = CodeNames(services.blobs)
         # Whose a name is must not change between the check of a command and its turn in the log.
         code, schedules = asyncio.Lock(), asyncio.Lock()

@@ -19,9 +19,9 @@ from depalma.security.trust import verifying
 from depalma.state.commands import AnyCommand, Command
 
 ASK_MASTER_S = 0.5
-#: Longer, so that an old master which is only busy is not passed over.
-_ASK_RELEASE_S = 3.0
-_COMMANDS = tuple(kind.__struct_config__.tag for kind in get_args(AnyCommand))
+#: Long at first, so that an old master which is only busy is not passed over; then short, or a dead one slows all.
+_ASK_FIRST_S, _ASK_AGAIN_S = 3.0, 0.3
+_COMMANDS = tuple(str(kind.__struct_config__.tag) for kind in get_args(AnyCommand))
 _status = msgspec.json.Decoder(MasterStatus)
 
 
@@ -48,18 +48,24 @@ def own_status(api: Api) -> MasterStatus:
     return MasterStatus(own_view(api), dict(api.services.replica.contacts()), _COMMANDS, api.authentication.used_at)
 
 
-async def master_statuses(api: Api, within_s: float = ASK_MASTER_S) -> list[MasterStatus]:
+async def master_statuses(api: Api) -> list[MasterStatus]:
     """Returns the status of the masters that answer in time."""
     answers = await asyncio.gather(
-        *(ask_status(api, master, within_s) for master in known_masters(api.state, api.services.config))
+        *(ask_status(api, master) for master in known_masters(api.state, api.services.config))
     )
     return [answer for answer in answers if answer is not None]
 
 
 async def require_known(api: Api, kind: type[Command]) -> None:
-    """Returns unless a master that answers would stop at a command of a new kind. Errors: Problem old_masters."""
-    statuses = await master_statuses(api, _ASK_RELEASE_S)
-    if old := [one.view.id for one in statuses if kind.__struct_config__.tag not in one.commands]:
+    """Returns unless a master would stop at a new kind of command, by its last answer. Errors: Problem old_masters."""
+    masters, said = known_masters(api.state, api.services.config), api.commands_of_masters
+
+    async def ask(master: MasterAddress) -> None:
+        status = await ask_status(api, master, _ASK_AGAIN_S if master in said else _ASK_FIRST_S)
+        said[master] = said.get(master, _COMMANDS) if status is None else status.commands
+
+    await asyncio.gather(*map(ask, masters))
+    if old := [master.id for master in masters if kind.__struct_config__.tag not in said[master]]:
         raise Problem("old_masters", f"this needs a newer release on all masters; upgrade {', '.join(old)} first")
 
 

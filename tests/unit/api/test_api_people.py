@@ -73,7 +73,7 @@ def token_of(job: Any) -> str:
 
 def path_of(route: Route, job: int = 1) -> str:
     places = {"job": str(job), "task": f"{job}.0", "digest": "0" * 64, "host": "h1", "schedule": "s", "user": "nobody"}
-    return route.path.partition("{name:")[0].partition("{page:")[0].format_map(defaultdict(lambda: "1", places))
+    return route.path.format_map(defaultdict(lambda: "1", places))
 
 
 @pytest.fixture
