@@ -89,6 +89,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     environments_kept: int = 3  #: unused Python environments that an agent keeps
     blob_grace_s: float = 600.0  #: large values that nothing references are kept this long
     api_tls: str | bool = "auto"  #: auto, off, allow, prefer, on: whether the masters' API uses TLS
+    run_as: str = "agent"  #: agent or person: under whose account tasks run
+    shared_folders: tuple[str, ...] = ()  #: in the home folder of the agent's account, and not hidden from tasks
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""
@@ -301,6 +303,11 @@ def _settings_problem(settings: Settings) -> str:
         return f"settings.on_cut_off: {settings.on_cut_off!r} given; allowed: exit, rejoin"
     if settings.api_tls not in API_TLS:
         return f"settings.api_tls: {settings.api_tls!r} given; allowed: {', '.join(API_TLS)}"
+    if settings.run_as not in ("agent", "person"):
+        return f"settings.run_as: {settings.run_as!r} given; allowed: agent, person"
+    for folder in settings.shared_folders:
+        if not folder.startswith(("/", "~/")) or not folder.isprintable():
+            return f"settings.shared_folders: {folder!r} given; allowed: paths that begin with / or ~/"
     if not 0.5 <= settings.lease_s <= 3600:
         return f"settings.lease_s: {settings.lease_s} given; allowed: 0.5 to 3600"
     if not 0.15 <= settings.lease_margin <= 10:

@@ -35,6 +35,7 @@ from depalma.blobs.upkeep import BlobUpkeep
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Member, NotLeader, OperatorError, OutcomeUnknown, Removed, Replica, ReplicaSettings
 from depalma.errors import ConfigError, Rejected
+from depalma.garbage_collection import spare_old_objects
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
@@ -436,11 +437,7 @@ def main(argv: list[str] | None = None) -> int:
         print(f"depalma-master: {error}", file=sys.stderr)  # noqa: T201
         return 2
     _raise_descriptor_limit()
-    # Long-lived objects are many and have no cycles: scanning them repeatedly would block the event loop.
-    gc.freeze()
-    # Short collections of 1 or 2 ms: on a loaded machine, one of 40 ms blocked the event loop for 300 ms. The total
-    # is the same: an object is scanned twice while it is young, and then once per thousand million new ones.
-    gc.set_threshold(1_000, 5, 200_000)
+    spare_old_objects()
     with contextlib.suppress(KeyboardInterrupt):
         return asyncio.run(serve(config, secrets, arguments.id, joining=arguments.join))
     return 130

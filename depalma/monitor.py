@@ -7,7 +7,8 @@ What it guarantees:
 - When the agent dies, everything is killed, and the masters are told that nothing of it lives any more.
 
 It is one small process with one thread, and imports the standard library only. `agent/monitor_link.py` starts it by
-file name; `agent/supervisor/messages.py` lists what agent and monitor tell each other.
+file name; `agent/supervisor/messages.py` lists what agent and monitor tell each other. Each person's sandbox has
+one more, below this one, which starts her processes (`agent/people/monitor_router.py`).
 """
 
 from __future__ import annotations
@@ -27,20 +28,21 @@ from typing import Any
 if __name__ == "__main__":  # started isolated (-I -S): the package is found beside this file
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-from depalma.agent.supervisor import process_tree
-from depalma.agent.supervisor.cgroups import ControlGroups, TaskGroup
+from depalma.agent.supervisor import namespaces, process_tree, sandbox
+from depalma.agent.supervisor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.supervisor.channel import MonitorChannel
 from depalma.agent.supervisor.fork_exec import SpawnError
 from depalma.agent.supervisor.messages import (
     EXEC_REFUSED,
     EXEC_TASK_ENDED,
+    SENT_TERMINAL,
     STUCK,
     ExecRequest,
     ProcessExit,
     SpawnRequest,
 )
 from depalma.agent.supervisor.process_suspender import ProcessSuspender
-from depalma.agent.supervisor.spawner import FORK_SERVER, SlotFolders, SpawnedProcess, Spawner, marker
+from depalma.agent.supervisor.spawner import FORK_SERVER, SANDBOX, SlotFolders, SpawnedProcess, Spawner, marker
 from depalma.agent.supervisor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.supervisor.unkillable import UnkillableProcesses
 
@@ -56,6 +58,11 @@ _COALESCE_S = 0.02
 _ADOPT_WITHIN_S = 5.0
 #: Children whose end is remembered in case the agent names them later.
 _REMEMBERED = 256
+#: A sandbox has ended by then after its lifeline was cut, unless the process around it hangs.
+_SANDBOX_ENDS_S = 5.0
+#: Moving a process to another control group can take ten times as long as a short command: those are never moved.
+_OWN_GROUP_AFTER_S = 1.0
+_PR_SET_DUMPABLE = 4
 
 
 class ExecRefused(Exception):
@@ -83,6 +90,7 @@ class Monitor:
         self.by_key: dict[int, SpawnedProcess] = {}
         self.unattributed: dict[int, set[int]] = {}  #: orphans without a marker, and the keys they may belong to
         self.identity: dict[str, Any] = {}
+        self.sandbox_method = ""
         self.stopping = ""  #: why, when the agent asked for an orderly end
         self.running: dict[int, int] = {}  #: slot → key of the command on it
         self.queues: dict[int, deque[SpawnRequest]] = {}  #: slot → commands that wait for it
@@ -90,7 +98,8 @@ class Monitor:
         self._exits: list[tuple[Any, ...]] = []  #: of `ProcessExit`; to be told
         self._exits_since_s = 0.0
         self._tell_now = True  #: the agent waits for what there is to tell
-        self._next_sweep_s = self._next_look_s = 0.0
+        self._lifelines_due = False
+        self._next_sweep_s = self._next_look_s = self._next_leaves_s = 0.0
         self._handlers: dict[str, Callable[..., None]] = {
             "spawn": self._spawn,
             "exec": self._exec,
@@ -152,6 +161,10 @@ class Monitor:
         now = boottime()
         if self.lease_until and now >= self.lease_until:
             self._expire()
+        if self._lifelines_due:
+            self._lifelines_due = False
+            for process in self.by_key.values():
+                process.extend_lifeline(self.lease_until)
         for process in list(self.by_key.values()):
             if process.kill_at is not None and now >= process.kill_at:
                 process.signal(signal.SIGKILL)
@@ -166,9 +179,20 @@ class Monitor:
         if ending or now >= self._next_sweep_s:
             self.sweep()
             self._next_sweep_s = now + _SWEEP_S
+        if now >= self._next_leaves_s:
+            self._next_leaves_s = now + _OWN_GROUP_AFTER_S
+            self._give_leaves()
         if self.suspender.due(now):
             self.sweep()
             self.suspender.look(self.by_key.values(), self.unattributed, now)
+
+    def _give_leaves(self) -> None:
+        """Gives each task a control group of its own, so that one that takes all memory is killed alone."""
+        before = time.time() - _OWN_GROUP_AFTER_S
+        for process in self.by_key.values():
+            is_task = process.status is None and process.slot not in (FORK_SERVER, SANDBOX)
+            if is_task and process.leaf is None and process.started_at < before:
+                process.leaf = self.groups.leaf(str(process.key), process.settled_pids)
 
     # ------------------------------------------------------------ commands, workers, and what else the agent starts
 
@@ -188,8 +212,13 @@ class Monitor:
         try:
             if not self._may_start:
                 raise SpawnError("the host's lease is over", 126)
-            self.spawner.spawn(process, request, fd)
+            if request.refusal:
+                raise SpawnError(request.refusal, 126)
+            if request.slot == SANDBOX:
+                request.variables[sandbox.METHOD.encode()] = self.sandbox_method.encode()
+            self.spawner.spawn(process, request, fd, self.lease_until)
         except SpawnError as error:
+            process.cut_lifeline()
             self._discard_group(process)
             self.slot_folders.finish(process)  # its inputs may be there already
             now = time.time()
@@ -253,7 +282,7 @@ class Monitor:
     def _exec(self, *fields: Any) -> None:
         """Starts a process inside a task. How it ends, or that it does not start, is told as for tasks."""
         request = ExecRequest(*fields)
-        fds = [] if request.terminal else [self.channel.received_fds.popleft() for _ in range(3)]
+        fds = [self.channel.received_fds.popleft() for _ in range(3 if request.terminal in ("", SENT_TERMINAL) else 0)]
         process = SpawnedProcess(request.key, -1, ("", ""))
         process.exec_task = request.task
         now = time.time()
@@ -301,7 +330,12 @@ class Monitor:
 
     def _kill(self, key: int, grace_s: float) -> None:
         process = self.by_key.get(key)
-        if process is not None and process.kill_at is None:
+        if process is None or process.kill_at is not None:
+            return
+        if process.slot == SANDBOX:
+            process.cut_lifeline()
+            process.kill_at = boottime() + _SANDBOX_ENDS_S
+        else:
             process.end(boottime() + grace_s, polite=grace_s > 0)
 
     def _suspend(self, key: int | None, reason: str) -> None:
@@ -315,6 +349,7 @@ class Monitor:
 
     def _lease(self, until_s: float) -> None:
         self.lease_until = until_s  # `tick` sees whether it is over: a newer one may be behind this one
+        self._lifelines_due = True
 
     def _environment(self, number: int, variables: dict[bytes, bytes] | None) -> None:
         if variables is None:
@@ -343,7 +378,8 @@ class Monitor:
             for process in self.by_key.values():
                 if process.exec_task is not None:
                     process.end(0.0, polite=False)
-            process_tree.send_tree(os.getpid(), signal.SIGTERM)
+            sandboxes = [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
+            process_tree.send_tree(os.getpid(), signal.SIGTERM, without=sandboxes)  # they get this message too
             process_tree.send_tree(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
             end = boottime() + grace_s
             while self.by_key and boottime() < min(end, self.lease_until):
@@ -379,6 +415,7 @@ class Monitor:
             self.unkillable.pids.discard(pid)
             self._forget_orphan(pid)
             return
+        process.cut_lifeline()
         with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
             os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
         peak_bytes = process.reap()
@@ -426,7 +463,7 @@ class Monitor:
                     return  # a worker that was just forked
                 mark = ""  # it may come from any worker that was forked there
         # It hid its environment: it may belong to any task that lived when it was first seen.
-        tasks = {key for key, process in self.by_key.items() if process.slot != FORK_SERVER}
+        tasks = {key for key, process in self.by_key.items() if process.slot not in (FORK_SERVER, SANDBOX)}
         candidates = self.unattributed.setdefault(pid, tasks)
         candidates &= self.by_key.keys()
         if not candidates or mark.startswith(marker(0)[:-1]):
@@ -444,13 +481,15 @@ class Monitor:
         cause = process.cause or LimitExceeded(code, problem or output_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         times = process.started_at, process.ended_at
-        self._tell_exit(ProcessExit(process.key, status, *times, error, cause.code, process.wrote))
+        self._tell_exit(ProcessExit(process.key, status, *times, error, cause.code, process.wrote, process.usage))
         if process.slot >= 0:
             self._start_next(process.slot)
         else:
             self._tell_now = True
 
     def _discard_group(self, process: SpawnedProcess) -> None:
+        if process.leaf is not None:
+            self.groups.discard(process.leaf)
         if process.limit_watch is not None:
             self.groups.discard(process.limit_watch.group)
 
@@ -464,6 +503,8 @@ class Monitor:
 
     def kill_everything(self) -> None:
         """Kills every descendant and returns when none is left; what they wrote is kept."""
+        for process in self.by_key.values():
+            process.cut_lifeline()
         self.groups.kill_all()  # at one moment, where the kernel can: no fork escapes it
         self.unkillable.pids = process_tree.kill_descendants()
         if self.unkillable.pids:
@@ -535,11 +576,8 @@ def serve(monitor: Monitor, wakeup: socket.socket) -> str:
     return monitor.stopping
 
 
-def main() -> None:
-    """Entry: `monitor.py CHANNEL_FD LOCK_FD FOLDER OUTPUT_LIMIT_BYTES`."""
-    channel_fd, lock_fd, root, limit_bytes = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
-    os.set_inheritable(channel_fd, False)
-    os.set_inheritable(lock_fd, False)
+def _supervise(monitor: Monitor) -> str:
+    """Runs until the agent is gone and all processes are dead. Returns why it is gone."""
     process_tree.become_subreaper()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)  # it ends when the agent does, and not before
@@ -548,14 +586,40 @@ def main() -> None:
     waker.setblocking(False)
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
-    groups = ControlGroups()
-    monitor = Monitor(MonitorChannel(socket.socket(fileno=channel_fd)), root, limit_bytes, groups)
-    monitor.channel.queue(("ready", groups.facts()))
+    monitor.channel.queue(("ready", {**monitor.groups.facts(), "people": monitor.sandbox_method}))
+    with contextlib.suppress(OSError):  # `serve` sees that the agent is gone
+        monitor.flush()
     try:
-        why = serve(monitor, wakeup)
+        return serve(monitor, wakeup)
     finally:  # also when this code is wrong: nothing may outlive its supervisor
         monitor.kill_everything()
-        groups.close()
+        monitor.groups.close()
+        signal.set_wakeup_fd(-1)
+
+
+def _main_in_sandbox(limit_bytes: int) -> None:
+    """Entry of a person's monitor: `monitor.py OUTPUT_LIMIT_BYTES`, with the channel as standard output."""
+    namespaces.call("prctl", _PR_SET_DUMPABLE, 0, 0, 0, 0)  # tasks reach neither its memory nor its descriptors
+    channel = MonitorChannel(socket.socket(fileno=os.dup(1)))
+    os.dup2(2, 1)
+    groups = ControlGroups.borrowed(os.environ.pop(GROUPS, ""))
+    monitor = Monitor(channel, os.environ.pop(sandbox.FOLDER), limit_bytes, groups)
+    monitor.spawner.defaults = dict(os.environb)
+    _supervise(monitor)
+
+
+def main() -> None:
+    """Entry: `monitor.py CHANNEL_FD LOCK_FD FOLDER OUTPUT_LIMIT_BYTES`."""
+    if len(sys.argv) == 2:
+        _main_in_sandbox(int(sys.argv[1]))
+        return
+    channel_fd, lock_fd, root, limit_bytes = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], int(sys.argv[4])
+    os.set_inheritable(channel_fd, False)
+    os.set_inheritable(lock_fd, False)
+    monitor = Monitor(MonitorChannel(socket.socket(fileno=channel_fd)), root, limit_bytes, ControlGroups())
+    monitor.sandbox_method = sandbox.best_method()
+    with process_tree.branded(root):  # not longer: the next agent must let this process tell the masters
+        why = _supervise(monitor)
     os.close(lock_fd)  # nothing of this agent lives: a new one may start
     if monitor.identity:
         from depalma.agent.supervisor.death_notice import tell_gone

@@ -1,4 +1,4 @@
-"""The command `depalma-agent`: runs the agent of a host, or (`install`) lets systemd do that.
+"""The command `depalma-agent`: runs a host's agent; `install` lets systemd do that, `helper` writes the root helper.
 
 Exit codes: 0 told to stop · 2 usage or configuration · 3 the cluster refuses this agent, or its host was removed (do
 not restart) · 4 cut off from all leaders for a whole lease, everything was killed · 5 another agent uses the folder ·
@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
+import os
 import signal
 import sys
 from pathlib import Path
@@ -19,6 +20,7 @@ from depalma.agent.driver import EXIT_CUT_OFF, EXIT_REFUSED, Agent
 from depalma.agent.files.agent_folder import FolderInUse
 from depalma.agent.host import joining, systemd_unit
 from depalma.agent.host.certificate import own_file
+from depalma.agent.supervisor import process_tree
 from depalma.errors import ConfigError
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.joining import JoinString
@@ -47,6 +49,15 @@ def _trust(folder: Path, *, speaks_tls: bool) -> Trust | None:
         raise ConfigError(f"{error}; the masters' API speaks TLS, and a host needs {AUTHORITY_FILE} for it") from error
 
 
+def _check_kernel() -> None:
+    """Errors: ConfigError, if processes cannot be watched safely here."""
+    try:
+        os.close(process_tree.open_pidfd(os.getpid()))
+    except OSError as error:
+        advice = "an agent needs Linux 5.3 or newer, and a container must allow this system call"
+        raise ConfigError(f"pidfd_open: {error.strerror}; {advice}") from error
+
+
 def _join(args: argparse.Namespace) -> tuple[Path, str]:
     """Joins the cluster. Returns cluster file and name of the host. Errors: ConfigError, JoinFailed."""
     invitation = JoinString.read_from(sys.stdin.buffer) if args.join == "-" else JoinString.read(args.join)
@@ -59,6 +70,11 @@ def main(argv: list[str] | None = None) -> None:
     words = sys.argv[1:] if argv is None else argv
     if words[:1] == ["install"]:
         sys.exit(systemd_unit.main(words[1:]))
+    if words[:1] == ["helper"]:
+        from depalma.agent.people import helper_program
+
+        helper_program.main(words[1:])
+        return
     parser = argparse.ArgumentParser(prog="depalma-agent", description="Runs the tasks of a Depalma cluster here.")
     parser.add_argument("--config", type=Path, help="the cluster file; with --join, the folder for it")
     parser.add_argument("--name", help="this host's name: of the cluster file, or by `host add`")
@@ -72,13 +88,14 @@ def main(argv: list[str] | None = None) -> None:
         level=args.log_level.upper(), stream=sys.stderr, format="%(asctime)s %(levelname)s %(name)s: %(message)s"
     )
     try:
+        _check_kernel()
         file, name = (args.config, args.name) if args.join is None else _join(args)
         config = cluster_file.load(file)
         host = config.host(name)
         folder = Path(config.secrets).expanduser()
         token = cluster_file.read_agent_token(file.parent / folder)
         trust = _trust(file.parent / folder, speaks_tls=config.scheme == "https")
-        code = asyncio.run(_run(Agent(config, host, token, trust)))
+        code = asyncio.run(_run(Agent(config, host, token, trust, file)))
     except joining.JoinFailed as error:
         log.error("%s", error)
         code = EXIT_REFUSED if error.refused else EXIT_CUT_OFF

@@ -49,9 +49,10 @@ class _Hashed:
         self._file.flush()
 
 
-def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int) -> tuple[str, int]:
+def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int, within: str = "") -> tuple[str, int]:
     """Writes an archive of files and folders; returns its SHA-256 and size. Equal members give equal bytes.
 
+    `within`: the real path of a folder that no member may leave by a link that is put on its way meanwhile.
     Errors: ArchiveError that names the file; OSError.
     """
     out = _Hashed(target, limit_bytes)
@@ -66,18 +67,20 @@ def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int) -> tupl
             problem = archive.name_problem(name, LIMITS.depth)
             if problem:
                 raise ArchiveError(f"{name[:200]!r}: {problem}")
-            total += _add(tar, name, path)
+            total += _add(tar, name, path, within)
             if total > LIMITS.size_bytes:
                 raise ArchiveError(f"the files have more than {LIMITS.size_bytes} bytes")
     return out.sha.hexdigest(), out.size_bytes
 
 
-def _add(tar: tarfile.TarFile, name: str, path: Path) -> int:
+def _add(tar: tarfile.TarFile, name: str, path: Path, within: str) -> int:
     info = tarfile.TarInfo(name)
     # Not blocking: a pipe that nobody writes must not hold up whoever packs.
     fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(fd, "rb", closefd=True) if not stat.S_ISDIR(os.fstat(fd).st_mode) else _Folder(fd) as file:
         found = os.fstat(fd)
+        if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):
+            raise ArchiveError(f"{name!r}: it is not in the scratch folder")
         if stat.S_ISDIR(found.st_mode):
             info.type, info.mode = tarfile.DIRTYPE, 0o755
             tar.addfile(info)

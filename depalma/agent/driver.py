@@ -39,7 +39,9 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
-from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.people.account_risks import keys_in_reach
+from depalma.agent.people.monitor_router import MonitorRouter
+from depalma.agent.people.sandboxes import Sandboxes
 from depalma.agent.runner import Runner
 from depalma.agent.session import LeaderSession
 from depalma.agent.supervisor import process_tree
@@ -48,6 +50,7 @@ from depalma.agent.supervisor.messages import ProcessExit
 from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
 from depalma.config import ClusterConfig, HostConfig
 from depalma.model import AttemptRef
+from depalma.model.isolation import Isolation
 from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToVisit, Welcome
 from depalma.monitor import boottime
 from depalma.security.trust import Trust
@@ -76,7 +79,8 @@ def is_failure(context: Mapping[str, Any]) -> bool:
 class Agent:
     """One agent process; `run` is all of its life."""
 
-    def __init__(self, config: ClusterConfig, host: HostConfig, token: str, trust: Trust | None = None) -> None:
+    def __init__(self, config: ClusterConfig, host: HostConfig, token: str, trust: Trust | None, file: Path) -> None:
+        self._file = file
         self._config = config
         self._trust = trust
         self._settings = config.settings
@@ -110,9 +114,18 @@ class Agent:
         self._incarnations.begin(self._core.incarnation)
         host_pause.name_folder(self._root, self._host.name)
         self._journal = ReportJournal(self._root / "reports")
-        self._link = MonitorLink(self._from_monitor, self._monitor_died)
+        self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
+        sandboxes = Sandboxes(self._root, self._config, self._file)
+        self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
         limits_bytes = self._settings.output_limit_bytes, self._settings.max_blob_bytes
-        self._runner = Runner(self._root, self._host.name, self._link, self.deliver, *limits_bytes)
+        self._runner = Runner(
+            self._root,
+            self._host.name,
+            self._link,
+            self.deliver,
+            *limits_bytes,
+            people_only=self._settings.run_as == "person",
+        )
         settings = self._settings
         keep = settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
         self._output_retention = OutputRetention(self._runner.output, *keep)
@@ -415,10 +428,14 @@ class Agent:
                     self._host_commands.exits(ended)
                     self._exec_sessions.exits(ended)
                 case ("ready", found):
-                    self._facts = msgspec.structs.replace(self._facts, limits=describe_limits(found))
+                    method = "accounts" if self._settings.run_as == "person" else found["people"]
+                    isolation = Isolation(method, os.getuid() == 0, self._keys).text()
+                    self._facts = msgspec.structs.replace(self._facts, limits=f"{describe_limits(found)}, {isolation}")
                     self._monitor_ready.set()
                 case ("expired", late_s):
                     self.deliver(ev.LeaseLost(f"the monitor saw the lease end {late_s:.2f} s ago"))
+                case ("lost", why):
+                    self.deliver(ev.LeaseLost(why))
                 case ("all_dead", _):
                     self._all_dead.set()
                 case ("pong", number):
@@ -477,6 +494,7 @@ class Agent:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""
         while True:
             await asyncio.sleep(_UPKEEP_S)
+            self._runner.folders.sweep(self._core.attempts.values(), self._link.has_sandbox)
             await asyncio.to_thread(empty_folder, self._root / "trash")
             if self._trust is not None:
                 await asyncio.to_thread(self._trust.refresh)

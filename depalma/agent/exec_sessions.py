@@ -16,11 +16,11 @@ import struct
 import termios
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.worker_key import is_isolated
+from depalma.agent.files.agent_folder import UNTRUSTED
 from depalma.agent.host import owner_activity
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor_link import MonitorLink
@@ -305,7 +305,7 @@ class ExecSessions:
         words = [os.fsencode(word) for word in frame.argv or self._shell(attempt, tty=frame.tty)]
         cwd = attempt.job.spec.cwd or folder
         isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
-        self._runner.tell_environment(attempt.job)
+        self._runner.tell_environment(attempt.job, attempt.job.template.person)
         session = ExecSession(frame.visit, next(self._keys), ref, self._send_frame, tty=frame.tty)
         session.marker = marker
         session.streams.resize(_side(frame.rows), _side(frame.columns))
@@ -319,26 +319,28 @@ class ExecSessions:
         """Returns the monitor's key for the process of an attempt, its scratch folder, and the marker file of its
         worker; None if it has no process now."""
         runner = self._runner
+        folder = runner.folders.of(self._core.attempts[ref].job.template.person).path
         slot = runner.command_slot(ref)
         if slot is not None:
-            return runner.commands[ref].key, f"{runner.root}/scratch/{slot}", ""
+            return runner.commands[ref].key, f"{folder}/scratch/{slot}", ""
         worker = runner.worker_of(ref)
         if worker is None:
             return None
         # The marker is made before the worker's answers are read, and a worker answers before it looks for the marker.
         # So either the attempt is known to be over here, or the worker starts no other one while it has exec sessions.
-        marker = f"{runner.root}/spool/w{worker.number}.visited"
-        Path(marker).touch(0o600)
+        marker = f"{runner.spool_of(worker)}.visited"
+        os.close(os.open(marker, os.O_WRONLY | os.O_CREAT | UNTRUSTED, 0o600))
         self._markers.add(marker)
         runner.read_answers(worker)
         if runner.worker_of(ref) is not worker:
             return None
-        return worker.key, f"{runner.root}/scratch/w{worker.number}", marker
+        return worker.key, f"{folder}/scratch/w{worker.number}", marker
 
     def _remove_markers(self) -> None:
         """Removes the marker files of workers without exec sessions."""
         for marker in self._markers - {session.marker for session in self._by_key.values()}:
-            Path(marker).unlink(missing_ok=True)
+            with contextlib.suppress(OSError):  # the task may have put anything there
+                os.unlink(marker)
             self._markers.discard(marker)
 
     def _shell(self, attempt: LocalAttempt, *, tty: bool) -> tuple[str, ...]:

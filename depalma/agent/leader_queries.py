@@ -99,9 +99,9 @@ class LeaderQueries:
             self._send_if(runner.worker_of(ref) is worker, ask, answer)
 
         if slot is not None:
-            self._read(ask, runner.output.live(str(slot), ask.stream), of_command)
+            self._read(ask, runner.output.live(runner.spool_of(slot), ask.stream), of_command)
         elif worker is not None:
-            self._read(ask, runner.output.live(f"w{worker.number}", ask.stream), of_worker)
+            self._read(ask, runner.output.live(runner.spool_of(worker), ask.stream), of_worker)
         else:
             self._send_kept(ask)
 

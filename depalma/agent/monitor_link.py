@@ -25,6 +25,73 @@ log = logging.getLogger(__name__)
 _WATCHDOG_SHARE, _WATCHDOG_S = 0.03, 0.3
 
 
+class MonitorConnection:
+    """The channel to a monitor, in the event loop. `on_end` is called when the other end is gone."""
+
+    def __init__(
+        self, sock: socket.socket | None, on_messages: Callable[[list[Message]], None], on_end: Callable[[], None]
+    ) -> None:
+        self._on_messages = on_messages
+        self._on_end = on_end
+        self._channel = MonitorChannel(sock) if sock is not None else None
+        self._waits_for_room = False
+        if sock is not None:
+            asyncio.get_running_loop().add_reader(sock, self._read)
+
+    def send(self, message: Message, *fds: int) -> None:
+        """Queues a message. Descriptors are closed here in any case."""
+        if self._channel is not None:
+            self._channel.queue(message, *fds)
+            return
+        for fd in fds:
+            if fd >= 0:
+                os.close(fd)
+
+    def flush(self) -> None:
+        """Sends what is queued; what does not fit follows when there is room."""
+        if self._channel is None or self._waits_for_room:
+            return
+        try:
+            if not self._channel.flush():
+                self._waits_for_room = True
+                asyncio.get_running_loop().add_writer(self._channel.sock, self._writable)
+        except OSError:
+            self._on_end()
+
+    def _writable(self) -> None:
+        assert self._channel is not None
+        asyncio.get_running_loop().remove_writer(self._channel.sock)
+        self._waits_for_room = False
+        self.flush()
+
+    def _read(self) -> bool:
+        if self._channel is None:
+            return False
+        try:
+            messages = self._channel.receive()
+        except (EOFError, OSError, ValueError):
+            self._on_end()
+            return False
+        if messages:
+            self._on_messages(messages)
+        return bool(messages)
+
+    def drain(self) -> None:
+        """Reads the last messages of a monitor that is gone, and closes the channel."""
+        while self._read():
+            pass
+        self.close()
+
+    def close(self) -> None:
+        """Closes the channel."""
+        if self._channel is not None:
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(self._channel.sock)
+            loop.remove_writer(self._channel.sock)
+            self._channel.close()
+            self._channel = None
+
+
 class MonitorLink:
     """One monitor process. `on_messages` gets its messages, `on_death` is called once when it is gone."""
 
@@ -33,8 +100,7 @@ class MonitorLink:
         self._on_death = on_death
         self._process: subprocess.Popen[bytes] | None = None
         self._watchdog: WatchdogLink | None = None
-        self._channel: MonitorChannel | None = None
-        self._waits_for_room = False
+        self._connection = MonitorConnection(None, self._received, self._died)
 
     def start(self, root: Path, lock_fd: int, output_limit_bytes: int) -> None:
         """Starts the monitor. It shares the lock on the agent's folder and keeps it until everything is dead."""
@@ -60,8 +126,7 @@ class MonitorLink:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
             far.close()
         self._watchdog.monitor = _identity(self._process.pid)
-        self._channel = MonitorChannel(near)
-        asyncio.get_running_loop().add_reader(near, self._readable)
+        self._connection = MonitorConnection(near, self._received, self._died)
 
     @property
     def pid(self) -> int:
@@ -70,12 +135,7 @@ class MonitorLink:
 
     def send(self, message: Message, *fds: int) -> None:
         """Queues a message; `flush` sends it. Descriptors are closed here in any case."""
-        if self._channel is not None:
-            self._channel.queue(message, *fds)
-            return
-        for fd in fds:
-            if fd >= 0:
-                os.close(fd)
+        self._connection.send(message, *fds)
 
     def renew(self, until_s: float) -> None:
         """Tells until when tasks may live (CLOCK_BOOTTIME). The watchdog acts a little later than the monitor."""
@@ -85,33 +145,12 @@ class MonitorLink:
 
     def flush(self) -> None:
         """Sends what is queued; what does not fit follows when there is room."""
-        if self._channel is None or self._waits_for_room:
-            return
-        try:
-            if not self._channel.flush():
-                self._waits_for_room = True
-                asyncio.get_running_loop().add_writer(self._channel.sock, self._writable)
-        except OSError:
-            self._died()
+        self._connection.flush()
 
-    def _writable(self) -> None:
-        assert self._channel is not None
-        asyncio.get_running_loop().remove_writer(self._channel.sock)
-        self._waits_for_room = False
-        self.flush()
-
-    def _readable(self) -> None:
-        if self._channel is None:
-            return
-        try:
-            messages = self._channel.receive()
-        except (EOFError, OSError, ValueError):
-            self._died()
-            return
+    def _received(self, messages: list[Message]) -> None:
         if any(message[0] == "all_dead" for message in messages) and self._watchdog is not None:
             self._watchdog.hold(0.0)
-        if messages:
-            self._on_messages(messages)
+        self._on_messages(messages)
 
     def _died(self) -> None:
         self.close()
@@ -119,14 +158,7 @@ class MonitorLink:
 
     def close(self) -> None:
         """Closes the channel; the monitor then kills everything, tells the masters and ends."""
-        if self._channel is not None:
-            loop = asyncio.get_running_loop()
-            loop.remove_reader(self._channel.sock)
-            if self._waits_for_room:
-                loop.remove_writer(self._channel.sock)
-                self._waits_for_room = False
-            self._channel.close()
-            self._channel = None
+        self._connection.close()
 
     def end(self) -> None:
         """Closes the channel and ends the watchdog: nothing lives any more."""

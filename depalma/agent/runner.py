@@ -31,6 +31,8 @@ from depalma.agent.files.agent_folder import OutputFiles, empty_folder
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.people.sandboxes import inherited_variables
+from depalma.agent.people.task_folders import TaskFolder, TaskFolders
 from depalma.agent.supervisor.channel import Message
 from depalma.agent.supervisor.messages import ProcessExit, SpawnRequest
 from depalma.agent.supervisor.process_tree import OWNER
@@ -53,9 +55,9 @@ from depalma.model.nesting import AGENT_SOCKET, JOB_USER
 
 log = logging.getLogger(__name__)
 
-#: Environments that the monitor knows at most. Each is that of a job; -1 is that of the workers.
+#: Environments that the monitor knows at most. Each is that of a job; the negative ones are those of workers.
 _KNOWN_ENVIRONMENTS = 256
-_WORKERS = -1
+_WORKERS, _WORKERS_OF_PEOPLE = _OF_WORKERS = -1, -3
 #: Variables that the agent may have inherited and no task may see.
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
 #: Answers that come soon after others are collected for this long.
@@ -90,6 +92,8 @@ class Runner:
         emit: Callable[[AnyEvent], None],
         output_limit_bytes: int,
         result_limit_bytes: int,
+        *,
+        people_only: bool = False,
     ) -> None:
         self.root = root
         self.host = host
@@ -99,6 +103,7 @@ class Runner:
         self.output_limit_bytes = output_limit_bytes
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
+        self.folders = TaskFolders(root, people_only=people_only)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
         self.commands: dict[AttemptRef, RunningCommand] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
@@ -125,26 +130,27 @@ class Runner:
         self._by_key[key] = owner
         return key
 
-    def tell_environment(self, job: LocalJob | None) -> None:
+    def tell_environment(self, job: LocalJob | None, person: str) -> None:
         """Tells the monitor the environment of a job's commands, and of what users run inside its tasks; None: of
         workers."""
-        number = _WORKERS if job is None else job.key
+        number = job.key if job is not None else _WORKERS_OF_PEOPLE if person else _WORKERS
         if number in self._known_environments:
             return
         variables = {} if job is None else self._command_environment(job)
-        inherited = {name: value for name, value in os.environ.items() if name not in _SECRET}
+        passed_on = inherited_variables() if person else os.environ
+        inherited = {name: value for name, value in passed_on.items() if name not in _SECRET}
         whole = {**inherited, **variables, OWNER: str(self.root), "DEPALMA_HOST": self.host}
         self.link.send(("environment", number, {os.fsencode(name): os.fsencode(whole[name]) for name in whole}))
         self._known_environments[number] = None
         if len(self._known_environments) > _KNOWN_ENVIRONMENTS:
-            used = {command.attempt.job.key for command in self.commands.values()} | {_WORKERS, number}
+            used = {command.attempt.job.key for command in self.commands.values()} | {number, *_OF_WORKERS}
             for old in [job for job in self._known_environments if job not in used][: _KNOWN_ENVIRONMENTS // 2]:
                 del self._known_environments[old]
                 self.link.send(("environment", old, None))
 
-    def staging_paths(self, attempt: LocalAttempt) -> tuple[str, str]:
+    def staging_paths(self, attempt: LocalAttempt, place: TaskFolder) -> tuple[str, str]:
         """Returns the folder of an attempt's inputs, and where its scratch folder goes for its outputs; "" = none."""
-        spec, folder = attempt.job.spec, f"{self.root}/staged/{name_of_attempt(attempt.ref)}"
+        spec, folder = attempt.job.spec, f"{place.path}/staged/{name_of_attempt(attempt.ref)}"
         return folder if spec.inputs is not None else "", f"{folder}.done" if spec.outputs else ""
 
     def code_dir(self, index: int) -> str:
@@ -173,9 +179,12 @@ class Runner:
         queue = self.queues.setdefault(slot, CommandQueue(executor))
         queue.executor = executor
         for attempt in attempts:
-            job = attempt.job
+            job, person = attempt.job, attempt.job.template.person
             try:
-                self.tell_environment(job)
+                folder = self.folders.prepare(person)
+                folder.hand_over(attempt)
+                stdin = stdin_of(job.spec, folder.blob)
+                self.tell_environment(job, person)
                 argv = self._argv(attempt)
             except (OSError, ValueError, RuntimeError) as error:
                 self._fail(attempt, f"the command cannot be started: {error}")
@@ -185,13 +194,13 @@ class Runner:
             job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
             self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
-            extra = task_variables(attempt, f"{self.root}/scratch/{slot}")
+            extra = task_variables(attempt, f"{folder.path}/scratch/{slot}")
             if job_slot:
                 extra[JOB_SLOT.encode()] = b"%d" % job_slot
-            limits, stdin = encode(limits_of(job.spec)), stdin_of(job.spec, self.blob_path)
-            inputs, keep_scratch = self.staging_paths(attempt)
+            limits = encode(limits_of(job.spec))
+            inputs, keep_scratch = self.staging_paths(attempt, folder)
             request = SpawnRequest(
-                key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin
+                key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin, person=person
             )
             self.link.send(("spawn", *request))
 
@@ -228,7 +237,7 @@ class Runner:
     def _target(self, wanted: str, attempt: LocalAttempt, ending: str) -> str:
         job, task, count = attempt.ref
         if not wanted:
-            return f"{self.output.root}/{job}/{task}.{count}{ending}"
+            return f"{self.folders.of(attempt.job.template.person).path}/output/{job}/{task}.{count}{ending}"
         return ">" + wanted.replace("%j", str(job)).replace("%t", str(task)).replace("%a", str(count))
 
     def stop_command(self, ref: AttemptRef, grace_s: float) -> None:
@@ -241,13 +250,14 @@ class Runner:
         if command is None:
             return None
         self.queues[command.slot].refs.pop(ref, None)
+        self.folders.of(command.attempt.job.template.person).collect(ref, "", wrote=end.wrote)
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else f"exit code {code}")
         exit_code, number = (None, -code) if code < 0 else (code, None)
         report = self._report(command.attempt, outcome, exit_code, number, error, end.started_at, end.ended_at)
-        return msgspec.structs.replace(report, error_code=end.error_code) if end.error_code else report
+        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now = time.time()
@@ -275,17 +285,24 @@ class Runner:
     def start_worker(self, number: int, worker_key: WorkerKey, code_digest: str) -> None:
         """Starts a worker process."""
         handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
-        self.tell_environment(None)
+        self.tell_environment(None, worker_key.person)
         handle.key = self._new_key(handle)
         # After a cut-off the numbers begin again.
+        self.folders.of(worker_key.person).collect_slot(f"w{number}")
         self.output.salvage(f"w{number}", None, self.root / "trash" / f"old.{handle.key}")
         asyncio.get_running_loop().add_reader(handle.near, self._readable, handle)
-        self.fork_servers.fork(handle)
+        try:
+            self.folders.prepare(worker_key.person)
+        except OSError as error:
+            self.link.send(("spawn", *SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error))))
+        else:
+            self.fork_servers.fork(handle)
 
     def _spawn_worker(self, handle: WorkerHandle) -> None:
         """Starts a worker without a fork server."""
-        spool = f">{self.root}/spool/w{handle.number}"
-        program = [worker_program.__file__, str(self.root), str(handle.number)]
+        folder = self.folders.of(handle.worker_key.person).path
+        spool = f">{folder}/spool/w{handle.number}"
+        program = [worker_program.__file__, folder, str(handle.number)]
         fd, files = handle.descriptor_for_child(), (f"{spool}.out", f"{spool}.err")
         self._spawn_python(handle.key, program, handle.worker_key, files, -1, fd)
 
@@ -298,7 +315,8 @@ class Runner:
 
     def _start_fork_server(self, server: ForkServerClient) -> None:
         server.key = self._new_key(server)
-        program, fd = [forkserver.__file__, str(self.root)], os.dup(server.far.fileno())
+        folder = self.folders.of(server.worker_key.person).path
+        program, fd = [forkserver.__file__, folder], os.dup(server.far.fileno())
         self._spawn_python(server.key, program, server.worker_key, ("", ""), FORK_SERVER, fd)
 
     def _spawn_python(
@@ -309,35 +327,39 @@ class Runner:
         python = f"{environment}/bin/python" if environment is not None else sys.executable
         given = (python, *program, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
-        self.link.send(("spawn", *SpawnRequest(key, words, _WORKERS, {}, "", files, slot, has_descriptor=True)), fd)
+        number = _WORKERS_OF_PEOPLE if worker_key.person else _WORKERS
+        request = SpawnRequest(key, words, number, {}, "", files, slot, has_descriptor=True, person=worker_key.person)
+        self.link.send(("spawn", *request), fd)
 
     def send_tasks(self, number: int, attempts: tuple[LocalAttempt, ...]) -> None:
         """Hands attempts to a worker; those that do not fit are recalled at once."""
         handle = self.workers[number]
+        folder = self.folders.of(handle.worker_key.person)
         for position, attempt in enumerate(attempts):
             job = attempt.job
             message: Message | None = None
             try:
                 if job.key not in handle.jobs:
                     pickled = job.spec.function_pickle
-                    path = self.blob_path(pickled.digest) if pickled is not None and pickled.digest else ""
+                    path = folder.blob(pickled.digest) if pickled is not None and pickled.digest else ""
                     imports = handle.worker_key.own_code, self.fork_servers.unforkable(handle.worker_key)
-                    message = job_message(job, path, self.job_environment(job), self.root / "blobs" / "out", *imports)
-                argument = self._argument(attempt)
+                    message = job_message(job, path, self.job_environment(job), folder.given, *imports)
+                argument = self._argument(attempt, folder)
+                folder.hand_over(attempt)
             except OSError as error:
                 self._fail(attempt, f"its argument cannot be written for the worker: {error}")
                 continue
-            if not handle.send(attempt, (*argument, *self.staging_paths(attempt)), message):
+            if not handle.send(attempt, (*argument, *self.staging_paths(attempt, folder)), message):
                 self.emit(Recalled(number, tuple(attempt.ref for attempt in attempts[position:]), full=True))
                 return
 
-    def _argument(self, attempt: LocalAttempt) -> tuple[bytes | None, str, int]:
+    def _argument(self, attempt: LocalAttempt, folder: TaskFolder) -> tuple[bytes | None, str, int]:
         """Returns (bytes, path, item): where the worker finds the argument."""
         given = attempt.argument
         if given.argument_blob:
-            return None, self.blob_path(given.argument_blob), given.argument_item
+            return None, folder.blob(given.argument_blob), given.argument_item
         if given.argument is not None and len(given.argument) > ARGUMENT_LIMIT_BYTES:
-            path = self._argument_files[attempt.ref] = f"{self.root}/blobs/out/{'.'.join(map(str, attempt.ref))}"
+            path = self._argument_files[attempt.ref] = f"{folder.given}/{'.'.join(map(str, attempt.ref))}"
             Path(path).write_bytes(given.argument)
             return None, path, -1
         return given.argument, "", -1
@@ -413,7 +435,11 @@ class Runner:
                 if report is None:
                     self.emit(WorkerReady(handle.number))
                 else:
-                    self._drop_argument((report.job, report.task, report.attempt))
+                    ref = report.job, report.task, report.attempt
+                    self._drop_argument(ref)
+                    if person := handle.worker_key.person:
+                        digest = report.result.digest if report.result is not None else ""
+                        self.folders.of(person).collect(ref, digest, wrote=report.tail is not None)
                     reports.append(self._with_tail(report) if report.tail is not None else report)
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
@@ -436,6 +462,7 @@ class Runner:
         code = os.waitstatus_to_exitcode(end.status)
         how = f"signal {-code} ({signal_name(-code)})" if code < 0 else f"exit code {code}"
         reason = printable(end.error) or f"worker process died: {how}"
+        self.folders.of(handle.worker_key.person).collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")
         ref = next(iter(handle.sent), None)
@@ -509,9 +536,16 @@ class Runner:
 
     def cut_output(self) -> None:
         """Truncates the output of running attempts that is over the limit."""
-        running = [(next(iter(queue.refs)), str(slot)) for slot, queue in self.queues.items() if queue.refs]
-        running += [(next(iter(handle.sent)), f"w{handle.number}") for handle in self.workers.values() if handle.sent]
+        running = [(next(iter(queue.refs)), self.spool_of(slot)) for slot, queue in self.queues.items() if queue.refs]
+        running += [(next(iter(handle.sent)), self.spool_of(handle)) for handle in self.workers.values() if handle.sent]
         self.output.cut(running, self.output_limit_bytes)
+
+    def spool_of(self, running: int | WorkerHandle) -> Path:
+        """Returns the path of the spool files of a worker, or of the command on a slot, without their ending."""
+        if isinstance(running, WorkerHandle):
+            return self.folders.of(running.worker_key.person).spool / f"w{running.number}"
+        command = self.commands[next(iter(self.queues[running].refs))]
+        return self.folders.of(command.attempt.job.template.person).spool / str(running)
 
 
 def stdin_of(spec: JobSpec, blob_path: Callable[[str], str]) -> bytes | str:

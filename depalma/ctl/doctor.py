@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlsplit
 
 import click
 
@@ -18,7 +19,7 @@ from depalma.ctl.command import command
 from depalma.ctl.output import Column, show_rows
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count, listed
-from depalma.errors import DepalmaError
+from depalma.errors import DepalmaError, Rejected
 
 if TYPE_CHECKING:
     from depalma.security.trust import Trust
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 _PROBE_S = 2.0
 #: Dates in answers have a resolution of one second.
 _SKEW_S = 3.0
+_LOOPBACK = ("127.0.0.1", "localhost", "::1")
 
 
 class Finding(NamedTuple):
@@ -39,7 +41,7 @@ class Finding(NamedTuple):
 @command("doctor", examples=("depalmactl doctor", "depalmactl doctor -o json", "depalmactl --context lab doctor"))
 @click.pass_obj
 def doctor(session: CliSession) -> None:
-    """Check the context, every master, the token, the leader, versions, clocks, hosts and code.
+    """Check the context, every master, the token, the leader, versions, clocks, hosts, their accounts, and code.
 
     Each line is ok, warn or fail, and says what to do. Exit code 1 when one is fail.
     """
@@ -143,6 +145,46 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     status = "ok" if not other else "warn" if up else "fail"
     detail = f"{len(up)} of {len(hosts)} up with {count(slots, 'slot')}"
     yield Finding(status, "hosts", detail + (f"; not up: {listed(other, limit=10)}" if other else ""))
+    is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
+    is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
+    yield from isolation_findings(hosts, has_people=_has_people(session), is_local=is_local)
+
+
+def _has_people(session: CliSession) -> bool:
+    try:
+        return bool(session.get("/v1/whoami")["has_people"])
+    except Rejected:  # masters of a release without people
+        return False
+
+
+def isolation_findings(hosts: list[dict[str, Any]], *, has_people: bool, is_local: bool) -> Iterator[Finding]:
+    """Judges the accounts of agents, and their sandboxes. As long as all hold the one token, there is nobody to keep
+    apart, and nothing fails; `is_local`: the whole cluster is on this machine."""
+    from depalma.model.isolation import Isolation
+
+    if is_local and not has_people:
+        return
+    known = {host["name"]: Isolation.of(host["limits"]) for host in hosts if host["limits"]}
+    keys = listed(sorted({key for one in known.values() for key in one.keys}), limit=10)
+    grave = "fail" if has_people else "warn"
+    checks: list[tuple[Callable[[Isolation], object], str, str]] = [
+        (lambda one: one.is_root, grave, "the agent runs as root; start it under an account of its own"),
+        (lambda one: one.keys, grave, f"the agent's account holds keys ({keys}); move them, or use another account"),
+    ]
+    if has_people:
+        checks += [
+            (lambda one: not one.method, "fail", "the agent is too old to keep people apart; upgrade it"),
+            (lambda one: one.method == "none", "fail", "people are not kept apart; allow user namespaces there"),
+            (lambda one: one.method == "landlock", "warn", "only Landlock keeps people apart; allow user namespaces"),
+        ]
+    found = [
+        Finding(status, "isolation", f"{listed(names, limit=10)}: {words}")
+        for applies, status, words in checks
+        if (names := [name for name, one in known.items() if applies(one)])
+    ]
+    yield from found
+    if has_people and known and not found:
+        yield Finding("ok", "isolation", f"by {listed(sorted({one.method for one in known.values()}))}")
 
 
 def _code(session: CliSession) -> Iterator[Finding]:

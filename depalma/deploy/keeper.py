@@ -256,15 +256,17 @@ class RecordedDaemon:
         return forced
 
     def _survivors(self) -> set[ProcessIdentity]:
-        """Returns the living processes that have this folder in their environment."""
+        """Returns the living processes that have this folder in their environment, or its brand."""
+        brand = b" %d " % launch.brand(str(self.folder))
         mark = f"{MARK}={self.folder}".encode()
         found = set()
         for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
             try:
                 environ = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+                is_marked = mark in environ or brand in Path(f"/proc/{pid}/limits").read_bytes()
             except OSError:  # it ended, or belongs to another user
                 continue
-            if pid != os.getpid() and mark in environ:
+            if pid != os.getpid() and is_marked:
                 identity = identify(pid)
                 if identity and alive(identity):
                     found.add(identity)

@@ -6,8 +6,11 @@ killed at any moment.
 
 from __future__ import annotations
 
+import contextlib
+import hashlib
 import json
 import os
+import resource
 import sys
 
 
@@ -23,6 +26,14 @@ def started(pid: int) -> int:
         return int(file.read().rpartition(")")[2].split()[19])
 
 
+def brand(folder: str) -> int:
+    """Returns the mark of a daemon and of all that it starts: their value of RLIMIT_RSS, which Linux ignores.
+
+    It stays with a process that has dropped its environment, or has written its title over it.
+    """
+    return 1 << 62 | int.from_bytes(hashlib.sha256(os.fsencode(folder)).digest()[:7])
+
+
 def main() -> None:
     """Writes the record atomically, and executes the daemon."""
     record, fingerprint, *argv = sys.argv[1:]
@@ -34,6 +45,8 @@ def main() -> None:
     with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
         file.write(text)
     os.replace(temporary, record)
+    with contextlib.suppress(ValueError, OverflowError):  # there is a hard limit: the environment has to do
+        resource.setrlimit(resource.RLIMIT_RSS, (brand(os.path.dirname(record)), resource.RLIM_INFINITY))
     os.execv(argv[0], argv)
 
 

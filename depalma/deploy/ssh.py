@@ -93,8 +93,22 @@ class Ssh:
             raise HostFailed("ssh is missing on this machine: install the OpenSSH client") from None
         result = SshResult(done.returncode, done.stdout, done.stderr.decode("utf-8", "replace"))
         if result.code == _NOT_CONNECTED:
-            raise HostFailed(f"ssh: {result.last_error().removeprefix('ssh: ')}")
+            why = result.last_error()
+            if "connection closed" in why.lower():
+                why = self._why_closed() or why
+            raise HostFailed(f"ssh: {why.removeprefix('ssh: ')}")
         return result
+
+    def _why_closed(self) -> str:
+        """Connects once more, alone: with ControlPersist ssh drops what a failing jump host says."""
+        alone = ["-o", "ControlPath=none", "-o", "ControlPersist=no"]  # the first value of an option counts
+        words = ["ssh", *alone, *self._words[1:], "--", self.target, "true"]
+        try:
+            done = subprocess.run(words, input=b"", capture_output=True, timeout=2 * CONNECT_S, check=False)
+        except subprocess.TimeoutExpired:
+            return ""
+        lines = done.stderr.decode("utf-8", "replace").strip().splitlines()
+        return "; ".join(lines[-4:])[:600] if done.returncode == _NOT_CONNECTED else ""
 
     def close(self) -> None:
         """Ends the connection."""

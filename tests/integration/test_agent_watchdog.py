@@ -7,6 +7,7 @@ import signal
 from pathlib import Path
 
 import psutil
+import pytest
 
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
@@ -15,6 +16,9 @@ from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
 #: A process of a session of its own, and one that hides its environment and whose parent is dead.
 HIDING = "setsid sleep 3042 & echo $! >>pids; (env -i sleep 3042 & echo $! >>pids); echo $$ >>pids; wait"
 MARKED = "setsid sleep 3042 & echo $! >>pids; : ; echo $$ >>pids; wait"
+#: The process title is written over the environment: by the task, and by a daemon that it has left.
+_TITLED = """perl -e '$0 = "server " x 20000; system "echo $$ >>pids"; sleep 3042'"""
+RETITLED = f"(setsid {_TITLED} &); exec {_TITLED}"
 
 
 def watchdogs(agent: AgentProcess) -> list[psutil.Process]:
@@ -91,6 +95,23 @@ async def test_all_three_killed_together_are_cleaned_up_by_the_next(
     await wait_until(lambda: len(leader.hellos) > before, "new agent")
 
     assert not task.alive()
+
+
+@pytest.mark.parametrize("watchdog", [False, True])
+async def test_a_task_that_overwrote_its_environment_is_found(
+    leader: FakeLeader, agent: AgentProcess, tmp_path: Path, watchdog: bool
+) -> None:
+    task = await Task.begin(leader, agent, tmp_path, RETITLED)
+    try:
+        await task.lose_agent_and_monitor(watchdog=watchdog)
+        if watchdog:
+            agent.start()
+            await wait_until(lambda: len(leader.hellos) > 1, "new agent")
+            assert not task.alive()
+        await wait_until(lambda: not task.alive(), "end of the task")
+    finally:
+        for pid in task.alive():
+            os.kill(pid, signal.SIGKILL)
 
 
 async def test_when_the_monitor_stands_still_and_the_agent_dies_the_lease_ends_all(

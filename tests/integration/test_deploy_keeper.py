@@ -116,6 +116,18 @@ def test_a_pid_that_was_used_again_is_left_alone(machine: Machine) -> None:
         other.wait()
 
 
+def test_what_outlived_a_daemon_is_killed_although_its_environment_is_gone(machine: Machine) -> None:
+    folder = machine.folder / "agent-h1"
+    folder.mkdir(parents=True)
+    daemon = ["/bin/sh", "-c", "env -i setsid sleep 60 >/dev/null & echo $!"]
+    left = identify(
+        int(subprocess.check_output([sys.executable, launch.__file__, folder / "process.json", "", *daemon]))
+    )
+    assert left is not None
+    assert machine.reports("kill", 1.0)["h1"].did == "killed"
+    assert not alive(left)
+
+
 def test_the_record_of_another_machine_stays(machine: Machine) -> None:
     """Two machines may share a home folder."""
     folder = machine.folder / "agent-h1"

@@ -8,6 +8,7 @@ output/JOB/tags output/gone         see retention.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/supervisor/spawner.py)
 blobs/cache/ blobs/out/             fetched arguments and functions; results to be uploaded
 code/                               see agent/code/log_replay.py
+people/                             see agent/people/task_folders.py
 ```
 """
 
@@ -20,7 +21,7 @@ import logging
 import os
 import struct
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -34,6 +35,8 @@ log = logging.getLogger(__name__)
 
 _HEAD = struct.Struct("<I")
 _COMPACT_BYTES = 8 * 1024 * 1024
+#: For opening a file that a task may have replaced: by a link, or by a FIFO, which would block.
+UNTRUSTED = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class FolderInUse(DepalmaError):
@@ -153,8 +156,9 @@ class OutputFiles:
         """Returns the output file of an ended attempt; no such file = it wrote nothing."""
         return self.root / str(job) / f"{task}.{attempt}.{'err' if stream == 'stderr' else 'out'}"
 
-    def live(self, slot: str, stream: str) -> Path:
-        """Returns the output file of what runs now on a slot (`3`) or in a worker (`w7`)."""
+    def live(self, slot: str | Path, stream: str) -> Path:
+        """Returns the output file of what runs now on a slot (`3`) or in a worker (`w7`); in a person's
+        folder, if that comes before the name."""
         return self.spool / f"{slot}.{'err' if stream == 'stderr' else 'out'}"
 
     def tail(self, ref: AttemptRef) -> AttemptTail:
@@ -179,7 +183,7 @@ class OutputFiles:
             return ": " + tail.rsplit("\n", 1)[-1] if tail else ""
         return ""
 
-    def cut(self, live: Iterable[tuple[AttemptRef, str]], limit_bytes: int) -> None:
+    def cut(self, live: Iterable[tuple[AttemptRef, str | Path]], limit_bytes: int) -> None:
         """Truncates output over the limit. `live`: attempts, each with its slot."""
         for ref, slot in live:
             for stream in ("stdout", "stderr"):
@@ -228,7 +232,7 @@ def read_slice(path: Path, offset: int, limit_bytes: int) -> tuple[bytes, int]:
     """Returns bytes from `offset` (negative: from the end) and the size of the file now; nothing and 0 if there is no
     such file."""
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # a task may put a FIFO there, which would block
+        fd = os.open(path, os.O_RDONLY | UNTRUSTED)
     except FileNotFoundError:
         return b"", 0
     try:
@@ -244,7 +248,8 @@ def cut(path: Path, limit_bytes: int) -> bool:
     try:
         if path.stat().st_size <= limit_bytes:
             return False
-        os.truncate(path, limit_bytes)
+        with open(os.open(path, os.O_WRONLY | UNTRUSTED), "wb", buffering=0) as file:
+            file.truncate(limit_bytes)
     except OSError:
         return False
     return True
@@ -268,30 +273,49 @@ def remove_tree(folder: Path) -> None:
     """Removes a folder with everything below it, however deep and whatever its permissions (blocks).
 
     Deeper folders are moved up first, so that neither the stack, nor the number of descriptors, nor the length of paths
-    limits what can be removed.
+    limits what can be removed. No link is followed, even if a task puts one in the place of a folder meanwhile.
     """
     top = str(folder)
     pending, moved = [top], 0
     while pending:
         here = pending.pop()
-        with contextlib.suppress(OSError):
-            os.chmod(here, 0o700)
-            with os.scandir(here) as entries:
-                found = [(entry.path, entry.is_dir(follow_symlinks=False)) for entry in entries]
-            for path, is_folder in found:
-                if is_folder and mounts.begins_at(path):
+        with contextlib.suppress(OSError), opened_folder(here) as opened:
+            os.chmod(opened, 0o700)
+            with os.scandir(opened) as entries:
+                found = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
+            for name, is_folder in found:
+                if is_folder and mounts.begins_at(f"{here}/{name}"):
                     continue  # something is mounted there, which may hang
                 with contextlib.suppress(OSError):
                     if not is_folder:
-                        os.unlink(path)
+                        os.unlink(f"{opened}/{name}")
                     elif here == top:
-                        pending.append(path)
+                        pending.append(f"{top}/{name}")
                     else:
                         moved += 1
-                        os.chmod(path, 0o700)
-                        os.rename(path, higher := f"{top}/.{os.getpid()}.{moved}")
+                        move(f"{opened}/{name}", higher := f"{top}/.{os.getpid()}.{moved}")
                         pending.append(higher)
             if here != top:
                 os.rmdir(here)
     with contextlib.suppress(OSError):
         os.rmdir(top)
+
+
+def move(source: str, target: str) -> None:
+    """Renames a file or folder, whatever its permissions. Errors: OSError."""
+    try:
+        os.rename(source, target)
+    except PermissionError:
+        with opened_folder(source) as folder:
+            os.chmod(folder, 0o700)  # a folder that must not be written cannot be moved either
+        os.rename(source, target)
+
+
+@contextlib.contextmanager
+def opened_folder(path: str) -> Iterator[str]:
+    """Yields a path that leads to this folder, whatever is put in its place. Errors: OSError, also for a link."""
+    fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    try:
+        yield f"/proc/self/fd/{fd}"
+    finally:
+        os.close(fd)

@@ -45,7 +45,7 @@ class StagingFolder:
             if not members:
                 return None
             with open(part, "wb") as file:
-                digest, size_bytes = task_files.pack(members, file, self._limit_bytes)
+                digest, size_bytes = task_files.pack(members, file, self._limit_bytes, os.path.realpath(folder))
             os.rename(part, self._out / digest)
             return Payload(digest=digest, size_bytes=size_bytes)
         finally:

@@ -20,7 +20,7 @@ from depalma.model import GpuLoad
 log = logging.getLogger(__name__)
 
 PERIOD_S = 10.0
-_ANSWER_S = 5.0
+_ANSWER_S = 20.0  #: without persistence mode the driver first starts each GPU
 _MIB = 1024 * 1024
 _QUERY = ("--query-gpu=name,utilization.gpu,memory.used,memory.total", "--format=csv,noheader,nounits")
 

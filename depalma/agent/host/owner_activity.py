@@ -27,6 +27,8 @@ _RESCAN_S = 10.0
 #: and uses it only later.
 _SURE_S = 5.0
 _PROGRAM_S = 3.0
+_DRIVER_S = 20.0  #: without persistence mode NVIDIA's driver first starts each GPU
+_GPUS_AT_ONCE = 4  #: `nvidia-smi pmon` shows no more
 _TERMINALS = ("/dev/tty[0-9]*", "/dev/pts/[0-9]*")
 _DEVICES = "/dev/input/event*"
 _CLASSES = "/sys/class/input"
@@ -46,7 +48,9 @@ class InputActivity:
         *,
         logins: bool = True,
         classes: str = _CLASSES,
+        sessions: str = _SESSIONS,
     ) -> None:
+        self._sessions = sessions
         self._terminals = terminals
         self._devices = devices
         self._classes = classes
@@ -58,11 +62,21 @@ class InputActivity:
         self._latest: list[tuple[float, str, int]] = []
         self._device_at: tuple[float, str] = (0.0, "")
 
+    @property
+    def reads_devices(self) -> bool:
+        """Whether input at the machine's own keyboard is seen."""
+        return bool(self._open)
+
     def last(self, wall: float, now: float) -> tuple[float | None, str]:
         """Returns when (seconds since the epoch) and where the last input was; None if nothing can be known."""
         found = [self._of_terminals(now), self._of_devices(wall, now)]
         if self._logins:
             found += [(user.started, f"{user.terminal or 'login'} ({user.name} logged in)") for user in psutil.users()]
+            found += [  # newer systems have no utmp
+                (int(one["REALTIME"]) / 1e6, f"{one.get('TTY') or 'login'} ({one.get('USER')} logged in)")
+                for one in _user_sessions(self._sessions).values()
+                if one.get("REALTIME", "").isdecimal() and (one.get("TTY") or one.get("TYPE") in _DESKTOPS)
+            ]
         at, where = max(found)
         return (at, where) if at else (None, "")
 
@@ -118,23 +132,28 @@ class InputActivity:
 def _own_terminals() -> set[int]:
     """Returns the device numbers of the terminals that tasks have."""
     found = set(made)
+    depth = len(process_tree.namespace_pids(os.getpid()))
     for pid, _ in process_tree.descendants(os.getpid()):
         words = process_tree.stat_fields(f"/proc/{pid}/stat")
-        if words and (number := int(words[4])) > 0:
+        # The terminals of a sandbox are numbered anew: its first one is not the owner's first one.
+        if words and (number := int(words[4])) > 0 and len(process_tree.namespace_pids(pid)) <= depth:
             found.add(os.makedev((number >> 8) & 0xFFF, (number & 0xFF) | ((number >> 12) & 0xFFF00)))
     return found
 
 
-def desktop_idle(places: str = _SESSIONS) -> tuple[float, str] | None:
-    """Returns the last input that logind knows from desktops; 0 = in use now; None = there is no desktop (blocks)."""
-    sessions = [os.path.basename(path) for path in glob.glob(places) if _is_desktop(path)]
+def desktop_idle(places: str = _SESSIONS, *, reads_devices: bool = False) -> tuple[float, str] | None:
+    """Returns the last input that logind knows from desktops; 0 = in use now; None = it knows none (blocks).
+
+    Some desktops never report, and seem in use for ever. They count so only if the agent cannot see input itself.
+    """
+    sessions = [name for name, said in _user_sessions(places).items() if said.get("TYPE") in _DESKTOPS]
     if not sessions or shutil.which("loginctl") is None:
         return None
     words = ["loginctl", "show-session", *sessions, "-p", "IdleHint", "-p", "IdleSinceHint"]
     last = 0.0
-    for block in _output(words).split("\n\n"):
+    for block in _output(words, _PROGRAM_S).split("\n\n"):
         said = _fields(block)
-        if said.get("IdleHint") == "no":
+        if said.get("IdleHint") == "no" and not (reads_devices and said.get("IdleSinceHint") == "0"):
             return 0.0, "the desktop"
         with contextlib.suppress(ValueError):
             last = max(last, int(said.get("IdleSinceHint", "0")) / 1e6)
@@ -146,9 +165,13 @@ def _fields(text: str) -> dict[str, str]:
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
 
 
-def _is_desktop(session: str) -> bool:
-    said = _fields(process_tree.read(session).decode(errors="replace"))
-    return said.get("TYPE") in _DESKTOPS and said.get("CLASS") == "user" and said.get("STATE") != "closing"
+def _user_sessions(places: str) -> dict[str, dict[str, str]]:
+    """Returns what logind has noted of the open sessions of people, by their names."""
+    files = filter(os.path.isfile, glob.glob(places))  # there are FIFOs too, which would block
+    found = {os.path.basename(path): _fields(process_tree.read(path).decode(errors="replace")) for path in files}
+    return {
+        name: said for name, said in found.items() if said.get("CLASS") == "user" and said.get("STATE") != "closing"
+    }
 
 
 def foreign_gpu_percent() -> float | None:
@@ -156,17 +179,28 @@ def foreign_gpu_percent() -> float | None:
     if shutil.which("nvidia-smi") is None:
         return None
     own = {os.getpid(), *(pid for pid, _ in process_tree.descendants(os.getpid()))}
+    lines = _gpu_processes()
+    own |= {pid for pid, _ in process_tree.descendants(os.getpid())}  # tasks that have started meanwhile
     by_gpu: dict[str, float] = {}
-    for line in _output(["nvidia-smi", "pmon", "-c", "1", "-s", "u"]).splitlines():
+    for line in lines:
         words = line.split()  # gpu, process, type, its share in percent, …
         if len(words) > 3 and words[1].isdigit() and words[3].isdigit() and int(words[1]) not in own:
             by_gpu[words[0]] = by_gpu.get(words[0], 0.0) + int(words[3])
     return max(by_gpu.values(), default=0.0)
 
 
-def _output(words: list[str]) -> str:
+def _gpu_processes() -> list[str]:
+    """Returns the lines of `nvidia-smi pmon` for all GPUs."""
+    listed = _output(["nvidia-smi", "--query-gpu=index", "--format=csv,noheader"], _DRIVER_S)
+    gpus = [line for line in listed.splitlines() if line.isdecimal()]
+    choices = [["-i", ",".join(gpus[at : at + _GPUS_AT_ONCE])] for at in range(0, len(gpus), _GPUS_AT_ONCE)]
+    words = ["nvidia-smi", "pmon", "-c", "1", "-s", "u"]
+    return [line for some in choices or [[]] for line in _output([*words, *some], _DRIVER_S).splitlines()]
+
+
+def _output(words: list[str], timeout_s: float) -> str:
     try:
-        done = subprocess.run(words, capture_output=True, text=True, timeout=_PROGRAM_S, check=False)
+        done = subprocess.run(words, capture_output=True, text=True, timeout=timeout_s, check=False)
     except (OSError, subprocess.SubprocessError):
         return ""
     return done.stdout if done.returncode == 0 else ""

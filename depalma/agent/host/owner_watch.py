@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -137,7 +138,8 @@ class OwnerWatch:
             await asyncio.sleep(every_s)
 
     async def _read_desktop(self) -> None:
-        self._desktop = await asyncio.to_thread(owner_activity.desktop_idle) if self._policy.idle_s else None
+        ask = partial(owner_activity.desktop_idle, reads_devices=self._input.reads_devices)
+        self._desktop = await asyncio.to_thread(ask) if self._policy.idle_s else None
 
     async def _read_gpu(self) -> None:
         self._gpu_percent = (

@@ -28,8 +28,10 @@ Restart=on-failure
 RestartSec=2
 # Wrong configuration, refused by the cluster, the folder is in use: starting again changes nothing.
 RestartPreventExitStatus=2 3 5
-# SIGTERM to the agent alone, which ends its tasks in order; what is left after the time is killed.
+# SIGTERM to the agent alone, which ends its tasks in order. What is left when it is gone is killed,
+# so after a crash ExecStop first lets the monitor tell the masters.
 KillMode=mixed
+ExecStop={stop}
 TimeoutStopSec=60
 # The agent makes control groups for its tasks.
 Delegate=yes
@@ -47,7 +49,8 @@ def unit_name(host: str) -> str:
 def unit_text(python: str, config: Path, host: str) -> str:
     """Returns the unit: `config` is absolute."""
     words = [python, "-P", "-m", "depalma.remote", "--config", str(config), "--name", host]
-    return _UNIT.format(name=host, command=" ".join(map(_quoted, words)))
+    stop = [python, "-P", "-m", "depalma.agent.host.await_monitor", host]
+    return _UNIT.format(name=host, command=" ".join(map(_quoted, words)), stop=" ".join(map(_quoted, stop)))
 
 
 def _quoted(word: str) -> str:

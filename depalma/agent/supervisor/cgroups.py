@@ -5,10 +5,10 @@ delegation, a container with a read-only `/sys`, a kernel without the controller
 trying it, never from versions.
 
 ```
-v2   BASE/depalma-PID/tasks    the monitor, and so everything that it starts: one `cgroup.kill` kills all of it
-                     /outside  the monitor, while it does that
+v2   BASE/depalma-PID/tasks    the monitor, and so everything that it has just started
+                     /outside  the monitor, while it writes `cgroup.kill` of the others
                      /agent    its agent, if controllers need a folder without processes (delegation)
-                     /k12      a task that has limits
+                     /k12      a task that has limits, or has run for a second: systemd-oomd kills whole groups
 v1   BASE/depalma-PID/k12      the same, in the hierarchies of memory, pids and cpuacct
 ```
 """
@@ -18,7 +18,9 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+
+from depalma.agent.supervisor import process_tree
 
 #: In a worker's environment: what `ControlGroups.borrowed` needs.
 GROUPS = "DEPALMA_CGROUPS"
@@ -35,8 +37,8 @@ def own_places(process: str = "self") -> dict[str, str]:
     try:
         with open(f"/proc/{process}/cgroup", errors="surrogateescape") as file:
             paths = [line.rstrip("\n").split(":", 2) for line in file]
-        with open("/proc/self/mountinfo", errors="surrogateescape") as file:
-            mounts = [line.split() for line in file]
+        with open("/proc/self/mountinfo", errors="surrogateescape", newline="\n") as file:
+            mounts = [line.rstrip("\n").split(" ") for line in file]  # a field may be empty
     except OSError:
         return {}
     found: dict[str, str] = {}
@@ -112,6 +114,7 @@ class ControlGroups:
     def __init__(self) -> None:
         places = {} if os.environ.get(OFF) else own_places()
         self._name = f"{_PREFIX}{os.getpid()}"
+        self._borrower = ""
         self._unremoved: list[TaskGroup] = []
         self._bases = {kind: place for kind, place in places.items() if kind == "v2" or kind in _V1}
         if "v2" in self._bases:
@@ -135,11 +138,12 @@ class ControlGroups:
 
     @classmethod
     def borrowed(cls, text: str) -> ControlGroups:
-        """Returns the groups of the monitor, for tasks that a worker starts; `text` is what the monitor has
-        `shared`."""
+        """Returns the groups of the monitor, for tasks that a worker or a person's monitor starts; `text` is what the
+        monitor has `shared`. What concerns all groups is left to the monitor."""
         own = cls.__new__(cls)
         own._v2, controllers, own._v1 = json.loads(text or '["", [], {}]')
         own._controllers, own._bases, own._unremoved = set(controllers), {}, []
+        own._borrower = f"{os.urandom(4).hex()}."  # process ids repeat from sandbox to sandbox
         return own
 
     # ------------------------------------------------------------ what is available
@@ -170,6 +174,7 @@ class ControlGroups:
         except OSError:
             _remove_tree(folder)
             return ""
+        _spare(f"{folder}/tasks")
         return folder
 
     def _enable(self) -> set[str]:
@@ -179,14 +184,14 @@ class ControlGroups:
         missing = [name for name in wanted if name not in _read(f"{base}/cgroup.subtree_control").split()]
         if missing:
             inside = {int(word) for word in _read(f"{base}/cgroup.procs").split()}
-            if inside - {os.getppid()}:
-                wanted = [
-                    name for name in wanted if name not in missing
-                ]  # it has other processes, which must not be moved
+            if inside - {os.getppid(), *process_tree.children(os.getppid())}:  # others than agent and watchdog
+                wanted = [name for name in wanted if name not in missing]
             elif inside:
                 with contextlib.suppress(OSError):
                     os.mkdir(f"{self._v2}/agent", 0o755)
-                _write(f"{self._v2}/agent/cgroup.procs", str(os.getppid()))
+                _spare(f"{self._v2}/agent")
+                for pid in inside:
+                    _write(f"{self._v2}/agent/cgroup.procs", str(pid))
         for name in wanted:
             _write(f"{base}/cgroup.subtree_control", f"+{name}")
             _write(f"{self._v2}/cgroup.subtree_control", f"+{name}")
@@ -220,7 +225,7 @@ class ControlGroups:
 
     def _add(self, folders: dict[str, str], what: str, kind: str, key: str, settings: list[tuple[str, int]]) -> None:
         whole = kind in self._controllers or (kind == "cpuacct" and self._v2)
-        folder = f"{self._v2 if whole else self._v1.get(kind, '')}/k{key}"
+        folder = f"{self._v2 if whole else self._v1.get(kind, '')}/k{self._borrower}{key}"
         if folder.startswith("/k"):
             return
         with contextlib.suppress(FileExistsError):
@@ -230,6 +235,19 @@ class ControlGroups:
         for name, value in settings[1:]:
             _write(f"{folder}/{name}", str(value))  # swap may not be counted here
         folders[what] = folder
+
+    def leaf(self, key: str, pids: Callable[[], list[int]]) -> TaskGroup:
+        """Moves those processes of a task that are still in the monitor's group into one of their own."""
+        self._remove_old()
+        folder = f"{self._v2}/k{self._borrower}{key}"
+        if not self._v2 or os.path.exists(folder):  # it has one for its limits
+            return TaskGroup({})
+        with contextlib.suppress(OSError):
+            os.mkdir(folder, 0o755)
+        for _ in range(2):  # the second time: what was forked during the first
+            for pid in set(map(str, pids())) & set(_read(f"{self._v2}/tasks/cgroup.procs").split()):
+                _write(f"{folder}/cgroup.procs", pid)
+        return TaskGroup({"leaf": folder})
 
     def discard(self, group: TaskGroup) -> None:
         """Removes the groups of a task that has ended, now or soon."""
@@ -251,7 +269,7 @@ class ControlGroups:
 
     def kill_all(self) -> None:
         """Kills everything in the groups except the calling process, at one moment."""
-        if not self._v2 or not _write(f"{self._v2}/outside/cgroup.procs", "0"):
+        if self._borrower or not self._v2 or not _write(f"{self._v2}/outside/cgroup.procs", "0"):
             return
         for folder in _folders(self._v2):
             if os.path.basename(folder) not in ("outside", "agent"):
@@ -259,17 +277,28 @@ class ControlGroups:
 
     def go_on(self) -> None:
         """Moves the calling process back, so that what it starts is in the groups again."""
-        if self._v2:
+        if self._v2 and not self._borrower:
             _write(f"{self._v2}/tasks/cgroup.procs", "0")
+            for folder in _folders(self._v2):  # also those that workers and people's monitors had made
+                if os.path.basename(folder).startswith("k"):
+                    _remove_tree(folder)
 
     def close(self) -> None:
         """Leaves the groups and removes them."""
+        if self._borrower:
+            return
         if self._v2:
             _write(f"{self._bases['v2']}/cgroup.procs", "0") or _write(f"{self._v2}/outside/cgroup.procs", "0")
             _remove_tree(self._v2)
         for folder in self._v1.values():
             _remove_tree(folder)
         self._v2, self._v1 = "", {}
+
+
+def _spare(folder: str) -> None:
+    """Asks systemd-oomd not to kill a group."""
+    with contextlib.suppress(OSError):
+        os.setxattr(folder, "user.oomd_omit", b"1")
 
 
 def _remove_stale(base: str) -> None:

@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple, NoReturn
 
 from depalma.agent.supervisor import process_tree
+from depalma.agent.supervisor.namespaces import call
 
 #: Signals that Python ignores for itself and that a command must see with their usual meaning.
 RESET = sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
@@ -29,6 +30,7 @@ RESET = sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
 NAME = "depalma-enter"
 _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15
 _LIBC = ctypes.CDLL(None, use_errno=True)
+_MFD_CLOEXEC = 1
 _FIRST_FREE = 10
 #: So many descriptors are never given to tasks: looking at processes and killing them needs some.
 _SPARE_DESCRIPTORS = 16
@@ -69,11 +71,16 @@ def leave_spare(fd: int, name: str) -> None:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE), name)
 
 
+def memory_file(name: bytes) -> int:
+    """Returns the descriptor of a new file in memory; not every Python has `os.memfd_create`. Errors: OSError."""
+    return call("memfd_create", name, _MFD_CLOEXEC)
+
+
 class ChildMessages:
     """Tells the monitor what a child does before it becomes its program, or why it failed. It is a file in memory."""
 
     def __init__(self) -> None:
-        self._fd = os.memfd_create("messages", os.MFD_CLOEXEC)
+        self._fd = memory_file(b"messages")
         leave_spare(self._fd, "messages")
 
     def say(self, text: str, exit_code: int = 0) -> None:

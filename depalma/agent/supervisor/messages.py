@@ -25,6 +25,8 @@ class SpawnRequest(NamedTuple):
     keep_scratch: str = ""  #: where its scratch folder goes at the end; empty = to the trash
     stdin: bytes | str = b""  #: what it reads, or the file that it reads
     has_descriptor: bool = False  #: a descriptor comes with the message, and becomes number 3 of the process
+    person: str = ""  #: in whose sandbox it runs; empty = in none
+    refusal: str = ""  #: it is not started, and ends with these words
 
 
 class ExecRequest(NamedTuple):
@@ -36,7 +38,7 @@ class ExecRequest(NamedTuple):
     environment: int
     variables: dict[bytes, bytes]
     cwd: str
-    terminal: str  #: path of its terminal; empty = none
+    terminal: str  #: path of its terminal, or `SENT_TERMINAL`; empty = none
     isolated: bool  #: the task is a process below its worker, which alone knows the limits
 
 
@@ -50,8 +52,11 @@ class ProcessExit(NamedTuple):
     error: str = ""
     error_code: str = ""  #: one of model.ERROR_CODES, or one of the codes below
     wrote: bool = False  #: there is output of it
+    usage: tuple[float, int] | None = None  #: processor seconds, and the most bytes that a process had (0 = few)
 
 
+#: In place of a path: the terminal comes with the message, as the three standard streams.
+SENT_TERMINAL = "sent"
 #: Codes of ends that are none of the process's own: it was not let into the task, or the task has ended.
 EXEC_REFUSED, EXEC_TASK_ENDED = "visit_refused", "visit_task_over"
 #: It was killed while it hung in the kernel; the error says where. agent/core adds that to the task's own error.

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from depalma.agent.supervisor import process_tree
 from depalma.agent.supervisor.cgroups import ControlGroups
-from depalma.agent.supervisor.spawner import FORK_SERVER, SpawnedProcess
+from depalma.agent.supervisor.spawner import FORK_SERVER, SANDBOX, SpawnedProcess
 
 #: Time until the next look after one that found something running, and after one that did not.
 _SOON_S, _SETTLED_S = 0.1, 1.0
@@ -50,15 +50,20 @@ class ProcessSuspender:
         self._stopped: dict[int, _Stopped] = {}
         self._unattributed: Mapping[int, Collection[int]] = {}  #: orphans, and the keys that they may belong to
         self._nice: dict[int, tuple[int, int]] = {}  #: lowered processes: when each started, and its niceness before
+        self._sessions: dict[int, tuple[int, int]] = {}  #: leaders: when each started, and the niceness that is due
         self._look_s = 0.0
+
+    @property
+    def _has_work(self) -> bool:
+        return bool(self._reasons or self._of_keys or self._lower or self._sessions)
 
     def due(self, now: float) -> bool:
         """Returns whether `look` has something to do."""
-        return now >= self._look_s and bool(self._reasons or self._of_keys or self._lower)
+        return now >= self._look_s and self._has_work
 
     def wait_s(self, now: float) -> float:
         """Returns how long there is nothing to do here."""
-        return max(0.0, self._look_s - now) if self._reasons or self._of_keys or self._lower else _SETTLED_S
+        return max(0.0, self._look_s - now) if self._has_work else _SETTLED_S
 
     @property
     def suspends_all(self) -> bool:
@@ -131,8 +136,9 @@ class ProcessSuspender:
             if found is None or found.start != start:
                 del self._stopped[pid]
         if self._lower:
-            found_running |= self._lower_all()
-        self._look_s = now + (_SOON_S if found_running else _SETTLED_S)
+            found_running |= self._lower_all(living)
+        self._renice_sessions()
+        self._look_s = now + (_SOON_S if found_running or self._sessions else _SETTLED_S)
 
     def _stop(self, key: int, tops: list[int]) -> bool:
         """Stops trees. Returns whether anything of them was running."""
@@ -167,27 +173,51 @@ class ProcessSuspender:
             return
         self._lower = lowered
         self._groups.lower(lowered)
+        self.look_soon()
         if lowered:
-            self.look_soon()
             return
         own = os.getpriority(os.PRIO_PROCESS, 0)
         for pid, _ in process_tree.descendants(os.getpid()):
             found = process_tree.stat(pid)
             if found is not None and _nice_of(pid) == _LOWEST:
                 start, nice = self._nice.get(pid, (found.start, own))
-                _set_priority(pid, found.session, nice if start == found.start else own, _IO_DEFAULT)
+                self._renice(pid, found, nice if start == found.start else own, _IO_DEFAULT)
         self._nice.clear()
 
-    def _lower_all(self) -> bool:
+    def _lower_all(self, living: Iterable[SpawnedProcess]) -> bool:
         moved = False
-        for pid, _ in process_tree.descendants(os.getpid()):
+        sandboxes = {process.pid for process in living if process.slot == SANDBOX}
+        for pid, _ in process_tree.descendants(os.getpid(), without=sandboxes):
             nice = _nice_of(pid)
-            found = process_tree.stat(pid) if nice != _LOWEST else None
+            # What could not be raised again last time is low still, but its session is not.
+            found = process_tree.stat(pid) if nice != _LOWEST or pid not in self._nice else None
             if found is not None and found.state != "Z":
-                self._nice[pid] = found.start, nice
-                moved |= _set_priority(pid, found.session, _LOWEST, _IO_IDLE)
+                self._nice[pid] = found.start, nice if nice != _LOWEST else os.getpriority(os.PRIO_PROCESS, 0)
+                moved |= self._renice(pid, found, _LOWEST, _IO_IDLE)
         self._nice = {pid: known for pid, known in self._nice.items() if os.path.exists(f"/proc/{pid}")}
         return moved
+
+    def _renice(self, pid: int, found: process_tree.ProcessStat, nice: int, io: int) -> bool:
+        if found.session == pid:
+            self._sessions[pid] = found.start, nice
+        return _set_priority(pid, nice, io)
+
+    def _renice_sessions(self) -> None:
+        """Where the kernel shares the processor by session, niceness counts only within one; this counts between them.
+
+        Without CAP_SYS_ADMIN the whole machine may change one session in 100 ms: the others wait for the next look.
+        """
+        for pid, (start, nice) in list(self._sessions.items()):
+            found = process_tree.stat(pid)
+            try:
+                if found is not None and found.start == start:
+                    with open(f"/proc/{pid}/autogroup", "w") as file:
+                        file.write(str(nice))
+            except BlockingIOError:
+                return
+            except OSError:
+                pass  # it has ended, or the kernel has no autogroups
+            del self._sessions[pid]
 
 
 def _nice_of(pid: int) -> int:
@@ -198,8 +228,8 @@ def _nice_of(pid: int) -> int:
         return _LOWEST
 
 
-def _set_priority(pid: int, session: int, nice: int, io: int) -> bool:
-    """Sets both priorities of every thread, and that of the session. Returns whether the kernel took any."""
+def _set_priority(pid: int, nice: int, io: int) -> bool:
+    """Sets both priorities of every thread. Returns whether the kernel took any."""
     done = False
     try:
         threads = os.listdir(f"/proc/{pid}/task")
@@ -210,10 +240,6 @@ def _set_priority(pid: int, session: int, nice: int, io: int) -> bool:
         with contextlib.suppress(OSError):  # it has ended, or we may not raise it
             os.setpriority(os.PRIO_PROCESS, thread, nice)
             done = True
-    if session == pid:
-        # Where the kernel shares the processor by session, niceness counts only within one; this counts between them.
-        with contextlib.suppress(OSError), open(f"/proc/{pid}/autogroup", "w") as file:
-            file.write(str(nice))
     return done
 
 

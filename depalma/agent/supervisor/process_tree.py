@@ -7,15 +7,20 @@ id until it is reaped; any other process is held by a pidfd while its parent is 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
+import resource
 import signal
 import time
-from collections.abc import Callable, Iterator
+import zlib
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
+
+from depalma.agent.supervisor.namespaces import call
 
 _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 4
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on all architectures
+_RLIMIT_LOCKS = 10
 #: What was killed is dead by then, or hangs in the kernel.
 PATIENCE_S = 1.0
 #: Every process that the monitor starts carries this variable, and its children inherit it.
@@ -36,10 +41,12 @@ class ProcessStat(NamedTuple):
 
 def become_subreaper() -> None:
     """Makes orphans among the descendants of this process its own children. Errors: OSError."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"prctl(PR_SET_CHILD_SUBREAPER): {os.strerror(number)}")
+    call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0, about="prctl(PR_SET_CHILD_SUBREAPER)")
+
+
+def open_pidfd(pid: int) -> int:
+    """Returns a descriptor of a process. Pythons for old C libraries, as conda's, lack the call. Errors: OSError."""
+    return call("syscall", _PIDFD_OPEN, pid, 0, about="pidfd_open")
 
 
 def stat(pid: int) -> ProcessStat | None:
@@ -102,6 +109,17 @@ def age_s(found: ProcessStat) -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) - found.start / os.sysconf("SC_CLK_TCK")
 
 
+def status_numbers(pid: int, field: bytes) -> list[int]:
+    """Returns the numbers in a line of `/proc/PID/status`; none if the process is gone."""
+    line = read(f"/proc/{pid}/status").partition(b"\n%s:" % field)[2].partition(b"\n")[0]
+    return [int(word) for word in line.split() if word.isdigit()]
+
+
+def namespace_pids(pid: int) -> list[int]:
+    """Returns the ids of a process in each process namespace that it is in, the innermost last."""
+    return status_numbers(pid, b"NSpid")
+
+
 def environment_value(pid: int, name: str) -> str:
     """Returns a variable of the environment the process was started with; empty if unset or not readable."""
     prefix = name.encode() + b"="
@@ -146,10 +164,10 @@ class OwnChildren:
         return {int(word) for word in data.split()}
 
 
-def descendants(pid: int) -> Iterator[tuple[int, int]]:
-    """Yields (pid, parent) of everything below a process, parents first."""
+def descendants(pid: int, without: Iterable[int] = ()) -> Iterator[tuple[int, int]]:
+    """Yields (pid, parent) of everything below a process, parents first, `without` some and what is below them."""
     pending = [(child, pid) for child in children(pid)]
-    seen = {pid}
+    seen = {pid, *without}
     while pending:
         child, parent = pending.pop(0)
         if child in seen:
@@ -172,24 +190,30 @@ def send_same(pid: int, start: int, number: int) -> bool:
 
 def _send_if(is_meant: Callable[[ProcessStat], bool], pid: int, number: int) -> bool:
     try:
-        handle = os.pidfd_open(pid)
-    except OSError:
+        handle = open_pidfd(pid)
+    except ProcessLookupError:
         return False
+    except OSError:
+        handle = -1  # that does not mean that it is gone: the look below has to do
     try:
         now = stat(pid)
         if now is None or not is_meant(now):
             return False
-        signal.pidfd_send_signal(handle, number)
+        if handle >= 0:
+            call("syscall", _PIDFD_SEND_SIGNAL, handle, number, None, 0)
+        else:
+            os.kill(pid, number)
         return True
     except OSError:
         return False
     finally:
-        os.close(handle)
+        if handle >= 0:
+            os.close(handle)
 
 
-def send_tree(pid: int, number: int) -> int:
+def send_tree(pid: int, number: int, without: Iterable[int] = ()) -> int:
     """Signals everything below `pid` (not itself). Returns how many were signalled."""
-    return sum(send(child, parent, number) for child, parent in descendants(pid))
+    return sum(send(child, parent, number) for child, parent in descendants(pid, without))
 
 
 def kill_descendants(on_reaped: set[int] | None = None) -> set[int]:
@@ -218,13 +242,42 @@ def kill_descendants(on_reaped: set[int] | None = None) -> set[int]:
         time.sleep(0.002)
 
 
+@contextlib.contextmanager
+def branded(owner: str) -> Iterator[None]:
+    """Marks this process, and all that it starts meanwhile, as those of the agent folder `owner`.
+
+    The mark is the value of a limit that Linux has ignored since 2.4.25. Unlike `OWNER` it outlasts `env -i` and
+    programs that write their title over their environment (setproctitle, Perl, Redis, PostgreSQL).
+    """
+    before = resource.getrlimit(_RLIMIT_LOCKS)
+    with contextlib.suppress(ValueError, OverflowError):  # there is a hard limit: `OWNER` has to do
+        resource.setrlimit(_RLIMIT_LOCKS, (_brand(owner), before[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(_RLIMIT_LOCKS, before)
+
+
+def _brand(owner: str) -> int:
+    name = os.fsencode(owner)
+    return 1 << 62 | zlib.crc32(name) << 30 | zlib.adler32(name) >> 2
+
+
+def _is_branded(pid: int, owner: str) -> bool:
+    try:
+        os.kill(pid, 0)  # anybody can imitate the mark, and must not be waited for
+    except OSError:
+        return False
+    return b" %d " % _brand(owner) in read(f"/proc/{pid}/limits")
+
+
 def strays(owner: str) -> list[int]:
     """Returns the processes of this machine that were started for the agent folder `owner`, except the caller."""
     own = os.getpid()
     return [
         pid
         for pid in (int(name) for name in os.listdir("/proc") if name.isdigit())
-        if pid != own and environment_value(pid, OWNER) == owner and not is_stuck(pid)
+        if pid != own and (_is_branded(pid, owner) or environment_value(pid, OWNER) == owner) and not is_stuck(pid)
     ]
 
 

@@ -6,13 +6,16 @@ library only.
 
 from __future__ import annotations
 
+import fcntl
 import os
+import termios
 import time
 from collections.abc import Callable
 from typing import NamedTuple
 
 from depalma.agent.supervisor.fork_exec import ChildMessages, Program, SpawnError, append_to, enter
-from depalma.agent.supervisor.mounts import Mounts
+from depalma.agent.supervisor.messages import SENT_TERMINAL
+from depalma.agent.supervisor.mounts import MayHang, Mounts
 
 _RESOLVED_FOR_S = 2.0
 
@@ -56,7 +59,11 @@ class ProgramResolver:
                     messages.say(f"opening {stream}")
                 stream = append_to(stream, opened)
             streams.append(stream)
-        if request.terminal and messages is not None:
+        if request.terminal == SENT_TERMINAL:
+            if messages is None:
+                raise MayHang(request.terminal)  # `posix_spawn` cannot do the following
+            fcntl.ioctl(streams[0], termios.TIOCSCTTY, 0)
+        elif request.terminal and messages is not None:
             # The leader of a new session opens it, so that it becomes the controlling terminal.
             streams = [os.open(request.terminal, os.O_RDWR)] * 3
         argv = request.argv

@@ -17,8 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from depalma.agent.supervisor import fork_exec, mounts, process_tree
-from depalma.agent.supervisor.cgroups import GROUPS, ControlGroups
+from depalma.agent.supervisor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.supervisor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
+from depalma.agent.supervisor.lifeline import DEADLINE
 from depalma.agent.supervisor.messages import ExecRequest, SpawnRequest
 from depalma.agent.supervisor.mounts import MayHang
 from depalma.agent.supervisor.process_tree import MARKER
@@ -27,6 +28,10 @@ from depalma.agent.supervisor.task_limits import LimitExceeded, LimitWatch, Task
 
 #: In place of a slot: the process is a fork server, neither a task nor a worker.
 FORK_SERVER = -2
+#: The same for the process around a person's sandbox (`sandbox.py`). The monitor in there looks after what runs there.
+SANDBOX = -3
+_SETTLED_S = 0.5
+_PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
 
 
 def marker(key: int) -> str:
@@ -34,12 +39,29 @@ def marker(key: int) -> str:
     return f"{os.getpid()}:{key}"
 
 
+class _OwnPeak:
+    """The most memory that the monitor has had. The kernel begins to count for a child from there."""
+
+    def __init__(self) -> None:
+        self._kib = 0
+
+    def above(self, peak_kib: int) -> int:
+        """Returns the peak of a child if it is the child's own, else 0."""
+        if peak_kib > self._kib:
+            self._kib = sum(process_tree.status_numbers(os.getpid(), b"VmHWM")) + _PEAK_ERROR_KIB
+        return peak_kib if peak_kib > self._kib else 0
+
+
+_own_peak = _OwnPeak()
+
+
 class SpawnedProcess:
     """A process that the monitor started, and what is known to belong to it."""
 
     __slots__ = (
-        "cause", "ended_at", "exec_processes", "exec_task", "keep_scratch", "key", "kill_at", "limit_watch", "messages",
-        "orphans", "output_paths", "pid", "slot", "spool_shared", "started_at", "status", "stuck", "wrote",
+        "cause", "ended_at", "exec_processes", "exec_task", "keep_scratch", "key", "kill_at", "leaf", "lifeline",
+        "limit_watch", "messages", "orphans", "output_paths", "pid", "slot", "spool_shared", "started_at", "status",
+        "stuck", "usage", "wrote",
     )  # fmt: skip
 
     def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
@@ -61,11 +83,34 @@ class SpawnedProcess:
         self.exec_task: int | None = None  #: the key of the task inside which a user runs it
         self.messages: ChildMessages | None = None  #: if the monitor forked: what it says until it is its program
         self.stuck = ""  #: where it hung in the kernel when it was killed
+        self.usage: tuple[float, int] | None = None  #: see `ProcessExit`
+        self.leaf: TaskGroup | None = None  #: its control group, once it has run for a while
+        self.lifeline = -1  #: of a sandbox (`lifeline.py`)
+
+    def extend_lifeline(self, until_s: float) -> None:
+        """Tells a sandbox until when it may live."""
+        if self.lifeline >= 0:
+            try:
+                os.write(self.lifeline, DEADLINE.pack(until_s))
+            except OSError:  # it has ended, or has not read for hours
+                self.cut_lifeline()
+
+    def cut_lifeline(self) -> None:
+        """Has a sandbox killed."""
+        if self.lifeline >= 0:
+            os.close(self.lifeline)
+            self.lifeline = -1
 
     def pids(self) -> list[int]:
         """Returns every process of it, also dead ones that wait to be reaped."""
         tops = [self.pid, *self.orphans]
         return [pid for top in tops for pid in (top, *(child for child, _ in process_tree.descendants(top)))]
+
+    def settled_pids(self) -> list[int]:
+        """Returns its processes, without children that a worker has just forked: those may be joining a group."""
+        if self.slot >= 0:
+            return self.pids()
+        return [pid for pid in self.pids() if (now := process_tree.stat(pid)) and process_tree.age_s(now) > _SETTLED_S]
 
     def reap(self) -> int:
         """Reaps its main process, which has ended. Returns the most memory that that had, in bytes."""
@@ -74,6 +119,7 @@ class SpawnedProcess:
         self.ended_at = time.time()
         if doing and os.WIFSIGNALED(self.status):
             self.stuck = f"it had not begun: {doing}"
+        self.usage = usage.ru_utime + usage.ru_stime, _own_peak.above(usage.ru_maxrss) * 1024
         return usage.ru_maxrss * 1024
 
     def start_failure(self) -> str:
@@ -242,10 +288,11 @@ class Spawner:
         self.groups = groups
         self.resolver = ProgramResolver()
         self.environments: dict[int, dict[bytes, bytes]] = {}
+        self.defaults: dict[bytes, bytes] = {}  #: variables of every process whose environment lacks them
         self._null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
 
-    def spawn(self, process: SpawnedProcess, request: SpawnRequest, fd: int) -> None:
-        """Starts what is asked for, in a session of its own. Errors: SpawnError."""
+    def spawn(self, process: SpawnedProcess, request: SpawnRequest, fd: int, until_s: float) -> None:
+        """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
         slot, cwd = request.slot, request.cwd
         process.keep_scratch = request.keep_scratch
         environment = self._environment(request)
@@ -256,6 +303,11 @@ class Spawner:
             scratch = self.slots.scratch_of(slot, request.inputs) if slot >= 0 else ""
             stdin = self._stdin(request.stdin, opened)
             streams = (stdin, *self._outputs(slot, *request.outputs), *((fd,) if fd >= 0 else ()))
+            if slot == SANDBOX:  # `sudo` passes on the standard streams only
+                stdin, process.lifeline = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+                opened.append(stdin)
+                process.extend_lifeline(until_s)
+                streams = (stdin, fd, streams[2])
             limited = partial(self._under_limits, process, TaskLimits(*request.limits)) if request.limits else None
             program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
             self._begin(process, program, opened)
@@ -278,14 +330,14 @@ class Spawner:
 
     def _environment(self, request: SpawnRequest | ExecRequest) -> dict[bytes, bytes]:
         known = self.environments.get(request.environment, {})
-        return {**known, **request.variables, MARKER.encode(): marker(request.key).encode()}
+        return {**self.defaults, **known, **request.variables, MARKER.encode(): marker(request.key).encode()}
 
     def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int]) -> None:
         try:
             program = self.resolver.resolve(request, opened, None)
             process.started_at = time.time()
             process.pid = self._posix_spawn(program, request.terminal)
-        except MayHang:
+        except (MayHang, NotImplementedError):  # the `posix_spawn` of conda's Python cannot make a session
             streams = tuple(self._open_if_local(stream, request.cwd, opened) for stream in request.streams)
             request = request._replace(streams=streams)
             if request.limited is not None:  # the monitor itself has to make the control groups and watch the limits
@@ -333,7 +385,7 @@ class Spawner:
         if isinstance(given, str):
             opened.append(os.open(given, os.O_RDONLY | os.O_CLOEXEC))
         else:
-            opened.append(os.memfd_create("stdin", os.MFD_CLOEXEC))
+            opened.append(fork_exec.memory_file(b"stdin"))
             os.write(opened[-1], given)
             os.lseek(opened[-1], 0, os.SEEK_SET)
         return opened[-1]

@@ -5,7 +5,7 @@ What it guarantees:
 - When something is left a moment after the lease has expired (both are stopped, or one is and the other is dead), that
   is killed too.
 
-It finds the processes by their environment (`process_tree.OWNER`), as the next agent of the folder would, and
+It finds the processes by their marks (`process_tree.strays`), as the next agent of the folder would, and
 everything below those and below the monitor. It decides nothing else and reports nothing. `agent/watchdog_link.py`
 starts it so that it does not look like the other two: whoever kills those by name does not match it. Standard library
 only.
@@ -110,6 +110,7 @@ class Watchdog:
         tops = marked = process_tree.strays(self._root)
         monitor = process_tree.stat(self._monitor) if self._monitor else None
         if monitor is not None and monitor.start == self._monitor_start:
+            marked = [pid for pid in marked if pid != self._monitor]
             tops = [*marked, self._monitor]  # the monitor itself may live: it holds the lock
         below = {child for pid in tops for child, _ in process_tree.descendants(pid)}
         # Without dead ones that a stopped monitor has not reaped, and those that hang in the kernel for ever.

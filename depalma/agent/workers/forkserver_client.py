@@ -204,7 +204,8 @@ class ForkServerClients:
             else:
                 _, number, pid, start = message
                 handle = server.asked.pop(number)
-                self._link.send(("adopt", handle.key, pid, start))
+                person = (server.worker_key.person,) if server.worker_key.person else ()
+                self._link.send(("adopt", handle.key, pid, start, *person))
                 self._repeat(handle)
                 self._link.flush()
 

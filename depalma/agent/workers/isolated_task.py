@@ -87,7 +87,7 @@ class IsolatedTasks:
             self._groups.discard(watch.group)
 
     def _attend(self, pid: int, reading: int, watch: LimitWatch) -> ProcessOutcome:
-        handle = os.pidfd_open(pid)
+        handle = process_tree.open_pidfd(pid)
         os.set_blocking(reading, False)
         data = bytearray()
         over: LimitExceeded | None = None
@@ -106,7 +106,7 @@ class IsolatedTasks:
                     over = watch.look(lambda: [pid, *(child for child, _ in process_tree.descendants(os.getpid()))])
                     if over is not None:
                         watch.group.kill()
-                        signal.pidfd_send_signal(handle, signal.SIGKILL)
+                        os.kill(pid, signal.SIGKILL)  # it is not reaped yet
         finally:
             os.close(handle)
         _, status, usage = os.wait4(pid, 0)

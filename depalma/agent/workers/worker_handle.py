@@ -115,7 +115,7 @@ class WorkerHandle:
                     self.spoiled = int(record[1]), str(record[2])
                     continue
                 report = self._report(record)
-                self.sent.pop((report.job, report.task, report.attempt), None)
+                del self.sent[report.job, report.task, report.attempt]  # it must not answer for the tasks of others
             except (ValueError, EOFError, TypeError, LookupError) as error:
                 raise BadWorkerMessage(str(error)) from error
             yield report
@@ -127,6 +127,8 @@ class WorkerHandle:
 
     def _report(self, record: tuple[Any, ...]) -> Report:
         job, task, attempt, inline, digest, size, error, exit_code, number, code, usage, begin, end, wrote = record
+        if digest and len(bytes.fromhex(digest)) != 32:  # it becomes the name of a file
+            raise ValueError("that is no SHA-256")
         result = Payload(inline=inline or b"", digest=digest, size_bytes=size) if inline is not None or digest else None
         outcome = "failed" if error else "succeeded"
         return Report(

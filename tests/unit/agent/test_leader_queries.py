@@ -40,6 +40,9 @@ class Host:
     def worker_of(self, ref: Any) -> Any:
         return self.worker if ref == REF else None
 
+    def spool_of(self, running: Any) -> Path:
+        return self.output.spool / (str(running) if isinstance(running, int) else f"w{running.number}")
+
     def read_answers(self, worker: Any) -> None:
         if self.answered:
             self.worker = None

@@ -245,3 +245,34 @@ def test_desktops_say_whether_they_are_in_use(
 
 def test_a_machine_that_says_nothing_has_no_last_input() -> None:
     assert InputActivity((), "/nowhere/*", logins=False).last(5.0, 0.0) == (None, "")
+
+
+def test_a_desktop_that_never_reports_counts_only_where_no_device_can_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "2").write_text("TYPE=x11\nCLASS=user\nSTATE=active\n")
+    program(tmp_path, "loginctl", "IdleHint=no\nIdleSinceHint=0\n", monkeypatch)
+    assert desktop_idle(f"{tmp_path}/2", reads_devices=True) is None
+    program(tmp_path, "loginctl", "IdleHint=no\nIdleSinceHint=5000000\n", monkeypatch)
+    assert desktop_idle(f"{tmp_path}/2", reads_devices=True) == (0.0, "the desktop")
+
+
+def test_the_fifos_of_logind_are_not_opened(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "2.ref")
+    assert desktop_idle(f"{tmp_path}/*") is None
+
+
+def test_a_login_is_noticed_without_utmp(tmp_path: Path) -> None:
+    (tmp_path / "3").write_text("USER=ann\nTYPE=tty\nCLASS=user\nTTY=pts/4\nREALTIME=4000000000000000\n")
+    (tmp_path / "4").write_text("USER=backup\nTYPE=tty\nCLASS=user\nREALTIME=5000000000000000\n")  # `ssh HOST COMMAND`
+    activity = InputActivity((), "/nowhere/*", sessions=f"{tmp_path}/*")
+    assert activity.last(5.0, 0.0) == (4e9, "pts/4 (ann logged in)")
+
+
+def test_an_owner_on_the_fifth_gpu_is_seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    script = 'case "$*" in *=index*) sleep 0.1; seq 0 5;; pmon*"-i 4,5") echo "4 1 C 77 0 - - blender";; esac'
+    (tmp_path / "nvidia-smi").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "nvidia-smi").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(owner_activity, "_PROGRAM_S", 0.01)  # a driver that wakes up gets longer than other programs
+    assert foreign_gpu_percent() == 77.0

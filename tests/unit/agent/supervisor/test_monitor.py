@@ -77,7 +77,9 @@ def test_control_groups_are_used_where_they_can_be_and_removed(monitor) -> None:
     assert str(monitor.process.pid) in (own / "tasks" / "cgroup.procs").read_text().split()
     monitor.lease()
     monitor.spawn(1, "sleep", "3004")
-    monitor.listen(lambda: len((own / "tasks" / "cgroup.procs").read_text().split()) == 2, "process in its group")
+    monitor.listen(
+        lambda: sum(len(file.read_text().split()) for file in own.glob("*/cgroup.procs")) == 2, "process in its groups"
+    )
 
     monitor.channel.close()
 

@@ -1,0 +1,33 @@
+"""`python -m depalma.agent.host.await_monitor HOST`: what systemd runs when an agent's service stops.
+
+Once the agent has crashed, systemd kills the rest of the service as soon as this program has ended. The monitor needs
+that time to tell the masters, so that the host's work moves at once.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+
+from depalma.host_pause import local_agents
+
+_LOOK_S = 0.1
+
+
+def main(host: str) -> None:
+    """Returns when the host has no monitor here; at once if its agent lives, which then waits for that itself."""
+    if os.environ.get("MAINPID"):
+        return
+    if _has_monitor(host):
+        sys.stderr.write("waiting for the monitor to tell the masters\n")
+    while _has_monitor(host):  # systemd limits the time
+        time.sleep(_LOOK_S)
+
+
+def _has_monitor(host: str) -> bool:
+    return any(agent.runs and agent.host == host for agent in local_agents())
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,106 @@
+"""Gives a process a view of the machine of its own, by Linux namespaces: other mounts, and no other processes.
+
+Standard library only. The root helper contains this file (`run_as.py`), so it also runs on a system's older Python.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import stat
+import struct
+
+#: What a path is in a view; the longest path that matches counts.
+HIDDEN = "hidden"
+FRESH = "fresh"  #: a new, empty folder in memory
+READ = "read"
+OWN = "own"  #: the agent's, and given to the person
+SHARED = "shared"  #: as it is outside
+
+NEW_USERS, NEW_PROCESSES, _NEW_MOUNTS, _NEW_IPC = 0x10000000, 0x20000000, 0x20000, 0x8000000
+_READ_ONLY, _NO_SUID, _NO_DEVICES, _NO_EXEC, _REMOUNT, _BIND = 1, 2, 4, 8, 32, 0x1000
+_RECURSIVE, _SLAVE = 0x4000, 0x80000
+_OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442  # the same on all architectures
+_AT_CWD, _AT_EMPTY_PATH, _TREE_CLONE, _MOVE_FROM_EMPTY_PATH, _ATTR_IDMAP = -100, 0x1000, 1, 4, 0x100000
+_LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def call(function: str, *arguments: int | bytes | None, about: str = "") -> int:
+    """Calls a function of the C library. Errors: OSError."""
+    result: int = getattr(_LIBC, function)(*(ctypes.c_long(one) if isinstance(one, int) else one for one in arguments))
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number), about or function)
+    return result
+
+
+def map_ids(process: str, uids: tuple[int, int], gids: tuple[int, int]) -> None:
+    """Gives the new user namespace of a process one user and one group, each as (inside, outside). Errors: OSError."""
+    for name, text in (("setgroups", b"deny"), ("uid_map", b"%d %d 1" % uids), ("gid_map", b"%d %d 1" % gids)):
+        with open(f"/proc/{process}/{name}", "wb", buffering=0) as file:
+            file.write(text)
+
+
+def enter_view(view: dict[str, str], id_map: int = -1) -> None:
+    """Changes what the calling process sees, which is the first one of a new process namespace. Errors: OSError.
+
+    `id_map`: a user namespace, by which the files below `OWN` and `READ` paths appear as another account's.
+    """
+    call("unshare", _NEW_MOUNTS | _NEW_IPC)
+    _mount("", "/", "", _RECURSIVE | _SLAVE)  # what is mounted outside later (autofs) appears here, but not the reverse
+    _mount("proc", "/proc", "proc", _NO_SUID | _NO_DEVICES | _NO_EXEC)
+    _mount("devpts", "/dev/pts", "devpts", _NO_SUID | _NO_EXEC, "newinstance,ptmxmode=666,mode=600")
+    # They are opened before anything covers them.
+    sources = {path: os.open(path, os.O_PATH) for path, access in view.items() if access not in (HIDDEN, FRESH)}
+    covers = []
+    umask = os.umask(0o022)
+    for path, access in sorted(view.items()):
+        if path in sources:
+            _show(sources[path], os.path.realpath(path), access, id_map)
+        elif access == FRESH:
+            _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_DEVICES, "mode=1777")
+        elif os.path.isdir(path):
+            _mount("tmpfs", path, "tmpfs", _NO_SUID | _NO_DEVICES, "mode=755")
+            covers.append(path)
+        elif os.path.exists(path):
+            _mount(os.devnull, path, "", _BIND)
+    for path in covers:
+        _make_read_only(path)  # what a task wrote there would be lost without a word
+    os.umask(umask)
+
+
+def _show(source: int, path: str, access: str, id_map: int) -> None:
+    if stat.S_ISDIR(os.fstat(source).st_mode):
+        os.makedirs(path, exist_ok=True)
+    elif not os.path.exists(path):
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        os.mknod(path)
+    mapped = id_map >= 0 and access != SHARED
+    if mapped:
+        try:
+            _bind_mapped(source, path, id_map)
+        except OSError:
+            if access == OWN:
+                raise
+            mapped = False  # on NFS, for example: then its own permissions count
+    if not mapped:
+        _mount(f"/proc/self/fd/{source}", path, "", _BIND | _RECURSIVE)
+    if access == READ:
+        _make_read_only(path)
+
+
+def _bind_mapped(source: int, path: str, id_map: int) -> None:
+    about = f"{path} needs a file system with idmapped mounts (ext4, XFS, Btrfs; Linux 5.15)"
+    tree = call("syscall", _OPEN_TREE, source, b"", _TREE_CLONE | _AT_EMPTY_PATH | os.O_CLOEXEC, about=about)
+    wanted = struct.pack("4Q", _ATTR_IDMAP | _NO_SUID | _NO_DEVICES, 0, 0, id_map)
+    call("syscall", _MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, wanted, len(wanted), about=about)
+    call("syscall", _MOVE_MOUNT, tree, b"", _AT_CWD, os.fsencode(path), _MOVE_FROM_EMPTY_PATH, about=about)
+
+
+def _make_read_only(path: str) -> None:
+    kept = os.statvfs(path).f_flag & (_NO_DEVICES | _NO_EXEC)  # the kernel refuses to drop these
+    _mount("", path, "", _REMOUNT | _BIND | _READ_ONLY | _NO_SUID | kept)
+
+
+def _mount(source: str, path: str, kind: str, flags: int, options: str = "") -> None:
+    call("mount", os.fsencode(source), os.fsencode(path), kind.encode(), flags, options.encode(), about=f"mount {path}")
