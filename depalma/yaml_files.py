@@ -60,6 +60,9 @@ def _syntax_problem(error: Exception, text: str) -> str:
     number = error.problem_mark.line
     if re.match(r" *[\t\xa0]", "".join(text.split("\n")[number : number + 1])):
         return f"line {number + 1} is indented with a tab or a no-break space; use plain spaces"
+    if slip := re.search(r"[:-]\xa0|^```", text, re.MULTILINE):
+        what = "a fence of Markdown" if slip[0] == "```" else "a no-break space, where YAML needs a plain one"
+        return f"line {len(saved_text.lines(text[: slip.end()]))} has {what}"
     context = f" ({error.context}, line {error.context_mark.line + 1})" if error.context_mark else ""
     return f"line {number + 1}, column {error.problem_mark.column + 1}: {error.problem}{context}"
 

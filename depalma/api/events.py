@@ -13,7 +13,7 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_flag, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.leader.change_notifier import ANY
-from depalma.model import EventView
+from depalma.leader.task_failures import with_failures
 from depalma.model.views import EventPage
 from depalma.state.queries.events import events_after, newest, oldest_kept
 
@@ -40,7 +40,7 @@ async def events(api: Api, request: web.Request) -> web.StreamResponse:
     await api.wait_until(lambda: newest(api.state) > after, (ANY,), wait_s)
     _check_kept(api, after)
     state = api.state
-    found = events_after(state, after, limit)
+    found = await with_failures(state, api.services.blobs, events_after(state, after, limit))
     if "ndjson" in request.headers.get("Accept", ""):
         headers = {"Content-Type": "application/x-ndjson", "Depalma-Index": str(state.version)}
         return web.Response(body=_encoder.encode_lines(api.visible(found)), headers=headers)
@@ -63,7 +63,7 @@ async def _stream(api: Api, request: web.Request, after: int) -> web.StreamRespo
     try:
         await response.prepare(request)
         while not api.stopping and api.leads == led and after + 1 >= oldest_kept(api.state):
-            found: list[EventView] = events_after(api.state, after, 1000)
+            found = await with_failures(api.state, api.services.blobs, events_after(api.state, after, 1000))
             if found:
                 after = found[-1].index
             async with asyncio.timeout(STUCK_S):

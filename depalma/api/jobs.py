@@ -14,6 +14,7 @@ from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.submission import prepare_items, prepare_spec
 from depalma.leader.dry_run import trial
+from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.order_views import TrialView
 from depalma.scheduler.forecast import start_lines
@@ -90,7 +91,9 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
             return job is None or job.is_final or (until == "started" and job.started_at is not None)
 
         await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
-    return api.reply(request, job_view(api.state, find_job(api, str(job_id))))
+    view, version = job_view(api.state, find_job(api, str(job_id))), api.state.version
+    (view,) = await with_failures(api.state, api.services.blobs, [view])
+    return api.reply(request, view, version=version)
 
 
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

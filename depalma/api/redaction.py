@@ -77,14 +77,14 @@ class Redaction:
     def _job(self, view: JobView) -> JobView:
         if self._caller.is_reader(view.user, view.submitted_by):
             return view
-        return replace(view, command=HIDDEN, reason=_without_quotes(view.reason))
+        return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None)
 
     def _task(self, view: TaskView) -> TaskView:
         if self._may_read(view.job):
             return view
         attempts = tuple(replace(each, reason=_hidden(each.reason)) for each in view.attempts)
         reason = _without_quotes(view.reason)
-        return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None)
+        return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None, failure=None)
 
     def _lines(self, view: Lines) -> Lines:
         return view if self._may_read(None) else Lines(list(map(_without_quotes, view.lines)))
@@ -105,8 +105,8 @@ class Redaction:
         elif reason := detail.get("reason"):
             changes = {"reason": HIDDEN if view.kind.startswith("code.") else _without_quotes(str(reason))}
         else:
-            return view
-        return replace(view, detail={**detail, **changes})
+            changes = {}
+        return replace(view, detail={**detail, **changes}, failure=None)
 
     # Why a host lags behind the code log is told with the command that failed, or with its output.
 

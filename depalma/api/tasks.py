@@ -15,6 +15,7 @@ from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Lines, TaskList
+from depalma.leader.task_failures import with_failures
 from depalma.model import TaskState, TaskView
 from depalma.scheduler.preemption import ending_lines
 from depalma.state.jobs import Job
@@ -51,7 +52,9 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     after = query_integer(request, "after", -1, least=-1)
     limit = query_integer(request, "limit", 1000, least=1, most=MAX_PAGE)
     found = list(task_views(api.state, job, state, after, limit + 1))
-    return api.reply(request, TaskList(found[:limit], len(found) > limit))
+    version = api.state.version
+    tasks = await with_failures(api.state, api.services.blobs, found[:limit])
+    return api.reply(request, TaskList(tasks, len(found) > limit), version=version)
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -65,7 +68,9 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
         await api.wait_until(ready, (("job", job.id),), query_wait_s(request))
         job, index = find_task(api, f"{job.id}.{index}")
-    return api.reply(request, task_view(api.state, job, index))
+    version = api.state.version
+    (view,) = await with_failures(api.state, api.services.blobs, [task_view(api.state, job, index)])
+    return api.reply(request, view, version=version)
 
 
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

@@ -149,8 +149,8 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
         if not isinstance(command, list) or not command or not all(isinstance(word, str) for word in command):
             raise GraphError(f"{name}: command: {command!r} given; allowed: a list of words, or a line for the shell")
         for option in ("after", "after_each"):
-            if values.get(option) is not None:
-                values[option] = _with_id_lists(f"{name}: {option}", values[option], document["jobs"])
+            if (given := values.pop(option, None)) is not None:
+                values[option] = _with_id_lists(f"{name}: {option}", given, document["jobs"])
         dependencies, options = _split(name, values)
         array, arguments = options.pop("array", None), options.pop("arguments", None)
         cwd = options.pop("cwd", "")

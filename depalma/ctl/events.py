@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from depalma.ctl.command import command
+from depalma.ctl.failed_tasks import failure_line
 from depalma.ctl.option_values import Whole
 from depalma.ctl.output import print_document, print_json
 from depalma.ctl.session import CliSession
@@ -93,6 +94,8 @@ def event_text(event: Row) -> str:
     if event.get("host"):
         parts.append(event["host"])
     parts += [f"{key}={value}" for key, value in event.get("detail", {}).items() if value not in (None, "")]
+    if event.get("failure"):
+        parts.append(f"({failure_line(event['failure'])})")
     return clean(" ".join(parts))
 
 

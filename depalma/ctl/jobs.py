@@ -12,11 +12,13 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
+from depalma.ctl.failed_tasks import failure_details, failure_line, failure_report, with_failure_groups
 from depalma.ctl.option_values import Parsed, Whole
 from depalma.ctl.output import Column, plain_table, print_json, show_rows, show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import ago, clean, count, duration, listed, moment, size
 from depalma.ctl.time_options import PAST
+from depalma.model.exit_words import cause_of
 from depalma.model.gpu_fractions import given
 
 STATES = (
@@ -80,7 +82,11 @@ _TASK_COLUMNS = (
     Column("ATTEMPT", lambda task: task["attempt"] or None, right=True),
     Column("EXIT", lambda task: _how(task), right=True),
     Column("TIME", running_time, right=True),
-    Column("REASON", lambda task: _first_line(task.get("error") or task.get("reason") or ""), cut=True),
+    Column("REASON", lambda task: _reason(task), cut=True),
+)
+_FILTERED_TASK_COLUMNS = (
+    *_TASK_COLUMNS[:-1],
+    Column("REASON", lambda task: failure_line(task["failure"]) if task.get("failure") else _reason(task), cut=True),
 )
 
 
@@ -203,16 +209,18 @@ def show(session: CliSession, target: ids.Target, state: str | None, limit: int 
         return
     view = session.get(f"/v1/jobs/{job}")
     if (session.structured and state is None) or session.output == "name":
-        show_value(session, view, [], key="id")
+        show_value(session, with_failure_groups(session, view), [], key="id")
         return
     limit = limit or (20 if state is None or _is_read_by_person(session) else view["tasks"]["total"])
     tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
     if not session.structured:
         show_value(session, view, _job_lines(view), key="id")
+        if report := failure_report(session, view):
+            click.echo("\n".join(["", *report]))
         if not tasks:
             return
         click.echo("")
-    show_rows(session, tasks[:limit], _TASK_COLUMNS, key="id")
+    show_rows(session, tasks[:limit], _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS, key="id")
     if len(tasks) > limit:
         session.narrate(f"the first {limit} tasks; see --limit and --tasks STATE")
 
@@ -248,7 +256,8 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
     lines = [
         ("Task", task["id"]),
         ("State", task["state"]),
-        ("Reason", task.get("reason")),
+        ("Reason", _reason(task)),
+        *(failure_details(task["failure"]) if task.get("failure") else ()),
         ("Host", task["host"]),
         ("Alternative", task.get("alternative") or None),
         ("GPUs", given(task["gpus"], task.get("gpu_share", 0.0)) if task.get("gpus") else None),
@@ -272,7 +281,7 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ]  # fmt: skip
         headings = ("ATTEMPT", "STATE", "HOST", "STARTED", "TIME", "REASON")
         click.echo("\n".join(plain_table(headings, cells, (True, False, False, False, True, False))))
-    if task.get("error"):
+    if "\n" in task.get("error", "").strip():
         click.echo("")
         click.echo("\n".join(clean(line) for line in task["error"].splitlines()))
 
@@ -290,12 +299,9 @@ def _how(task: Row) -> str | None:
     return None if code is None else str(code)
 
 
-def _first_line(text: str) -> str:
-    """The last line of a traceback says what happened; of anything else the first does."""
-    lines = [line for line in text.splitlines() if line.strip()]
-    if not lines:
-        return ""
-    return lines[-1] if lines[0].startswith("Traceback") else lines[0]
+def _reason(task: Row) -> str:
+    """Returns what ended a task badly, else why it waits or was placed where it is."""
+    return cause_of(task.get("exit_code"), task.get("signal"), task.get("error", "")) or task.get("reason", "")
 
 
 # ---------------------------------------------------------------- explain, cancel

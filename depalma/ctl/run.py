@@ -92,7 +92,9 @@ def _attend(session: CliSession, job: int) -> int:
         texts = [sink.getvalue().decode("utf-8", "replace") for sink in sinks if isinstance(sink, io.BytesIO)]
         show_value(session, {**view, "stdout": texts[0], "stderr": texts[1]}, [], key="id")
     elif view["state"] != "succeeded" and view.get("reason"):
-        session.narrate(f"job {job} {view['state']}: {cause(view)}")
+        failure = view.get("failure")
+        why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
+        session.narrate(f"job {job} {view['state']}: {why}")
     return exit_code(session, view)
 
 

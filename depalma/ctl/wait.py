@@ -14,6 +14,7 @@ import click
 from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.eta import EtaLines
+from depalma.ctl.failed_tasks import failure_report, with_failure_groups
 from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.output import print_document, print_json
@@ -140,14 +141,16 @@ def ending(view: Mapping[str, Any]) -> str:
 
 def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
     """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
+    if session.structured:
+        views = [with_failure_groups(session, view) for view in views]
     if session.output == "jsonl":
         for view in views:
             print_json(view)
     elif session.structured:
         print_document(session, views[0] if len(views) == 1 else views)
-    else:
+    elif not session.quiet:
         for view in views:
-            session.narrate(ending(view))
+            session.narrate("\n".join([*failure_report(session, view), ending(view)]))
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from yarl import URL
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.leader.context import LeaderContext
 from depalma.leader.dns_resolver import DnsResolver
+from depalma.leader.task_failures import with_failures
 from depalma.leader.webhook_requests import body_of, headers_of, missing_before, pause_s, plain, retry_after_s
 from depalma.model import EventView
 from depalma.state.commands import DeliverWebhooks
@@ -172,6 +173,7 @@ class WebhookDelivery:
         self, http: aiohttp.ClientSession, webhook: Webhook, number: int, event: EventView
     ) -> tuple[str, float]:
         """Returns the error, empty if the event was delivered, and the receiver's Retry-After in seconds."""
+        (event,) = await with_failures(self._context.state, self._context.blobs, [event])
         state, now = self._context.state, self._context.wall()
         job = state.jobs.get(event.job) if event.job is not None else None
         missing = missing_before(number, self._position)

@@ -24,6 +24,21 @@ class TaskCounts(Struct, frozen=True, gc=False):
     lost: int = 0
 
 
+class TaskFailure(Struct, frozen=True, kw_only=True):
+    """What explains a task that failed, timed out or was lost."""
+
+    task: str  #: `42.7`
+    state: TaskState
+    cause: str  #: the exit code, signal, limit or exception, in words
+    exit_code: int | None
+    signal: int | None
+    host: str
+    command: str
+    argument: str | None  #: of a command
+    stderr: str | None  #: its last lines; None = they cannot be had now
+    stderr_file: str = ""  #: where the job sends stderr instead
+
+
 class JobView(Struct, frozen=True, kw_only=True):
     id: int
     name: str
@@ -44,6 +59,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     command: str = ""  #: the command line or the function's name, for people
     archived: bool = False  #: the masters have it in their archives only: its results and its output are gone
     submitted_by: str = ""  #: the person whose token submitted it; empty = `user` is only claimed
+    failure: TaskFailure | None = None  #: of its first task that failed; not in lists of jobs
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):
@@ -78,6 +94,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     alternative: int = 0  #: as which of its alternatives it runs or ran; 0 = as its job says first
     cpu_s: float | None = None  #: processor time of its final attempt; None = not measured
     peak_memory_bytes: int | None = None
+    failure: TaskFailure | None = None
 
 
 class HostView(Struct, frozen=True, kw_only=True):
@@ -183,6 +200,7 @@ class EventView(Struct, frozen=True, kw_only=True):
     task: int | None = None
     host: str = ""
     detail: dict[str, str | int | float | bool | None] = field(default_factory=dict)
+    failure: TaskFailure | None = None  #: if it tells of a task or job that ended badly
 
 
 class WebhookView(Struct, frozen=True, kw_only=True):

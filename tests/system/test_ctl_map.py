@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import shlex
@@ -13,6 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from click.testing import CliRunner
 
 from depalma import LocalCluster
@@ -157,3 +160,36 @@ def test_lists_are_complete_and_unknown_places_are_named(typed):
     assert len(typed(f"cancel '{typed('jobs --tag many -o name').stdout}'").stdout.split()) == 120
     typed("submit --hold --array 1-1100 -- true")
     assert len(json.loads(typed("show last --tasks held -o json").stdout)) == 1100
+
+
+def test_a_failure_explains_itself_and_equal_ones_are_told_once(typed):
+    # So much output, and so many bytes of arguments, that both lie beside the log.
+    frames = [f"frames/{number}{'0' * 250}.png" for number in range(20)]
+    work = "'test {} = crash && kill -SEGV $$; seq 200 >&2; printf \"no %s\\\\n\" font >&2; exit 3'"
+    for said in (typed(f"map -j1 --wait {work} ::: {' '.join(frames)} crash", 3).stderr, typed("show last").stdout):
+        assert said.count("no font") == 1, said
+        for words in ("failed on h1: exit code 3", frames[0], "20 tasks", "segmentation fault", "argument  crash"):
+            assert words in said
+    assert re.search(r"Reason +signal 11 \(SIGSEGV", typed("show last.20").stdout)
+    job = json.loads(typed("wait last -o json", 3).stdout)
+    assert [group["count"] for group in job["failures"]] == [20, 1]
+    assert (job["failure"]["argument"], job["failure"]["stderr"][-11:]) == (frames[0], "200\nno font")
+    events = [event for event in json.loads(typed("events -o json").stdout) if event["job"] == job["id"]]
+    assert (events[-2]["failure"]["argument"], events[-1]["failure"]) == ("crash", job["failure"])
+
+
+async def test_a_webhook_gets_the_failure(typed, wait_until):
+    bodies = []
+
+    async def take(request):
+        bodies.append(await request.json())
+        return web.Response()
+
+    async with RawTestServer(take) as receiver:
+        typed(f"webhook add w {receiver.make_url('/')} --event job.finished --tag hooked")
+        typed("map --tag=hooked cat ::: nope.png")
+        await asyncio.to_thread(wait_until, lambda: bodies)
+        typed("webhook remove w")
+    failure = bodies[0]["event"]["failure"]
+    assert (failure["cause"], failure["host"], failure["argument"]) == ("exit code 1", "h1", "nope.png")
+    assert failure["stderr"].startswith("cat: nope.png")

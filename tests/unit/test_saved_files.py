@@ -134,6 +134,7 @@ def test_a_graph_means_what_is_written():
             priority: 010
             cpus: "2"
             group:
+            after:
             alternatives: [{cpus: 1e1, memory: 1 KB}]
           grün: {<<: *common, command: true, after: [no, "3,5-6:any"], hold: yes}
           2.10: {command: x, after: gru\u0308n}
@@ -165,6 +166,7 @@ def test_a_cluster_file_means_what_is_written():
         ("  lease_s: 1h30", "line 3: lease_s: '1h30' is ambiguous"),
         ("  history_jobs: 10.000", "write 10000 or 10"),
         ("  history_jobs: 18:30", "'18:30' is not a whole number"),
+        ("  lease_s:\xa05\n  history_jobs: 1", "line 3 has a no-break space"),
         ("\tlease_s: 5", "line 3 is indented with a tab"),
         ("\xa0\xa0lease_s: 5", "line 3 is indented with a tab or a no-break space"),
     ],

@@ -213,7 +213,7 @@ def _print_commands(session: CliSession, tasks: _Tasks) -> None:
 
 
 def _submit(session: CliSession, spec: Options, arguments: Sequence[str], options: Options, *, is_open: bool) -> int:
-    spec |= {"count": len(arguments), "arguments": payload_of(session, arguments), "open": is_open}
+    spec |= {"count": len(arguments), "arguments": payload_of(session, arguments)} | ({"open": True} if is_open else {})
     put_after(session, spec, options)
     stage_files(session, options, spec)
     return post_job(session, spec)

@@ -1,0 +1,110 @@
+"""Adds to the views of failed tasks, their jobs and their events what explains the failure.
+
+This happens when they are read, not in the state: arguments and the ends of output lie in blobs beside the log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Sequence
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from depalma import items
+from depalma.blobs.service import BlobService, UnknownBlob
+from depalma.blobs.store import BadBlob
+from depalma.model.exit_words import cause_of
+from depalma.model.output_tail import OutputTail, unpack
+from depalma.model.views import EventView, JobView, TaskFailure, TaskView
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Job
+from depalma.state.queries.views import command_of
+
+View = TypeVar("View", JobView, TaskView, EventView)
+_BAD_STATES = frozenset({"failed", "timed_out", "lost"})
+_STDERR_LINES = 10
+_TEXT_BYTES = 2000
+#: How long one answer waits for blobs that other masters have; then it goes without.
+_PATIENCE_S = 0.5
+_UNREADABLE = (UnknownBlob, BadBlob, OSError, ValueError, IndexError)  # OSError includes TimeoutError
+
+
+async def with_failures(state: ClusterState, blobs: BlobService, views: Sequence[View]) -> list[View]:
+    """Returns the views, with `failure` set in those that tell of one which the state still has."""
+    found = list(views)
+    reader = _Reader(blobs)
+    for place, view in enumerate(found):
+        if (failed := _failed_task(state, view)) is not None:
+            found[place] = replace(view, failure=await reader.failure(*failed))
+            await asyncio.sleep(0)  # a page may have thousands
+    return found
+
+
+def _failed_task(state: ClusterState, view: JobView | TaskView | EventView) -> tuple[Job, int] | None:
+    if isinstance(view, JobView):
+        job = state.jobs.get(view.id)
+        return (job, job.first_bad) if job is not None and job.first_bad >= 0 else None
+    if isinstance(view, TaskView):
+        job = state.jobs.get(view.job) if view.state in _BAD_STATES else None
+        return None if job is None else (job, view.index)
+    if view.kind != "task.lost" and view.detail.get("state") not in _BAD_STATES:
+        return None
+    job = state.jobs.get(view.job or 0)
+    if job is None:
+        return None
+    # After a `retry`, the state has another end than the event told of.
+    if view.task is None:
+        return (job, job.first_bad) if job.first_bad >= 0 and job.finished_at == view.at else None
+    record = job.outcome(view.task)
+    return (job, view.task) if record is not None and record.attempt == view.detail.get("attempt") else None
+
+
+class _Reader:
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self._deadline = asyncio.get_running_loop().time() + _PATIENCE_S
+
+    async def failure(self, job: Job, index: int) -> TaskFailure | None:
+        record, spec = job.outcome(index), job.spec
+        if record is None or record.state not in _BAD_STATES:
+            return None
+        return TaskFailure(
+            task=f"{job.id}.{index}",
+            state=record.state,
+            cause=cause_of(record.exit_code, record.signal, record.error)[:_TEXT_BYTES] or record.state,
+            exit_code=record.exit_code,
+            signal=record.signal,
+            host=record.host,
+            command=(shlex.join(spec.argv) or command_of(spec))[:_TEXT_BYTES],
+            argument=await self._argument(job, index) if spec.kind == "command" else None,
+            stderr=await self._stderr(record.tail),
+            stderr_file=spec.stderr,
+        )
+
+    async def _argument(self, job: Job, index: int) -> str | None:
+        payload, position = job.argument_of(index)
+        if payload is None:
+            return None
+        try:
+            data = (
+                await self._item(payload.digest, position) if payload.digest else items.read(payload.inline, position)
+            )
+        except _UNREADABLE:
+            return None
+        return data[:_TEXT_BYTES].decode(errors="backslashreplace")
+
+    async def _stderr(self, tail: OutputTail | None) -> str | None:
+        if tail is None:
+            return ""
+        try:
+            data = unpack(tail.inline or await self._item(tail.digest, tail.item)).stderr
+        except _UNREADABLE:
+            return None
+        lines = data.rstrip()[-_TEXT_BYTES:].decode(errors="replace").split("\n")[-_STDERR_LINES:]
+        return "\n".join(line.rstrip().rpartition("\r")[2] for line in lines)  # of a progress bar, its last state
+
+    async def _item(self, digest: str, position: int) -> bytes:
+        async with asyncio.timeout_at(None if digest and self._blobs.has(digest) else self._deadline):
+            return await self._blobs.item(digest, position)
