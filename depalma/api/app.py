@@ -42,6 +42,7 @@ from depalma.api import (
     sign_ins,
     snapshot,
     steering,
+    task_cancellation,
     tasks,
     webhooks,
 )
@@ -76,6 +77,7 @@ ROUTES: tuple[Route, ...] = (
     *job_listing.ROUTES,
     *archived_jobs.ROUTES,
     *steering.ROUTES,
+    *task_cancellation.ROUTES,
     *graphs.ROUTES,
     *schedules.ROUTES,
     *tasks.ROUTES,

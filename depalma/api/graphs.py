@@ -35,7 +35,10 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     specs = tuple([await prepare_spec(spec, api.services.blobs) for spec in wanted.jobs])
     applied = await api.execute(SubmitGraph(idempotency_key(request), specs, now()))
     assert isinstance(applied.value, tuple | list)
-    return api.reply(request, GraphCreated(list(applied.value)), status=201, version=applied.version)
+    session = request.headers.get("Depalma-Session")
+    streamed = session and all(api.streams.attach(session, job) for job in applied.value)
+    headers = {"Depalma-Streamed": "true"} if streamed else None  # older masters ignore the session here
+    return api.reply(request, GraphCreated(list(applied.value)), status=201, version=applied.version, headers=headers)
 
 
 ROUTES = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any
 
@@ -16,7 +16,7 @@ from depalma.ctl.failed_tasks import failure_details, failure_line, failure_repo
 from depalma.ctl.option_values import Parsed, Whole
 from depalma.ctl.output import Column, plain_table, print_json, show_rows, show_value
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import ago, clean, count, duration, listed, moment, size
+from depalma.ctl.text_format import ago, clean, duration, listed, moment, size
 from depalma.ctl.time_options import PAST
 from depalma.model.exit_words import cause_of
 from depalma.model.gpu_fractions import given
@@ -28,8 +28,6 @@ STATES = (
 #: `jobs -w` looks at most so often, however much happens in the cluster.
 _WATCH_PAUSE_S = 0.25
 _PAGE = 1000
-#: Cancelling more jobs than this asks first, where somebody can answer.
-_MANY = 10
 Row = Mapping[str, Any]
 
 
@@ -322,37 +320,3 @@ def explain(session: CliSession, target: ids.Target) -> None:
     else:
         for line in answer["lines"]:
             click.echo(clean(line))
-
-
-@command(
-    "cancel",
-    examples=("depalmactl cancel 42", "depalmactl cancel 40-45 last", "depalmactl cancel -y 1-500 -o json"),
-)
-@click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for more than {_MANY} jobs.")
-@click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
-@click.pass_obj
-def cancel(session: CliSession, jobs: tuple[list[str], ...], yes: bool) -> None:
-    """Cancel whole jobs: waiting tasks never start, running ones get SIGTERM, then SIGKILL.
-
-    When one of the jobs does not exist, none is cancelled.
-    """
-    from depalma.ctl.job_options import login_name
-
-    numbers = ids.resolve(session, jobs)
-    if len(numbers) > _MANY and not yes and sys.stdin.isatty():
-        click.confirm(f"Cancel {len(numbers)} jobs?", abort=True, err=True)
-    cancelled = session.post("/v1/jobs/cancel", {"jobs": numbers, "by": login_name()})["cancelled"]
-    over = sorted(set(numbers) - set(cancelled))
-    if session.structured:
-        show_value(session, {"cancelled": cancelled, "already_over": over}, [], key="cancelled")
-    else:
-        _say_cancelled(session, cancelled, over)
-
-
-def _say_cancelled(session: CliSession, cancelled: Sequence[int], over: Sequence[int]) -> None:
-    for number in cancelled:
-        click.echo(number)
-    if cancelled:
-        session.narrate(f"{count(len(cancelled), 'job')} cancelled")
-    if over:
-        session.narrate(f"already over: {listed(over, limit=20)}")

@@ -37,7 +37,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "why": ("depalma.ctl.why:why", "Group the hosts by what keeps a job away; try other requests"),
         "result": ("depalma.ctl.result:result", "Print what a function returned"),
         "explain": ("depalma.ctl.jobs:explain", "Say why a job waits, or why it ended as it did"),
-        "cancel": ("depalma.ctl.jobs:cancel", "Cancel jobs"),
+        "cancel": ("depalma.ctl.cancel:cancel", "Cancel jobs or single tasks"),
         "add": ("depalma.ctl.open_jobs:add", "Add tasks to an open job"),
         "close": ("depalma.ctl.open_jobs:close", "Close an open job to further tasks"),
         "hold": ("depalma.ctl.steering:hold", "Hold jobs: start no further task of them"),

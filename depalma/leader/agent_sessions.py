@@ -206,6 +206,8 @@ class AgentSessions:
         self.assign(session, sorted(counted - running - ended))
         doomed = [ref for ref in counted if state.jobs[ref[0]].cancelled]
         self.orders.kill(session, sorted(doomed), outcome="cancelled", reason="job cancelled")
+        for job in sorted({ref[0] for ref in counted}):
+            self.orders.kill_cancelled_tasks(state.jobs[job], {session.host: session})
         for job in {ref[0] for ref in counted if state.jobs[ref[0]].gangs}:
             for (host, reason), refs in rest_of_gangs(state.jobs[job]).items():
                 if host == session.host:

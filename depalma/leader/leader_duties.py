@@ -53,6 +53,7 @@ class LeaderDuties:
         self._job_retention = JobRetention(context)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
+        self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
@@ -97,6 +98,7 @@ class LeaderDuties:
             if job is None or job.is_final:
                 self._context.rates.forget_job(job_id)
                 self._killed.discard(job_id)
+                self._killed_tasks.pop(job_id, None)
                 if job is not None:
                     self._job_retention.note_ended()
             elif job.cancelled and job.running:
@@ -107,6 +109,9 @@ class LeaderDuties:
                     self._kill_cancelled(job_id)
             elif job.gangs:
                 self._end_gangs(job)
+            elif job.cancelling and self._killed_tasks.get(job_id) is not job.cancelling:
+                self._killed_tasks[job_id] = job.cancelling
+                self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
         if changes.masters:
             self.sessions.tell_masters()

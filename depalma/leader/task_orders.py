@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
-from depalma.state.jobs import Attempt
+from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import gang_of
 
 log = logging.getLogger(__name__)
@@ -77,6 +77,16 @@ class TaskOrders:
         if new:
             session.killed.update(((ref, outcome), reason) for ref in new)
             session.send(Kill(self.next_order(), self._context.term, tuple(new), outcome, reason))
+
+    def kill_cancelled_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
+        """Tells the agents of these hosts to end the single tasks of a job that were cancelled."""
+        doomed: dict[tuple[str, str], list[AttemptRef]] = {}
+        for index, reason in job.cancelling.items():
+            attempt = job.running[index]
+            if attempt.host in sessions:
+                doomed.setdefault((attempt.host, reason), []).append((job.id, index, attempt.number))
+        for (host, reason), refs in doomed.items():
+            self.kill(sessions[host], refs, outcome="cancelled", reason=reason)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         # While arguments were awaited, an attempt may have been returned and its task given to another host.

@@ -18,6 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from depalma.client import lifetime
 from depalma.client.client import Client
 from depalma.client.cluster_methods import move_master
 from depalma.client.connections import FAILURES, HttpConnection
@@ -369,6 +370,8 @@ class LocalCluster:
         if self._stopped or self._detached:
             return self.leftovers
         self._stopped = True
+        if self._daemons:  # else it has not come as far as to have addresses
+            lifetime.cluster_stopped(self.masters)
         _running.discard(self)
         try:
             self._stop_in_order(timeout_s)

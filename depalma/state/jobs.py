@@ -72,7 +72,8 @@ class Job:
     """A job. Only commands change it, by its methods; `index` is a task's index, `position` counts from 0."""
 
     __slots__ = (
-        "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "chunks", "code_index", "counted",
+        "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "cancelling", "chunks",
+        "code_index", "counted",
         "cursor", "delayed", "done", "exit_code_seen", "finished_at", "first", "first_bad", "gangs", "held",
         "histories", "id", "masks", "open", "queue", "ready", "request", "requeued", "running", "spec", "started_at",
         "states", "submitted_at", "submitted_by", "suspension", "tally", "unmet",
@@ -92,6 +93,8 @@ class Job:
         self.cancelled = False  #: intent: tasks that still live are to be killed
         self.cancelled_by = ""
         self.cancel_reason = ""  #: when nobody did: what it waited for cannot come any more, or a deadline has passed
+        #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added
+        self.cancelling = NONE_CANCELLING
         #: first position and time of what was added together, if its tasks have start deadlines
         self.added: list[tuple[int, float]] = NOTHING_ADDED
         self.asleep = spec.start_at > submitted_at  #: its time has not come
@@ -161,6 +164,10 @@ class Job:
     def has(self, index: int) -> bool:
         """Returns whether there is a task of this index."""
         return 0 <= index - self.first < len(self.states)
+
+    def is_cancelled(self, index: int) -> bool:
+        """Returns whether a task on a host is to be killed, and never to run again."""
+        return self.cancelled or index in self.cancelling
 
     def counts(self) -> TaskCounts:
         """Returns how many tasks are where."""
@@ -415,6 +422,8 @@ class Job:
         """Records how the live attempt of a task ended for good."""
         self.states[index - self.first] = code
         del self.running[index]
+        if self.cancelling:
+            self.cancelling.pop(index, None)
         self.tally[code] += 1
         self._has_ended()
         done = self.done
@@ -535,6 +544,18 @@ class Job:
             del self.requeued[bisect_left(self.requeued, position)]
         self._cancel_one(position, at, reason)
 
+    def cancel_tasks(self, indices: list[int], at: float, reason: str) -> list[int]:
+        """Cancels tasks that have not ended; those on hosts are marked to be killed. Returns those that waited."""
+        if on_hosts := {index: reason for index in indices if index in self.running}:
+            self.cancelling = on_hosts | self.cancelling
+        waited = [index for index in indices if index not in self.running]
+        for index in waited:
+            self.delayed.pop(index - self.first, None)
+            self.cancel_task(index - self.first, at, reason)
+        queued = self.states.find(QUEUED, self.cursor)  # `assign` moves the cursor only from a queued task on
+        self.cursor = len(self.states) if queued < 0 else queued
+        return waited
+
     def _cancel_queued(self, at: float) -> int:
         """Cancels everything that waits; returns how many that were. Cost: some bytes a task."""
         count = self.queued
@@ -581,6 +602,7 @@ class Job:
 
 #: Of all jobs that have none; never changed.
 NO_GANGS: dict[int, GangRun] = {}
+NONE_CANCELLING: dict[int, str] = {}
 #: Stands for "no task has ended yet", so that a queued job has no columns; never appended to.
 NOTHING_DONE = Completions(0)
 #: The same for jobs whose tasks have no start deadlines.

@@ -37,6 +37,7 @@ from depalma.state.handlers import (
     schedules,
     steering,
     submissions,
+    task_cancellation,
     timers,
     webhooks,
 )
@@ -52,6 +53,7 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.AddTasks: submissions.add_tasks,
     commands.CloseJob: submissions.close_job,
     commands.CancelJobs: submissions.cancel_jobs,
+    commands.CancelTasks: task_cancellation.cancel_tasks,
     commands.ForgetJobs: submissions.forget_jobs,
     commands.AssignTasks: assigning.assign_tasks,
     commands.StartTasks: assigning.start_tasks,
@@ -122,6 +124,7 @@ _OF_TASKS: Final = frozenset(
         commands.StartTasks,
         commands.FinishTasks,
         commands.CancelJobs,
+        commands.CancelTasks,
         commands.CloseJob,
         commands.ForgetJobs,
         commands.SubmitGraph,

@@ -45,9 +45,11 @@ OUTCOMES: Final = {"succeeded": SUCCEEDED, "failed": FAILED, "cancelled": CANCEL
 
 _AGAIN = "FinishTasks: returned, moved, or failed with retries left; HostLost or HostUp of a new incarnation"
 _LOST = "HostLost, HostUp of a new incarnation or FinishTasks: moved, and the task may not run again"
-_CANCELLED = "FinishTasks: cancelled; or its host was lost, or a retry was due, in a cancelled job"
+_CANCELLED = "FinishTasks: cancelled; or its host was lost, or a retry was due, after it or its job was cancelled"
 _NO_RETRY = "FinishTasks, no retry left"
-_CANCELLED_WAITING = "CancelJobs; what it waited for ended otherwise than it asked for; PassTime: its start deadline"
+_CANCELLED_WAITING = (
+    "CancelJobs, CancelTasks; what it waited for ended otherwise than it asked for; PassTime: its start deadline"
+)
 _BACK_OFF = "FinishTasks: failed with retries left, and a back-off; or the rest of its gang has not ended"
 _GANG = "FinishTasks, HostLost or HostUp: another one of its gang goes back to the queue"
 _AGAIN_HELD = "as to queued, in a job that is held meanwhile"
@@ -68,7 +70,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("blocked", "cancelled"): _CANCELLED_WAITING,
     ("queued", "held"): "HoldJobs",
     ("queued", "assigned"): "AssignTasks",
-    ("queued", "cancelled"): "CancelJobs; PassTime: its start deadline",
+    ("queued", "cancelled"): "CancelJobs, CancelTasks; PassTime: its start deadline",
     ("assigned", "running"): "StartTasks",
     ("assigned", "queued"): _AGAIN,
     ("assigned", "succeeded"): "FinishTasks",

@@ -33,6 +33,7 @@ from depalma.state.commands.hosts import (
 from depalma.state.commands.jobs import (
     AddTasks,
     CancelJobs,
+    CancelTasks,
     CloseJob,
     ForgetJobs,
     HoldJobs,
@@ -89,6 +90,7 @@ __all__ = [
     "AssignOutcome",
     "AssignTasks",
     "CancelJobs",
+    "CancelTasks",
     "ChangeMasters",
     "CloseJob",
     "Command",
@@ -157,6 +159,7 @@ AnyCommand = (
     | RetryJobs
     | SetJobs
     | CancelJobs
+    | CancelTasks
     | ForgetJobs
     | PassTime
     | AssignTasks

@@ -112,6 +112,16 @@ class CancelJobs(Command, frozen=True, tag="job.cancel"):
     by: str = ""
 
 
+class CancelTasks(Command, frozen=True, tag="task.cancel"):
+    """The same for single tasks, each with its gang. Answers Applied(places in `tasks` of those that had ended): the
+    answer is kept for an hour, and these are few."""
+
+    request: str
+    tasks: tuple[tuple[int, int], ...]  #: job and index
+    at: float
+    by: str = ""
+
+
 class ForgetJobs(Command, frozen=True, tag="job.forget"):
     """Drops finished jobs that are older than the history setting. Never drops a live one."""
 

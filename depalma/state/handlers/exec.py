@@ -58,7 +58,7 @@ def exec_target(job: Job, index: int | None) -> AttemptRef | CommandRejected:
     attempt = job.running.get(index)
     if attempt is None:
         return CommandRejected("not_running", f"{name} is {job.state_of(index)}; it can be entered only while it runs")
-    if job.cancelled:
+    if job.is_cancelled(index):
         return CommandRejected("not_running", f"{name} is being cancelled; it can be entered only while it runs")
     if job.suspension is not None:
         return CommandRejected("not_running", f"{name} is suspended, and so would be what enters it; resume it first")

@@ -1,6 +1,6 @@
 """The end of attempts, as their agent reports it or with their host: the task has ended, or runs again. [pure]
 
-Failures, time-outs and lost hosts each have their own allowance of retries. In a cancelled job nothing runs again. A
+Failures, time-outs and lost hosts each have their own allowance of retries. What was cancelled never runs again. A
 gang (`queue/gangs.py`) runs again as a whole, as soon as its last member has left its host, or not at all.
 """
 
@@ -116,8 +116,9 @@ def lose_attempts(
         attempt = host.attempts.pop(ref)
         job = endings.touched.setdefault(ref[0], state.jobs[ref[0]])
         host.release(ref[0], attempt, job.request_of(attempt))
-        code = CANCELLED if job.cancelled else LOST
-        again = job.spec.restartable and not job.cancelled and _may_retry(job, ref[1], LOST, None)
+        cancelled = job.is_cancelled(ref[1])
+        code = CANCELLED if cancelled else LOST
+        again = job.spec.restartable and not cancelled and _may_retry(job, ref[1], LOST, None)
         report = Report(*ref, WORDS[code], error=reason, code_index=job.code_index)
         _end_attempt(state, job, attempt, report, _Decision(code, again, True, "lost"), at, endings)
     endings.publish(state, host, at, reason)
@@ -126,24 +127,24 @@ def lose_attempts(
 
 def _decide(job: Job, attempt: Attempt, report: Report) -> _Decision:
     """Returns what a report means."""
-    outcome = report.outcome
+    outcome, cancelled = report.outcome, job.is_cancelled(report.task)
     if outcome == "succeeded":
         return _Decision(SUCCEEDED, False, False, outcome)
     if outcome == "moved" and (report.started_at or attempt.started_at) is None:
         outcome = "returned"  # it had not started: that costs nobody anything
     if outcome == "returned":
-        return _Decision(CANCELLED, not job.cancelled, False, outcome)
+        return _Decision(CANCELLED, not cancelled, False, outcome)
     if outcome == "moved":
-        again = job.spec.restartable and not job.cancelled
-        return _Decision(CANCELLED if job.cancelled else LOST, again, False, outcome)
+        again = job.spec.restartable and not cancelled
+        return _Decision(CANCELLED if cancelled else LOST, again, False, outcome)
     # An outcome that this version does not know is a failure: the attempt is over in any case.
     code = OUTCOMES.get(outcome, FAILED)
     counts = code in (FAILED, TIMED_OUT)
     ended_with = 128 + report.signal if report.signal else report.exit_code  # as everywhere where a code is shown
     retry = counts and _may_retry(job, report.task, code, ended_with)
-    if retry and job.cancelled:
+    if retry and cancelled:
         code = CANCELLED
-    return _Decision(code, retry and not job.cancelled, counts, WORDS[code])
+    return _Decision(code, retry and not cancelled, counts, WORDS[code])
 
 
 def _may_retry(job: Job, index: int, code: int, exit_code: int | None) -> bool:

@@ -54,6 +54,8 @@ def explain(state: ClusterState, job: Job, index: int | None = None) -> list[str
         lines.append(f"stands still: its job is {suspended_reason(job)}")
     if job.cancelled:
         lines.append(_cancel_line(job))
+    elif index in job.cancelling:
+        lines.append(f"{job.cancelling[index]}: it is being stopped")
     return lines
 
 

@@ -50,6 +50,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     suspension: Suspension | None = None
     added: list[tuple[int, float]] = []
     submitted_by: str = ""
+    cancelling: list[tuple[int, str]] = []
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -130,6 +131,7 @@ def job_record(
         job.suspension,
         job.added,
         job.submitted_by,
+        list(job.cancelling.items()),
     )
 
 
@@ -150,6 +152,8 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.exit_code_seen, job.first_bad, job.chunks = record.exit_code_seen, record.first_bad, record.chunks
     job.unmet, job.masks, job.cancel_reason = record.unmet, bytearray(record.masks), record.cancel_reason
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
+    if record.cancelling:
+        job.cancelling = dict(record.cancelling)
     if record.gangs:
         job.gangs = dict(record.gangs)
     job.blocked, job.delayed = job.states.count(BLOCKED), dict(record.delayed)

@@ -104,7 +104,11 @@ def test_no_route_is_without_a_right_and_the_manual_has_them_all() -> None:
 
 
 #: What is sent to routes that find their jobs in the body or the query.
-NAMING = {"/v1/results": {"cursors": {"1": 0}, "follow": False}, "/v1/jobs/set": {"jobs": [1], "name": "x"}}
+NAMING = {
+    "/v1/results": {"cursors": {"1": 0}, "follow": False},
+    "/v1/jobs/set": {"jobs": [1], "name": "x"},
+    "/v1/tasks/cancel": {"tasks": ["1.0"]},
+}
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.
 SELECTING = {"GET /v1/exec/{visit}": Right.SUBMIT, "GET /v1/users": Right.VIEW, "POST /v1/jobs/bulk": Right.SUBMIT}
 

@@ -249,7 +249,8 @@ def test_mistyped_command_gets_a_suggestion(words: list[str], near: str) -> None
     ("words", "said"),
     [
         (["show", "x"], "'x' is not a job or a task"),
-        (["cancel", "42.7"], "42.7"),
+        (["hold", "42.7"], "42.7"),
+        (["cancel", "42.x"], "42.x"),
         (["wait", "5-4"], "5-4"),
         (["submit", "--array", "5", "--", "true"], "'5' is not an array"),
         (["submit", "--memory", "lots", "--", "true"], "'lots' is not a size"),

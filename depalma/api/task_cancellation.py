@@ -1,0 +1,60 @@
+"""/v1/tasks/cancel: cancel single tasks."""
+
+from __future__ import annotations
+
+import re
+
+from aiohttp import web
+from msgspec import Struct
+
+from depalma.api.context import Api, now
+from depalma.api.master_status import require_known
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.route import Mode, Right, Route
+from depalma.state.commands import CancelTasks
+
+#: Tasks of one request.
+MAX_TASKS = 10_000
+_TASK = re.compile(r"([1-9][0-9]{0,17})\.([0-9]{1,18})")
+
+
+class TasksToCancel(Struct, frozen=True, forbid_unknown_fields=True):
+    tasks: tuple[str, ...]  #: like "42.7"
+    by: str = ""
+
+
+class TasksCancelled(Struct, frozen=True):
+    cancelled: list[str]  #: the others had ended
+
+
+_CANCEL = BodyDecoder(TasksToCancel)
+
+
+async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
+    """Cancels all named tasks, or none if one of them is unknown."""
+    wanted: TasksToCancel = _CANCEL.decode(request, await api.body(request))
+    if not 1 <= len(wanted.tasks) <= MAX_TASKS:
+        raise bad_field("tasks", f"{len(wanted.tasks)} ids", f"1 to {MAX_TASKS} in one request")
+    if len(wanted.by) > 200:
+        raise bad_field("by", wanted.by, "up to 200 characters")
+    tasks = tuple(dict.fromkeys(map(_parsed, wanted.tasks)))
+    await require_known(api, CancelTasks)
+    applied = await api.execute(CancelTasks(idempotency_key(request), tasks, now(), wanted.by))
+    assert isinstance(applied.value, tuple | list)
+    over = set(applied.value)
+    cancelled = [f"{job}.{index}" for place, (job, index) in enumerate(tasks) if place not in over]
+    return api.reply(request, TasksCancelled(cancelled), version=applied.version)
+
+
+def _parsed(text: str) -> tuple[int, int]:
+    match = _TASK.fullmatch(text)
+    if not match:
+        raise bad_field("tasks", text, "JOB.INDEX, like 42.7")
+    return int(match[1]), int(match[2])
+
+
+ROUTES = (
+    Route("POST", "/v1/tasks/cancel", Right.STEER, cancel, Mode.WRITE, "Cancel single tasks", body=_CANCEL,
+          returns=TasksCancelled),
+)  # fmt: skip

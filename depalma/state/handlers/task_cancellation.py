@@ -1,0 +1,69 @@
+"""The command that cancels single tasks, while the rest of their jobs goes on. [pure]"""
+
+from __future__ import annotations
+
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import Applied, CancelTasks, CommandRejected
+from depalma.state.handlers.validation import bad_field
+from depalma.state.jobs import Job
+from depalma.state.queue.gangs import gang_of, members
+from depalma.state.task_states import FINAL_CODES
+
+
+def cancel_tasks(state: ClusterState, command: CancelTasks) -> Applied | CommandRejected:
+    """Cancels those that wait and marks those on hosts; all that are named, or none."""
+    if known := state.dedup.find("cancel_tasks", command.request):
+        return Applied(known.value, state.version)
+    if wrong := _bad_tasks(state, command):
+        return wrong
+    live: dict[int, list[int]] = {}
+    over = []
+    for place, (job_id, index) in enumerate(command.tasks):
+        if _is_live(state.jobs[job_id], index):
+            live.setdefault(job_id, []).append(index)
+        else:
+            over.append(place)
+    for job_id, indices in live.items():
+        _cancel(state, state.jobs[job_id], indices, command)
+    answer = tuple(over)
+    state.dedup.keep("cancel_tasks", command.request, answer, command.at)
+    return Applied(answer, state.version)
+
+
+def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTasks) -> None:
+    if job.cancelled or job.is_final:  # also by a task of this command that it waited for
+        return
+    reason = f"cancelled by {command.by}" if command.by else "cancelled"
+    if job.request.gang:
+        indices = _end_gangs(job, indices, reason)
+    waited = job.cancel_tasks([index for index in sorted(set(indices)) if _is_live(job, index)], command.at, reason)
+    if waited:
+        refs = tuple((job.id, index, 0) for index in waited)
+        state.events.add("task.cancelled", command.at, refs=refs, detail={"reason": reason})
+    if job.waits and not (job.queued or job.open):  # nothing is left that could wait
+        state.cancel(job, command.at, command.by)
+    state.settle(job, command.at)
+
+
+def _end_gangs(job: Job, indices: list[int], reason: str) -> list[int]:
+    """Returns all members of the tasks' gangs, which cannot run without them, and lets none of these run again."""
+    numbers = sorted({gang_of(job, index) for index in indices})
+    for number in numbers:
+        if (run := job.gangs.get(number)) is not None:
+            run.ending, run.again = run.ending or reason, False
+    return [job.first + position for number in numbers for position in members(job, number)]
+
+
+def _is_live(job: Job, index: int) -> bool:
+    return job.states[index - job.first] not in FINAL_CODES
+
+
+def _bad_tasks(state: ClusterState, command: CancelTasks) -> CommandRejected | None:
+    for job_id, index in command.tasks:
+        job = state.jobs.get(job_id)
+        if job is None:
+            return CommandRejected("unknown_job", f"there is no job {job_id}")
+        if not job.has(index):
+            has = f"{job.first} to {job.first + job.total - 1}" if job.total else "none"
+            return CommandRejected("unknown_task", f"job {job_id} has no task {index}; it has {has}")
+    return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")
