@@ -15,6 +15,7 @@ No cluster yet? `with LocalCluster() as cluster, cluster.client() as client:` st
     Executor, TaskFuture    `concurrent.futures` on the cluster
     JobHandle, TaskHandle   results, state and output
     JobOptions              what a job may ask for: cpus, memory, gpus, retries, timeout_s and more
+    progress                a progress bar for a job or futures, also in notebooks
     DepalmaError            the base of all errors; JobFailed has the remote exception as its cause
 """
 
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from depalma.client.graphs import GraphError
     from depalma.client.job import JobHandle as JobHandle
     from depalma.client.job import TaskHandle as TaskHandle
+    from depalma.client.progress import progress
     from depalma.client.specs import JobOptions
     from depalma.errors import (
         ConfigError,
@@ -70,6 +72,7 @@ _HOME = {
     "TaskFuture": "depalma.client.futures",
     "JobHandle": "depalma.client.job",
     "TaskHandle": "depalma.client.job",
+    "progress": "depalma.client.progress",
     "JobOptions": "depalma.client.specs",
     "Graph": "depalma.client.graphs",
     "AsyncGraph": "depalma.client.graphs",
@@ -112,6 +115,7 @@ __all__ = [
     "Rejected",
     "RemoteError",
     "TaskFuture",
+    "progress",
 ]
 
 

@@ -75,8 +75,12 @@ def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int, within:
 
 def _add(tar: tarfile.TarFile, name: str, path: Path, within: str) -> int:
     info = tarfile.TarInfo(name)
-    # Not blocking: a pipe that nobody writes must not hold up whoever packs.
-    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+    if os.name == "nt" and path.is_dir():  # which cannot be opened there
+        info.type, info.mode = tarfile.DIRTYPE, 0o755
+        tar.addfile(info)
+        return 0
+    # Not blocking: a pipe that nobody writes must not hold up whoever packs. Windows has only the last of these.
+    fd = os.open(path, os.O_RDONLY | sum(getattr(os, flag, 0) for flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY")))
     with os.fdopen(fd, "rb", closefd=True) if not stat.S_ISDIR(os.fstat(fd).st_mode) else _Folder(fd) as file:
         found = os.fstat(fd)
         if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):

@@ -17,7 +17,7 @@ import aiohttp
 from yarl import URL
 
 from depalma.accounting import JobUse
-from depalma.client import api_call, calls, exec, functions, lifetime, option_checks, specs
+from depalma.client import api_call, calls, display, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, AsyncCaller
 from depalma.client.client import Client
 from depalma.client.cluster_methods import ClusterMethods, CodeVersion, add_code, packed_code
@@ -217,6 +217,9 @@ class AsyncClient(
     def __repr__(self) -> str:
         return f"<AsyncClient {', '.join(self._sync.endpoints.urls)}>"
 
+    def _repr_html_(self) -> str:
+        return self._sync._repr_html_()
+
     # ------------------------------------------------------------ inside
 
     async def _run(self, call: ApiCall[T]) -> T:
@@ -358,6 +361,9 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
 
     def __repr__(self) -> str:
         return f"<AsyncJobHandle {self.id}>"
+
+    def _repr_html_(self) -> str:
+        return display.job_html(self.id, display.glance(self._client._sync._connections, calls.job_as_known(self.id)))
 
     # ------------------------------------------------------------ inside
 

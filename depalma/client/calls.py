@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from depalma.accounting import AccountingPage
 from depalma.client.api_call import ApiCall
+from depalma.client.display import Rows
 from depalma.client.specs import PreparedJob, login_name
 from depalma.client.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
 from depalma.client.uploads import Uploaded, upload_attachments
@@ -81,7 +82,7 @@ def typed(path: str, kind: type[T], params: Mapping[str, object] | None = None, 
 def listed(path: str, key: str, kind: type[T], params: Mapping[str, object] | None = None) -> ApiCall[list[T]]:
     """Returns the list that the answer to `GET path` has under `key`."""
     answer = yield from typed(path, dict[str, msgspec.Raw], params)
-    return msgspec.json.decode(answer[key], type=list[kind])  # type: ignore[valid-type]
+    return Rows(msgspec.json.decode(answer[key], type=list[kind]))  # type: ignore[valid-type]
 
 
 def _seconds(wait: object) -> float:
@@ -191,6 +192,11 @@ def job(job_id: int | str) -> ApiCall[JobView]:
     return (yield from typed(f"/v1/jobs/{segment(job_id)}", JobView))
 
 
+def job_as_known(job_id: int) -> ApiCall[JobView]:
+    """Returns one job as the master knows it that is asked, also while there is no leader."""
+    return (yield from typed(f"/v1/jobs/{job_id}", JobView, {"consistency": "stale"}))
+
+
 def jobs(params: Mapping[str, object]) -> ApiCall[list[JobView]]:
     """Returns jobs, newest first; `limit` of them at most, 100 unless it is said."""
 
@@ -198,7 +204,7 @@ def jobs(params: Mapping[str, object]) -> ApiCall[list[JobView]]:
         jobs: list[JobView]
         next: int | None = None
 
-    found: list[JobView] = []
+    found: list[JobView] = Rows()
     limit = int(str(params.get("limit") or 100))
     while True:
         size = min(PAGE, limit - len(found))
@@ -229,7 +235,7 @@ def tasks(job_id: int, state: str | None = None, limit: int | None = None) -> Ap
         tasks: list[TaskView]
         more: bool = False
 
-    found: list[TaskView] = []
+    found: list[TaskView] = Rows()
     after = -1
     while True:
         size = PAGE if limit is None else min(PAGE, limit - len(found))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar, Unpack, overload
 
 from depalma.accounting import JobUse
-from depalma.client import api_call, calls, contexts, exec, functions, lifetime, option_checks, specs
+from depalma.client import api_call, calls, contexts, display, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
@@ -316,8 +316,7 @@ class Client(
         return f"<Client {', '.join(self.endpoints.urls)}>"
 
     def _repr_html_(self) -> str:
-        rows = "".join(f"<tr><td>{m.id}</td><td>{m.url}</td><td>{m.role}</td></tr>" for m in self.masters())
-        return f"<table><tr><th>master</th><th>URL</th><th>role</th></tr>{rows}</table>"
+        return display.client_html(self.endpoints.urls, display.glance(self._connections, ClusterMethods.masters()))
 
     # ------------------------------------------------------------ inside
 

@@ -12,7 +12,7 @@ import time
 from urllib.parse import urlsplit
 
 from depalma.client.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
-from depalma.errors import ConfigError, DepalmaError
+from depalma.errors import ConfigError, DepalmaError, NoLeader
 from depalma.security.trust import Trust
 
 NEEDS_AUTHORITY = "https needs the certificate of the cluster's authority: give ca=… or --ca, or set DEPALMA_CA"
@@ -131,6 +131,12 @@ class ConnectionPool:
         """Returns the cluster's response. Errors: NoLeader after the deadline, Rejected."""
         return self.carry(self.exchange(request, deadline_s=self.deadline_s if deadline_s is None else deadline_s))
 
+    def call_once(self, request: Request, *, deadline_s: float) -> Response:
+        """The same, but gives up when each master was asked."""
+        answer = self._drive(self.exchange(request, deadline_s=deadline_s), again=False)
+        assert isinstance(answer, Response)
+        return answer
+
     def exchange(self, request: Request, *, deadline_s: float) -> Exchange:
         """Returns an exchange that starts now, for `carry`."""
         return Exchange(self.endpoints, request, now=time.monotonic(), deadline_s=deadline_s)
@@ -147,12 +153,14 @@ class ConnectionPool:
         assert isinstance(stream, HttpStream)
         return stream
 
-    def _drive(self, exchange: Exchange) -> Response | HttpStream:
+    def _drive(self, exchange: Exchange, *, again: bool = True) -> Response | HttpStream:
         while True:
             if self._closed:
                 raise DepalmaError("the client is closed")
             step = exchange.next(time.monotonic())
             if isinstance(step, Wait):
+                if not again:
+                    raise NoLeader
                 time.sleep(step.seconds)
                 continue
             try:

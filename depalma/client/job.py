@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
-from depalma.client import calls
+from depalma.client import calls, display
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.futures import R
 from depalma.client.job_methods import JobHandleMethods
@@ -199,12 +199,10 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         return f"<JobHandle {self.id}>"
 
     def _repr_html_(self) -> str:
-        from html import escape
-
-        view = self.view()
-        counts = view.tasks
-        done = counts.total - counts.queued - counts.running
-        return f"<b>Job {view.id}</b> {escape(view.name)} <i>{view.state}</i>: {done} of {counts.total} tasks"
+        final = self._view if self._view is not None and self._view.state in FINAL_STATES else None
+        return display.job_html(
+            self.id, final or display.glance(self._client._connections, calls.job_as_known(self.id))
+        )
 
 
 def _left(deadline: float | None) -> float | None:

@@ -80,7 +80,7 @@ def _at_end() -> None:
     interrupted = not interactive and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
     try:
         if not interrupted:
-            _wait(awaited, for_results=not _is_notebook())
+            _wait(awaited, for_results=not is_notebook())
     except KeyboardInterrupt:
         interrupted = True
     with contextlib.suppress(KeyboardInterrupt):
@@ -116,7 +116,8 @@ def _interrupt(client: Client) -> None:
         _say(f"jobs of client.submit go on ({left}); `depalmactl jobs` lists them")
 
 
-def _is_notebook() -> bool:
+def is_notebook() -> bool:
+    """Returns whether this process is the kernel of a notebook."""
     ipython = sys.modules.get("IPython")
     return ipython is not None and hasattr(ipython.get_ipython(), "kernel")
 

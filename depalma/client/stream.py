@@ -38,7 +38,7 @@ class ResultStream:
     def __init__(self, connections: ConnectionPool, *, patience_s: float) -> None:
         self.registry = ResultRegistry()
         self._connections = connections
-        self._patience_s = patience_s
+        self.patience_s = patience_s
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
         self._id = new_key()
@@ -148,7 +148,7 @@ class ResultStream:
                 failing_since = None
             except NoLeader as error:
                 failing_since = failing_since or began
-                if time.monotonic() - failing_since > self._patience_s:
+                if time.monotonic() - failing_since > self.patience_s:
                     self.registry.fail(error)
                     failing_since = None
             except DepalmaError as error:

@@ -7,11 +7,10 @@ import contextlib
 import os
 import signal
 import sys
-import termios
 import threading
-import tty
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -31,7 +30,7 @@ if TYPE_CHECKING:
 _STDIN, _STDOUT = 0, 1
 #: Blocks of input that may wait to be sent; reading pauses then.
 _AHEAD = 4
-_BROKEN_PIPE = 128 + signal.SIGPIPE
+_BROKEN_PIPE = 141  #: 128 + SIGPIPE, which Windows does not have
 
 
 class UserLeft(Exception):
@@ -75,7 +74,7 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
     its host or the leader was lost.
     """
     failures.passes_job_code = True
-    at_terminal = os.isatty(_STDIN)
+    at_terminal = os.isatty(_STDIN) and find_spec("termios") is not None  # Windows sends whole lines
     on_tty = at_terminal and not words if wants_tty is None else wants_tty
     name, task = target
     words = words[1:] if words[:1] == ("--",) else words
@@ -143,6 +142,9 @@ class _ExecTerminal:
         if not self._raw:
             yield
             return
+        import termios
+        import tty
+
         before = termios.tcgetattr(_STDIN)
         tty.setraw(_STDIN, termios.TCSADRAIN)  # keeps what was typed ahead
         try:
@@ -179,6 +181,9 @@ class _ExecTerminal:
                 self._interrupted = True
                 messages.put_nowait(Signal("INT"))
 
+        if not hasattr(signal, "SIGTTIN"):  # Windows, whose loops take no signal handlers
+            signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(interrupt))
+            return
         signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # in the background it runs on without input
         loop.add_signal_handler(signal.SIGINT, interrupt)
         for number in (signal.SIGTERM, signal.SIGHUP):

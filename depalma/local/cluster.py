@@ -8,6 +8,7 @@ import math
 import os
 import shutil
 import signal
+import sys
 import tempfile
 import time
 import warnings
@@ -81,6 +82,8 @@ class LocalCluster:
         settings: dict[str, Any] | None = None,
         start_s: float = START_S,
     ) -> None:
+        if sys.platform != "linux":
+            raise ConfigError("masters and agents need Linux; use a cluster elsewhere: `depalmactl context add`")
         _check_numbers(masters, agents, slots)
         self._temporary = directory is None
         self.directory = Path(directory or tempfile.mkdtemp(prefix="depalma-")).resolve()
@@ -265,8 +268,8 @@ class LocalCluster:
                     raise NoLeader(f"no master leads after {timeout_s:g} s")
                 time.sleep(0.02)
 
-    def kill(self, name: str, number: int = signal.SIGKILL, *, timeout_s: float = STOP_S) -> None:
-        """Sends a master or an agent a signal that ends it, and waits for its end. Errors: DepalmaError."""
+    def kill(self, name: str, number: int = 9, *, timeout_s: float = STOP_S) -> None:
+        """Sends a master or an agent a signal that ends it (SIGKILL), and waits for its end. Errors: DepalmaError."""
         daemon = self._daemon(name)
         daemon.signal(number)
         if number != signal.SIGKILL:

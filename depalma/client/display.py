@@ -1,0 +1,110 @@
+"""How clients, jobs and lists look in a notebook. Showing something never raises, and never waits for a leader."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from depalma.client import api_call
+from depalma.client.api_call import ApiCall
+from depalma.client.background import start_thread
+from depalma.errors import DepalmaError, NoLeader
+from depalma.model import HostView, JobView, MasterView, TaskCounts, TaskView
+
+if TYPE_CHECKING:
+    from depalma.client.connections import ConnectionPool
+
+T = TypeVar("T")
+#: Longest wait for what is shown. A master waits half a second for one that is frozen, before it lists them.
+GLANCE_S = 0.8
+MAX_ROWS = 50
+_COLUMNS: dict[type, tuple[str, ...]] = {
+    JobView: ("id", "name", "user", "state", "tasks", "reason"),
+    TaskView: ("id", "state", "host", "attempt", "exit_code", "error"),
+    HostView: ("name", "state", "slots", "running", "gpus", "python", "reason"),
+    MasterView: ("id", "url", "role"),
+}
+
+
+class Rows(list[T]):
+    """A list that notebooks show as a table."""
+
+    def _repr_html_(self) -> str | None:
+        columns = _COLUMNS.get(type(self[0])) if self else None
+        if columns is None:
+            return None
+        rows = "".join(_row("td", (getattr(view, name) for name in columns)) for view in self[:MAX_ROWS])
+        more = f"<p>and {len(self) - MAX_ROWS:,} more</p>" if len(self) > MAX_ROWS else ""
+        return f"<table>{_row('th', columns)}{rows}</table>{more}"
+
+
+def glance(connections: ConnectionPool, call: ApiCall[T]) -> T | DepalmaError:
+    """Returns what the first master says that answers, or why none does, within GLANCE_S."""
+    seen: list[T | DepalmaError] = [NoLeader("no master answers")]
+
+    def ask() -> None:
+        try:
+            with contextlib.suppress(NoLeader):
+                seen.append(api_call.run(call, partial(connections.call_once, deadline_s=GLANCE_S)))
+        except DepalmaError as error:
+            seen.append(error)
+
+    if thread := start_thread(ask, "depalma-glance"):  # looking up a name has no timeout
+        thread.join(GLANCE_S)
+    return seen[-1]
+
+
+def client_html(urls: Sequence[str], masters: list[MasterView] | DepalmaError) -> str:
+    """Returns a client's masters."""
+    if isinstance(masters, DepalmaError):
+        return f"<b>Depalma</b> {escaped(', '.join(urls))}: <i>{escaped(masters)}</i>"
+    note = "" if any(master.role == "leader" for master in masters) else " <i>no leader</i>"
+    return f"<b>Depalma</b>{note}{Rows(masters)._repr_html_() or ''}"
+
+
+def job_html(job: int, view: JobView | DepalmaError) -> str:
+    """Returns a job with its progress."""
+    if isinstance(view, DepalmaError):
+        return f"<b>Job {job}</b> <i>{escaped(view)}</i>"
+    return bar_html(f"Job {job} {view.name}", view.tasks, job_note(view))
+
+
+def job_note(view: JobView) -> str:
+    """Returns the state of a job, and why."""
+    return f"{view.state}: {view.reason}" if view.reason else view.state
+
+
+def bar_html(title: str, counts: TaskCounts, note: str) -> str:
+    """Returns a progress bar."""
+    bar = f'<progress value="{ended(counts)}" max="{max(1, counts.total)}"></progress>'
+    return f"<b>{escaped(title)}</b> {bar} {counts_text(counts)} <i>{escaped(note)}</i>"
+
+
+def ended(counts: TaskCounts) -> int:
+    """Returns how many tasks are over."""
+    return counts.total - counts.queued - counts.running
+
+
+def counts_text(counts: TaskCounts) -> str:
+    """Returns a text like `7 of 10 tasks, 1 failed`."""
+    bad = (f", {count:,} {word}" for word in ("failed", "lost", "cancelled") if (count := getattr(counts, word)))
+    return f"{ended(counts):,} of {counts.total:,} tasks{''.join(bad)}"
+
+
+def escaped(value: object) -> str:
+    """Returns any value as HTML text."""
+    from html import escape
+
+    return escape(str(value))
+
+
+def _row(tag: str, values: Iterable[Any]) -> str:
+    return f"<tr>{''.join(f'<{tag}>{escaped(_cell(value))}</{tag}>' for value in values)}</tr>"
+
+
+def _cell(value: object) -> str:
+    if isinstance(value, TaskCounts):
+        return counts_text(value)
+    return "" if value is None else str(value).strip().rpartition("\n")[2][:200]

@@ -1,0 +1,135 @@
+"""A progress bar for a job or for futures: in a notebook, at a terminal, or as lines in a log."""
+
+from __future__ import annotations
+
+import queue
+import shutil
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
+from typing import Any
+
+from depalma.client import calls, display, lifetime
+from depalma.client.job import JobHandle
+from depalma.errors import DepalmaError, NoLeader
+from depalma.model import FINAL_STATES, TaskCounts
+
+PERIOD_S = 0.2
+#: Between two lines, where none can be written over.
+LOG_PERIOD_S = 10.0
+_BAR_WIDTH = 20
+
+_Step = tuple[TaskCounts, str, bool]  #: counts, a note, and whether it is the last
+
+
+def progress(work: JobHandle | Future[Any] | Iterable[Future[Any]], timeout: float | None = None) -> None:
+    """Shows a progress bar until a job, or all of the futures, have ended; failed tasks are counted, not raised.
+
+    Interrupting it leaves the work alone. Errors: TimeoutError; NoLeader after the client's `patience_s`.
+    """
+    if isinstance(work, JobHandle):
+        title, steps = f"Job {work.id}", _steps_of_job(work)
+    else:
+        title, steps = "Calls", _steps_of_futures(_futures(work))
+    bar = _NotebookBar() if lifetime.is_notebook() else _TextBar()
+    began = time.monotonic()
+    try:
+        for counts, note, last in steps:
+            elapsed_s = time.monotonic() - began
+            bar.draw(title, counts, f"({elapsed_s:.0f} s) {note}".strip(), last)
+            if last:
+                return
+            if timeout is not None and elapsed_s >= timeout:
+                raise TimeoutError(f"{display.counts_text(counts)} after {timeout:g} s")
+    finally:
+        bar.close()
+
+
+def _futures(work: object) -> set[Future[Any]]:
+    futures = set()
+    for future in work if isinstance(work, Iterable) else [work]:
+        if not isinstance(future, Future):
+            raise TypeError(f"progress: {type(future).__name__} given; allowed: a job of Client, or futures of submit")
+        futures.add(future)
+    return futures
+
+
+def _steps_of_job(job: JobHandle) -> Iterator[_Step]:
+    counts, heard_at = _counts(job._count or 0), time.monotonic()
+    yield counts, "", False
+    while True:
+        view = display.glance(job._client._connections, calls.job_as_known(job.id))
+        if not isinstance(view, DepalmaError):
+            counts, heard_at = view.tasks, time.monotonic()
+            yield counts, display.job_note(view), view.state in FINAL_STATES
+        elif not isinstance(view, NoLeader):
+            job.view()  # raises, unless it was a master that lags behind
+        elif time.monotonic() - heard_at > job._client._stream.patience_s:
+            raise view
+        else:
+            yield counts, str(view), False
+        time.sleep(PERIOD_S)
+
+
+def _steps_of_futures(futures: set[Future[Any]]) -> Iterator[_Step]:
+    done: queue.SimpleQueue[Future[Any]] = queue.SimpleQueue()
+    for future in futures:
+        future.add_done_callback(done.put)
+    tally = {"succeeded": 0, "failed": 0, "cancelled": 0}
+    while True:
+        while not done.empty():
+            future = done.get()
+            tally["cancelled" if future.cancelled() else "succeeded" if future.exception() is None else "failed"] += 1
+        counts = _counts(len(futures), **tally)
+        yield counts, "", not counts.queued
+        time.sleep(PERIOD_S)
+
+
+def _counts(total: int, succeeded: int = 0, failed: int = 0, cancelled: int = 0) -> TaskCounts:
+    return TaskCounts(total, total - succeeded - failed - cancelled, 0, succeeded, failed, cancelled, 0)
+
+
+def _line(title: str, counts: TaskCounts, note: str) -> str:
+    filled = _BAR_WIDTH * display.ended(counts) // max(1, counts.total)
+    line = f"{title} [{'#' * filled:.<{_BAR_WIDTH}}] {display.counts_text(counts)} {note}"
+    return "".join(character if character.isprintable() else " " for character in line)
+
+
+class _NotebookBar:
+    """An output of the cell that is updated; it needs no widgets."""
+
+    def __init__(self) -> None:
+        self._output: Any = None
+
+    def draw(self, title: str, counts: TaskCounts, note: str, last: bool) -> None:
+        data = {"text/html": display.bar_html(title, counts, note), "text/plain": _line(title, counts, note)}
+        if self._output is None:
+            self._output = sys.modules["IPython.display"].display(data, raw=True, display_id=True)
+        else:
+            self._output.update(data, raw=True)
+
+    def close(self) -> None:
+        """The last state stays in the notebook."""
+
+
+class _TextBar:
+    """A line on stderr."""
+
+    def __init__(self) -> None:
+        self._at_terminal = sys.stderr.isatty()
+        self._next_at = 0.0
+
+    def draw(self, title: str, counts: TaskCounts, note: str, last: bool) -> None:
+        line = _line(title, counts, note)
+        if self._at_terminal:
+            width = shutil.get_terminal_size().columns - 1
+            sys.stderr.write(f"\r{line[:width]:{width}}")
+        elif last or time.monotonic() >= self._next_at:
+            self._next_at = time.monotonic() + LOG_PERIOD_S
+            sys.stderr.write(f"{line}\n")
+        sys.stderr.flush()
+
+    def close(self) -> None:
+        if self._at_terminal:
+            sys.stderr.write("\n")
