@@ -1,7 +1,7 @@
 """The open clients of this process, and what becomes of them when it forks or ends.
 
 A program that ends waits for its futures, as with the standard executors. Like them it does so before the atexit
-handlers run, which remove folders and stop local clusters; and once more among these, for what they have submitted.
+handlers run, which remove folders and stop local clusters; and once more after these, for what they have submitted.
 """
 
 from __future__ import annotations
@@ -138,7 +138,20 @@ def _after_fork() -> None:
         client._after_fork()
 
 
-atexit.register(_at_end)
+class _AfterAllHandlers:
+    """An atexit handler that is registered by another one is not called. But all are dropped after the last."""
+
+    process = os.getpid()
+
+    def __call__(self) -> None:
+        _at_end()
+
+    def __del__(self) -> None:
+        if os.getpid() == self.process:  # multiprocessing drops them when a child begins
+            _at_end()
+
+
+atexit.register(_AfterAllHandlers())
 try:
     # What concurrent.futures uses. Children of multiprocessing run these, and no atexit handlers.
     threading._register_atexit(_at_end)  # type: ignore[attr-defined]

@@ -20,6 +20,7 @@ from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
 from depalma.client.transport import FORGOTTEN
 from depalma.errors import Rejected
+from depalma.model import INLINE_LIMIT_BYTES
 
 log = logging.getLogger("depalma")
 
@@ -29,6 +30,8 @@ BURST_GAP_S = 0.05
 #: One batch is on its way and one is filled; then `submit` waits.
 BATCH_CALLS = 250
 BATCH_BYTES = 512 * 1024
+#: What a call counts at least of which the master makes a blob: it syncs one after the other before it answers.
+_BLOB_BYTES = BATCH_BYTES // 16
 
 _Call = tuple[PreparedJob, LoneFuture]
 
@@ -104,7 +107,7 @@ class SingleCalls:
                 batch = self._newest = _Batch()
             call[1]._answered = batch.answered
             batch.calls.append(call)
-            batch.size_bytes += size_bytes
+            batch.size_bytes += size_bytes if size_bytes < INLINE_LIMIT_BYTES else max(size_bytes, _BLOB_BYTES)
             self.pending.add(call[1])
             if len(batch.calls) == 1:
                 self._sender.submit(partial(self._send, batch))

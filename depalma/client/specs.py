@@ -88,7 +88,11 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, An
     """
     unknown = sorted(map(str, set(options) - _OPTIONS))
     if unknown:
-        raise TypeError(f"unknown option {unknown[0]!r}; allowed: {', '.join(sorted({*_OPTIONS, *also}))}")
+        from difflib import get_close_matches
+
+        allowed = sorted({*_OPTIONS, *also})
+        meant = "".join(f"; did you mean {name!r}?" for name in get_close_matches(unknown[0], allowed, 1, 0.7))
+        raise TypeError(f"unknown option {unknown[0]!r}; allowed: {', '.join(allowed)}{meant}")
     values = {name: value for name, value in options.items() if value is not None}
     for name, field in _SIZES.items():
         if name in values:

@@ -5,6 +5,7 @@ Tests use a simulated disk, which loses what was not synced.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import threading
 import time
@@ -130,8 +131,6 @@ class FileDisk:
     def open(self) -> None:
         """Make the directory (mode 0700) if need be and lock it. Raises DirectoryInUse, OSError."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        import fcntl  # here, since `snapshot save` reads snapshots on Windows too
-
         lock = os.open(self._directory / _LOCK_FILE, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
         give_up_at = time.monotonic() + _LOCK_WAIT_S
         while True:

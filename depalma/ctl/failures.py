@@ -98,6 +98,8 @@ def _message(error: Exception) -> str:
         return f"{near!r}: not UTF-8; allowed: text in UTF-8"
     if isinstance(error, OSError):
         return f"{error.filename}: {error.strerror}" if error.filename else str(error)
+    if isinstance(error, ModuleNotFoundError) and error.name in ("fcntl", "grp", "pwd", "resource", "termios"):
+        return "this command works with the files of masters or agents, and needs Linux: run it on one of them"
     return f"internal error: {type(error).__name__}: {error} (DEPALMA_DEBUG=1 shows where)"
 
 

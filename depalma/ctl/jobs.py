@@ -1,4 +1,4 @@
-"""`jobs`, `show`, `explain`, `cancel`."""
+"""`jobs`, `show`, `explain`."""
 
 from __future__ import annotations
 

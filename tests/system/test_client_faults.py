@@ -104,6 +104,8 @@ def test_each_submission_through_a_dying_leader_makes_one_job(fresh_cluster: Fre
         futures = []
         while time.monotonic() - began < 1.5:
             futures.append(client.submit(pow, len(futures), 2))
+            if len(futures) % 10 == 0:
+                client.flush()  # or there would be many thousands
         killer.join()
         assert [future.result(60) for future in futures] == [n * n for n in range(len(futures))]
         ids = [future.job_id for future in futures]

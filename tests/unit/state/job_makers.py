@@ -27,6 +27,8 @@ class JobMakers:
 
     def cancel(self) -> c.AnyCommand:
         jobs = tuple(self.job_id() for _ in range(self.rng.randint(0, 2)))
+        if len(jobs) == 2:
+            return c.CancelTasks(self.request(), tuple(zip(jobs, (0, 1), strict=True)), self.bench.now, "ann")
         return c.CancelJobs(self.request(), jobs, self.bench.now, "ann")
 
     def forget(self) -> c.AnyCommand:
