@@ -376,7 +376,8 @@ def day(lab: Lab) -> None:
         before = heap_mb(page)
         ticks = page.evaluate(REPLAY, [lab.scaled(lab.options.day_s), TICKS_A_DAY])
         grown = heap_mb(page) - before
-    say("day_growth", grown * TICKS_A_DAY / ticks, "MB", goal=10, ticks=ticks, measured_mb=round(grown, 3))
+    # In a short run the compiler's own memory is most of the growth, and is scaled up with it.
+    say("day_growth_at_most", grown * TICKS_A_DAY / ticks, "MB", goal=10, ticks=ticks, measured_mb=round(grown, 3))
 
 
 def failover(lab: Lab) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
@@ -22,6 +23,8 @@ from depalma.slices import in_slices
 from depalma.state.cluster_state import ClusterState
 
 T = TypeVar("T")
+log = logging.getLogger(__name__)
+
 ROWS_PATH = "/internal/history"
 LOOK_S = 0.2
 WRITE_S = 2.0
@@ -99,13 +102,21 @@ class ClusterHistory:
     async def read(self, work: Callable[[HistoryDatabase], T]) -> T:
         """Runs a query in a thread, on all that has happened until now. Errors: ArchivePaused."""
         await self.look()
-        await self._write()
+        await asyncio.shield(self._write())  # a reader that gives up must not take the rows with it
         return await self._file.read(work)
 
     async def run(self) -> None:
         """Records, fetches and deletes, until cancelled."""
         self._snapshot = self._replica.newest_snapshot
         self._mark("master.started", "started")
+        while True:
+            try:
+                await self._record()
+            except Exception:  # all masters record the same: one value that cannot be stored would stop them all
+                log.exception("the history of the cluster has a gap; nothing else is affected")
+                await asyncio.sleep(_FETCH_AGAIN_S)
+
+    async def _record(self) -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_writing())
             group.create_task(self._keep_fetching())

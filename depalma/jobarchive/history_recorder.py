@@ -115,10 +115,17 @@ class HistoryRecorder:
         """Records the seconds that have passed, if the state is `current`."""
         for second in range(max(self._second, int(now) - _STALL_S), int(now)):
             if current:
-                levels = self.running, self.queued, sum(self._slots.values()), len(self._slots)
+                ahead = min(self.running, self._sent_ahead())
+                levels = self.running - ahead, self.queued + ahead, sum(self._slots.values()), len(self._slots)
                 self.rows.samples.append((1, second, 1, *levels, self._finished, self._failed))
             self._finished = self._failed = 0
         self._second = int(now)
+
+    def _sent_ahead(self) -> int:
+        """Returns about how many tasks wait on their hosts for a slot."""
+        hosts, slots = self.state.hosts.values() if self.running else (), self._slots
+        full = (host for host in hosts if host.used > slots.get(host.name, host.used))
+        return sum(int(len(host.attempts) * (host.used - host.slots) / host.used) for host in full)
 
 
 def _mark(record: EventRecord) -> tuple[float, str, str, str]:

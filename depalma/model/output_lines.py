@@ -45,7 +45,9 @@ def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[lis
     hits: list[tuple[int, str]] = []
     if not _may_have(data, text):
         return hits, offset + following
-    folded, text = (data, text) if case else (data.lower(), text.lower())
+    folded, text = data, text if case else text.lower()
+    if not case and any(capital in data for capital in set(text.upper()).difference(text)):
+        folded = data.lower()
     place = folded.find(text, 0, end)
     while place >= 0:
         begin, stop = data.rfind(b"\n", 0, place) + 1, data.find(b"\n", place)

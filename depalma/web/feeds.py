@@ -39,6 +39,8 @@ _OWN_PACE_S = {
     "/v1/history/marks": 1.0,
     "/v1/history/masters": 1.0,
     "/v1/history/moment": 10.0,
+    "/v1/jobs/{job}/timeline": 1.0,
+    "/v1/jobs/{job}/usage": 1.0,
     "/v1/load": 5.0,
     "/v1/masters": 1.0,
     "/v1/overview": 1.0,

@@ -9,7 +9,7 @@ from typing import Any
 
 TICK_S = 0.25
 #: The part of one processor that watched views may take.
-BUDGET = 0.025
+BUDGET = 0.02
 MAX_PAUSE_S = 10.0
 
 

@@ -53,6 +53,8 @@ class Relay:
                 await self._connect()
             except* (aiohttp.ClientError, OSError) as errors:  # also a leader of a release without the page
                 log.debug("relaying views: %r", errors.exceptions)
+            if (task := asyncio.current_task()) and task.cancelling():
+                return  # an error at the same moment took the place of the cancellation
             self._changed = None
             self._on_live(False)
             await asyncio.sleep(pause_s)

@@ -9,8 +9,10 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
+from functools import cached_property
 from itertools import accumulate, pairwise
-from math import ceil, floor, isfinite, log2
+from math import ceil, floor, fsum, inf, isfinite, log2
+from operator import sub
 
 from depalma.model.cluster_views import PastTask
 from depalma.model.job_views import JobUsage, Measured, Timeline
@@ -18,42 +20,71 @@ from depalma.state.completions import Columns
 from depalma.state.jobs import Job
 from depalma.state.task_states import CANCELLED, FAILURES, SUCCEEDED
 
-#: Rows of one slice: a millisecond or two.
-ROWS = 4_000
+#: Rows of one slice: less than a millisecond.
+ROWS = 1_000
 _SMALL_RUN = 500
+_NO_SPAN = (inf, -inf)
 _LEAST_STEP_S = 2.0**-10
 
 
+class _Run:
+    """Some moments, as seconds after an origin. Most runs lie within one bin, and are never sorted."""
+
+    def __init__(self, moments: array[float], origin: float) -> None:
+        self.moments = moments
+        self._origin = origin
+        self.first, self.last = min(moments) - origin, max(moments) - origin
+        self.total = fsum(moments) - len(moments) * origin
+
+    @cached_property
+    def in_order(self) -> tuple[array[float], array[float]]:
+        """The moments, and the sums of those before each."""
+        origin = self._origin
+        ordered = sorted([at - origin for at in self.moments])
+        return array("d", ordered), array("d", list(accumulate(ordered, initial=0.0)))
+
+
 class Times:
-    """Many moments, as seconds after an origin, in sorted runs with their running sums."""
+    """Many moments, for counting them in bins whose edges are seconds after an origin."""
 
     def __init__(self, origin: float) -> None:
         self._origin = origin
-        self._runs: list[tuple[array[float], array[float]]] = []
+        self._runs: list[_Run] = []
 
-    def add(self, moments: Iterable[float]) -> None:
-        """Adds moments, in seconds since the epoch."""
-        origin = self._origin
-        run = [at - origin for at in moments]
-        if not run:
-            return
-        if self._runs and len(self._runs[-1][0]) < _SMALL_RUN:
-            run += self._runs.pop()[0]
-        run.sort()
-        self._runs.append((array("d", run), array("d", list(accumulate(run, initial=0.0)))))
+    def add(self, moments: Iterable[float]) -> tuple[float, float]:
+        """Adds moments, in seconds since the epoch; returns the first and the last of them."""
+        if not (column := array("d", moments)):
+            return _NO_SPAN
+        run = new = _Run(column, self._origin)
+        if self._runs and len(self._runs[-1].moments) < _SMALL_RUN:
+            run = _Run(column + self._runs.pop().moments, self._origin)
+        self._runs.append(run)
+        return self._origin + new.first, self._origin + new.last
 
-    def binned(self, edges: Sequence[float]) -> tuple[list[int], list[float]]:
+    def copy(self, *others: Times) -> Times:
+        """Returns the moments so far, with those of others that have the same origin."""
+        made = Times(self._origin)
+        made._runs = [run for times in (self, *others) for run in times._runs]
+        return made
+
+    def binned(self, edges: Sequence[float]) -> Generator[None, None, tuple[list[int], list[float]]]:
         """Returns for each bin between rising edges: the moments in it, and the mean number of those passed."""
         if not self._runs:
             return [0] * (len(edges) - 1), [0.0] * (len(edges) - 1)
         counts, sums = [0] * len(edges), [0.0] * len(edges)  # of what is before each edge, and not before the last
-        for run, totals in self._runs:
-            done = 0
-            for edge in range(bisect_right(edges, run[0]), min(len(edges), bisect_right(edges, run[-1]) + 1)):
-                place = bisect_left(run, edges[edge], done)
-                counts[edge] += place - done
-                sums[edge] += totals[place] - totals[done]
-                done = place
+        for run in self._runs:
+            low, high = bisect_right(edges, run.first), bisect_right(edges, run.last)
+            if low == high < len(edges):
+                counts[low] += len(run.moments)
+                sums[low] += run.total
+            elif low < high:
+                (ordered, totals), done = run.in_order, 0
+                for edge in range(low, min(len(edges), high + 1)):
+                    place = bisect_left(ordered, edges[edge], done)
+                    counts[edge] += place - done
+                    sums[edge] += totals[place] - totals[done]
+                    done = place
+                yield
         bins = zip(accumulate(counts), counts[1:], sums[1:], pairwise(edges), strict=False)
         return counts[1:], [before + (n * end - total) / (end - begin) for before, n, total, (begin, end) in bins]
 
@@ -107,27 +138,31 @@ class JobFigures:
     def _read(self, first: int, rows: Columns) -> None:
         if not rows.tasks:
             return
-        started, finished = list(rows.started), list(rows.finished)
-        self._run_s.add(rows.tasks, [end - begin for begin, end in zip(started, finished, strict=True)])
+        job, started, finished = self.job, rows.started, rows.finished
+        self._run_s.add(rows.tasks, list(map(sub, finished, started)))
         self._cpu_s.add(rows.tasks, rows.cpu_s)
         self._memory.add(rows.tasks, rows.peak_memory_bytes)
-        states, lowest, last = self.job.states, self.job.first, max(finished)
-        others = [row for row, index in enumerate(rows.tasks) if states[index - lowest] != SUCCEEDED]
+        states, lowest, others = job.states, job.first, []
+        if job.tally[SUCCEEDED] < job.done.ended - job.done.bulk_count:
+            others = [row for row, index in enumerate(rows.tasks) if states[index - lowest] != SUCCEEDED]
         failed = [row for row in others if states[rows.tasks[row] - lowest] in FAILURES]
         cancelled = {row for row in others if states[rows.tasks[row] - lowest] == CANCELLED}
         never = {row for row in cancelled if not isfinite(started[row])}
         if not isfinite(sum(started)):
             started = [at if isfinite(at) else finished[row] for row, at in enumerate(started) if row not in never]
-        self.failed_tasks.extend(rows.tasks[row] for row in failed)
-        self._failed.add(finished[row] for row in failed)
-        self._cancelled.add(finished[row] for row in cancelled - never)
-        self._never_started.add(finished[row] for row in never)
+        succeeded = array("d", finished)
         for row in reversed(others):
-            del finished[row]
-        self._succeeded.add(finished)
-        self._started.add(started)
-        begin, end = self._spans.get(first, (last, last))
-        self._spans[first] = min(begin, min(started, default=last)), max(end, last)
+            del succeeded[row]
+        self.failed_tasks.extend(rows.tasks[row] for row in failed)
+        self._never_started.add(finished[row] for row in never)
+        spans = [
+            self._spans.get(first, _NO_SPAN),
+            self._started.add(started),
+            self._succeeded.add(succeeded),
+            self._failed.add(finished[row] for row in failed),
+            self._cancelled.add(finished[row] for row in cancelled - never),
+        ]
+        self._spans[first] = min(begin for begin, _ in spans), max(end for _, end in spans)
 
     def usage(self) -> JobUsage:
         """Returns what the final attempts have used."""
@@ -155,13 +190,14 @@ class JobFigures:
         dropped.add([job.done.bulk_time] if job.done.bulk_count else [])
         end = max([job.finished_at or now, *(last for _, last in self._spans.values())]) + _LEAST_STEP_S
         step_s, edges = _edges(max(0.0, since - origin), min(until, end) - origin, bins)
-        started, left_queue = _sum(edges, self._started, begun)
-        succeeded, well = self._succeeded.binned(edges)
-        failed, badly = self._failed.binned(edges)
-        back, stopped, never, bulk = (
-            times.binned(edges)[1] for times in (returned, self._cancelled, self._never_started, dropped)
-        )
-        total, together, each_bin = job.total, job.done.bulk_count, range(len(started))
+        total, together, each_bin = job.total, job.done.bulk_count, range(len(edges) - 1)
+        # Copies, all of this moment: another request may read further tasks while these are counted.
+        kinds = (self._started, self._succeeded, self._failed, self._cancelled, self._never_started)
+        binned = []
+        for times in [kinds[0].copy(begun), *(each.copy() for each in kinds[1:]), returned, retried, dropped]:
+            binned.append((yield from times.binned(edges)))
+        started, succeeded, failed, _, _, _, failed_before, _ = (counts for counts, _ in binned)
+        left_queue, well, badly, stopped, never, back, _, bulk = (means for _, means in binned)
         return Timeline(
             submitted_at=origin,
             started_at=job.started_at,
@@ -172,7 +208,7 @@ class JobFigures:
             running=[_mean(left_queue[n] - back[n] - well[n] - badly[n] - stopped[n]) for n in each_bin],
             started=started,
             succeeded=succeeded,
-            failed=[final + more for final, more in zip(failed, retried.binned(edges)[0], strict=True)],
+            failed=[final + more for final, more in zip(failed, failed_before, strict=True)],
         )
 
 
@@ -182,14 +218,6 @@ def _edges(since: float, until: float, bins: int) -> tuple[float, list[float]]:
         return _LEAST_STEP_S, [since]
     step_s = 2.0 ** ceil(log2(max(_LEAST_STEP_S, (until - since) / (bins - 1))))
     return step_s, [*(n * step_s for n in range(floor(since / step_s), ceil(until / step_s))), until]
-
-
-def _sum(edges: Sequence[float], one: Times, other: Times) -> tuple[list[int], list[float]]:
-    (counts, means), (more_counts, more_means) = one.binned(edges), other.binned(edges)
-    return (
-        [a + b for a, b in zip(counts, more_counts, strict=True)],
-        [a + b for a, b in zip(means, more_means, strict=True)],
-    )
 
 
 def _mean(value: float) -> float:
