@@ -30,6 +30,7 @@ from depalma.offline.restore import restore
 from depalma.offline.secrets_removal import remove_secrets
 from depalma.security.tokens import task_token, token_hash
 from depalma.state import commands as c
+from tests.unit.api.test_api_exec import connected
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -276,6 +277,22 @@ async def test_a_stream_that_waits_for_the_next_job_gets_nothing_of_another_pers
             lab.bench.assign(job, 0)
             lab.bench.finish(job, 0, result=Payload(inline=result.encode()))
         assert WORDS.encode() not in await stream.content.readuntil(b"his own")
+
+
+@pytest.mark.parametrize("settings", [Settings(others="list")])
+async def test_searches_and_the_keys_of_shells_reach_only_what_is_ones_own(lab: Lab) -> None:
+    found = [(await lab(who, f"GET /v1/search/jobs?q={WORDS}"))["total"] for who in ("vic", "bob", "ann")]
+    assert found == [0, 0, 1]
+    done = await lab("bob", "POST /v1/jobs/bulk", {"action": "cancel", "search": {}, "newest": 1})
+    assert (done["changed"], done["not_allowed"]) == (0, 1)
+    lab.bench.assign(1, 0)
+    async with connected(lab.bench):
+        key = (await lab("ann", "POST /v1/jobs/1/exec", {"argv": ["env"]}))["visit"]
+        for who, path in (("bob", key), ("shared", f"ann%01{key}")):
+            with pytest.raises(aiohttp.WSServerHandshakeError, match="404"):
+                await lab.bench.http.ws_connect(f"{lab.bench.url}/v1/exec/{path}", headers=lab.headers(who))
+        async with lab.bench.http.ws_connect(f"{lab.bench.url}/v1/exec/{key}", headers=lab.headers("ann")) as shell:
+            assert not shell.closed
 
 
 async def test_only_administrators_raise_priorities(lab: Lab) -> None:
