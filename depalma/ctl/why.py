@@ -52,5 +52,5 @@ def why(session: CliSession, /, job: str, **what_if: Any) -> None:
         ]
     for group in found["obstacles"]:
         first = group["hosts"][0]
-        lines.append(("Hosts", f"{group['count']:,} {group['text']} ({first['name']}: {first['detail']})"))
+        lines.append(("Hosts", f"that {group['text']}: {group['count']:,} ({first['name']}: {first['detail']})"))
     show_value(session, found, lines, key="job")

@@ -195,11 +195,11 @@ class Completions(Sequence[int]):
         self._set_ordinal(index - self._first, len(self._tasks))
 
     def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:
-        """Notes what the task that was added last has used; figures that cannot be true are left out."""
+        """Notes what the task that was added last has used (memory 0: unknown), unless it cannot be true."""
         if 0 <= cpu_s < _MOST_USAGE and 0 <= peak_memory_bytes < _MOST_USAGE:
-            self._padded_usage(len(self._tasks) - 1).extend((cpu_s, peak_memory_bytes))
+            self._padded_usage(len(self._tasks) - 1).extend((cpu_s, peak_memory_bytes or -1.0))
 
-    def usage_of(self, index: int) -> tuple[float, int] | None:
+    def usage_of(self, index: int) -> tuple[float, int | None] | None:
         """Returns processor seconds and peak memory of a finished task, to seven digits; None if not measured."""
         usage, position = self._usage, index - self._first
         if usage is None or position >= len(self._ordinals):
@@ -207,7 +207,7 @@ class Completions(Sequence[int]):
         place = 2 * (self._ordinals[position] - 1)
         if not 0 <= place < len(usage) or usage[place] < 0:
             return None
-        return round(usage[place], 4), int(usage[place + 1])
+        return round(usage[place], 4), int(usage[place + 1]) if usage[place + 1] > 0 else None
 
     def add_range(self, first: int, count: int, at: float) -> None:
         """Appends `count` tasks from index `first` on as cancelled in the queue. At most once a job."""
@@ -339,13 +339,15 @@ class Completions(Sequence[int]):
     def extend(self, record: CompletionsRecord, seen: dict[Payload, Payload]) -> None:
         """Appends what is in a record; `seen` makes equal results one object."""
         place = len(self._tasks)
-        for column, data in (
+        columns: list[tuple[array[int] | array[float], bytes]] = [
             (self._tasks, record.tasks),
             (self._started, record.started),
             (self._finished, record.finished),
             (self._outcomes, record.outcomes),
-            *([(self._padded_usage(place), record.usage)] if record.usage else ()),
-        ):
+        ]
+        if record.usage:
+            columns.append((self._padded_usage(place), record.usage))
+        for column, data in columns:
             if sys.byteorder == "big":
                 swapped = array(column.typecode, data)
                 swapped.byteswap()

@@ -67,7 +67,10 @@ def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..
     assert "'seven', base=10" in say("report", "failures", "last")
     job = client.command(["sh", "-c", "seq 50000 > out.txt"], outputs=["out.txt"])
     job.wait()
-    assert "run time" in say("report", "usage", job.id)
+    assert "processor time" in say("report", "usage", job.id)
+    hungry = client.command([sys.executable, "-c", "b'x' * 80_000_000"])
+    hungry.wait()
+    assert 80e6 < json.loads(say("report", "usage", hungry.id, "-o", "json"))["peak_memory_bytes"]["max"] < 160e6
     assert say("report", "map", job.id).split() == ["TASKS", "SUCCEEDED", "0-0", "1"]
     assert "WAITING" in say("report", "timeline", job.id)
     assert say("report", "files", job.id, "-o", "name") == f"{job.id}.0\n"
@@ -78,7 +81,7 @@ def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..
         with urllib.request.urlopen(request, context=Trust(cluster.ca).context) as answer:
             assert answer.read().split() == [b"%d" % n for n in range(1, 50_001)]
     large = say("submit", "--memory", "900T", "--", "true").strip()
-    assert "1 have too little memory" in say("why", large)
+    assert "too little memory: 1" in say("why", large)
     assert "1 task at once" in say("why", large, "--memory", "10M")
     assert say("queue", "-o", "name") == f"{large}\n"
 

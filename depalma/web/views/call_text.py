@@ -12,6 +12,7 @@ from typing import Any
 MAX_CHARACTERS = 200
 _MAX_OPERATIONS = 2_000
 _MAX_DEPTH = 6
+_GLOBAL = b"c"
 _CONSTANTS = {"NONE": None, "NEWTRUE": True, "NEWFALSE": False}
 _EMPTY = {"EMPTY_LIST": "[]", "EMPTY_SET": "{}", "EMPTY_DICT": "{}"}
 
@@ -26,7 +27,7 @@ class _Node:
     between: str = ""  #: of keys and values, if the items are those in turns
 
 
-def call_text(data: bytes) -> str:
+def call_text(data: bytes, *, outermost: bool = True) -> str:
     """Returns what stood between the brackets of the call, shortened. Of a pickle that is long, cut off or damaged,
     what was read until then, and `…`."""
     stacks: list[list[Any]] = [[]]  # one more for each mark
@@ -34,7 +35,10 @@ def call_text(data: bytes) -> str:
     try:
         for operation, value, _ in islice(pickletools.genops(io.BytesIO(data)), _MAX_OPERATIONS):
             if operation.name == "STOP":
-                _, arguments, keywords = stacks[0][-1].items
+                call = stacks[0][-1]
+                if outermost and call.opening == "assemble(":
+                    return call_text(_without_attachments(call.items[0].items), outermost=False)
+                _, arguments, keywords = call.items
                 parts = (_text(_Node("", "", arguments.items)), _text(_Node("", "", keywords.items, "=")))
                 return _short(", ".join(filter(None, parts)))
             _step(stacks, memo, operation, value)
@@ -42,6 +46,22 @@ def call_text(data: bytes) -> str:
         pass
     read = [item for stack in stacks for item in stack if not isinstance(item, _Node) or item.items or not item.closing]
     return _short(_text(_Node("", "", [*read[1:], _Node("…")])))
+
+
+def _without_attachments(pieces: list[Any]) -> bytes:
+    """Returns the pickle of a call with large data (see shipping/pickling.py): a long text or bytes become their size,
+    and it ends where any other part is missing."""
+    data = b""
+    for piece in pieces:
+        if isinstance(piece, bytes):
+            data += piece
+            continue
+        size = piece.items[2] - piece.items[1]
+        width = next((width for width in (4, 8) if int.from_bytes(data[-width:], "little") == size), 0)
+        if not width:
+            break
+        data = data[: -width - 1] + _GLOBAL + f"\n<{size:,} bytes>\n".encode()
+    return data
 
 
 def _step(stacks: list[list[Any]], memo: dict[int, Any], operation: pickletools.OpcodeInfo, value: Any) -> None:
@@ -76,6 +96,8 @@ def _made(name: str, value: Any, operands: list[Any]) -> Any:
             target.between, items = "=", items[0].items  # the attributes of a plain object
         target.items += items[:MAX_CHARACTERS]
         return target
+    if name == "GLOBAL":
+        return _Node(value.partition(" ")[2])
     if name == "STACK_GLOBAL":
         return _Node(operands[1] if isinstance(operands[1], str) else "…")
     if name in ("REDUCE", "NEWOBJ", "NEWOBJ_EX"):

@@ -17,6 +17,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
+from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.web.client_hello import is_of_browser
 from depalma.web.pacing import BUDGET, TICK_S, pauses_s
@@ -118,6 +119,8 @@ def test_arguments_read_as_they_were_written_and_nothing_of_them_runs(tmp_path: 
     endless += [endless] * 50
     assert len(shown(endless, 10**5000)) == MAX_CHARACTERS
     assert call_text(pickle.dumps((None, (7, b"x" * 1000), {}), 5)[:100]) == "7, …"
+    large = pack_call(None, ("a", b"x" * 3_000_000, pickle.PickleBuffer(b"y" * 3_000_000)), {"n": 1})
+    assert call_text(large) == "'a', <3,000,000 bytes>, …, n=1"
 
 
 def test_damaged_arguments_give_some_short_text() -> None:
