@@ -196,15 +196,15 @@ class OwnFiles:
         """`ruled_by`: folders whose `.depalmaignore` counts; the last one that differs from the defaults decides."""
         is_package = is_folder and _is_code(path)
         relative = path[len(ruled_by[0]) + 1 :].replace(os.sep, "/")
-        usual = _rules("", None, is_package).leaves_out(relative, is_folder=is_folder)
+        ignored = _rules("", None, is_package).leaves_out(relative, is_folder=is_folder)
         for folder in ruled_by:
             file = os.path.join(folder, ".depalmaignore")
             if (stamp := self._watch(file)) is not None:
                 relative = path[len(folder) + 1 :].replace(os.sep, "/")
                 ruled = _rules(file, stamp, is_package).leaves_out(relative, is_folder=is_folder)
                 if ruled != _rules("", None, is_package).leaves_out(relative, is_folder=is_folder):
-                    usual = ruled
-        return usual
+                    ignored = ruled
+        return ignored
 
     def _add(self, target: str, path: str, stamp: Stamp) -> _Mentions:
         self.files[target] = path, stamp
