@@ -80,7 +80,8 @@ def main(kind: str, folder: Path, argv: list[str]) -> None:
     os.setgid(AGENT)
     os.setuid(AGENT)
     os.chdir(folder / "agent")
-    variables = {"HOME": str(folder / "agent"), "PATH": "/usr/local/bin:/usr/bin:/bin", "CLOUD_KEY": "secret-variable"}
+    path = f"{folder}/agent/.pyenv/shims:{folder}/agent/.local/bin:/usr/local/bin:/usr/bin:/bin"
+    variables = {"HOME": str(folder / "agent"), "PATH": path, "CLOUD_KEY": "secret-variable"}
     os.execve(argv[0], argv, variables)
 
 

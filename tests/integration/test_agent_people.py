@@ -33,6 +33,14 @@ pytestmark = [
 ]
 WORKSTATION = str(Path(__file__).parents[1] / "workstation.py")
 AGENT, LAB = map(runpy.run_path(WORKSTATION).get, ("AGENT", "LAB"))
+HOME = {
+    ".ssh/id_rsa": "secret-key",
+    ".profile": "# secret-home",
+    ".local/share/keyring": "secret-keyring",
+    ".local/lib/library": "a library",
+    ".pyenv/versions/python": "a Python",
+    "data/table": "for all",
+}
 _numbers = itertools.count(1)
 
 
@@ -44,8 +52,8 @@ class Host:
         self.home, self.common = folder / "agent", folder / "common"
         run_as = "person" if kind == "accounts" else "agent"
         self.agent = AgentProcess(self.home, [leader.url], run_as=run_as, shared_folders=["~/data"])
-        for name, text in ((".ssh/id_rsa", "secret-key"), (".profile", "# secret-home"), ("data/table", "for all")):
-            (self.home / name).parent.mkdir(exist_ok=True)
+        for name, text in HOME.items():
+            (self.home / name).parent.mkdir(parents=True, exist_ok=True)
             (self.home / name).write_text(text)
         for path in (self.home, *self.home.rglob("*")):
             os.chown(path, AGENT, AGENT)
@@ -165,7 +173,7 @@ async def test_no_secret_is_in_reach_of_commands_functions_and_exec_sessions(hos
     seen += [await host.enter(bob, script, tty=False), await host.enter(bob, f": </dev/tty; {script}", tty=True)]
 
     for text in seen:
-        assert "for all" in text
+        assert all(shown in text for shown in ("for all", "a library", "a Python"))
         assert "secret-" not in text
         assert TOKEN not in text
     assert await host.enter(ann, "cat file >/dev/stdout; echo $DB", tty=False) == "secret-file\nsecret-password\n"
@@ -177,6 +185,7 @@ async def test_a_task_changes_nothing_that_the_agent_or_others_rely_on(host: Hos
     blob = Payload(digest=host.leader.put(b"data"), size_bytes=4)
     root = host.agent.root
     files = [host.home / ".profile", host.agent.config, root / "pause", root / "code/trees/0/numpy.py"]
+    files.append(host.home / ".local/lib/library")
     files.append(root / "people/bob/work/blobs/cache" / blob.digest)
     tries = [*(f"echo >>{file}" for file in files), f"kill -0 {host.agent.pid}", "cat /proc/$PPID/environ"]
     script = "".join(f"({one}) && echo '{one}'; " for one in tries)

@@ -113,7 +113,7 @@ class Environments:
         if uv:
             steps = [
                 [uv, "venv", "--quiet", "--python", sys.executable, str(path)],
-                [uv, "pip", "install", "--python", python, *files],
+                [uv, "pip", "install", "--compile-bytecode", "--python", python, *files],  # sandboxes cannot write
             ]
         else:
             steps = [

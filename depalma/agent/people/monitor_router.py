@@ -318,7 +318,7 @@ class MonitorRouter(MonitorLink):
         below = dict(trees)
         for one, its in answers.items():
             assert one is not None
-            outer = _outer_pids(below.get(one.key, []))
+            outer = _outer_pids(below[one.key][0]) if one.key in below else {}
             trees += [(key, [outer[pid] for pid in pids if pid in outer]) for key, pids in its if key in one.keys]
         self._deliver([(name, asked_as, trees) if name == "trees" else (name, asked_as)])
 
@@ -331,8 +331,9 @@ def _explained(fields: tuple[Any, ...]) -> ProcessExit:
     return end
 
 
-def _outer_pids(pids: list[int]) -> dict[int, int]:
-    """Returns the ids of the processes of a sandbox, parents first, by the ids that they have inside it."""
+def _outer_pids(sandbox: int) -> dict[int, int]:
+    """Returns the ids of the processes below that of a sandbox, by the ids that they have inside it."""
+    pids = [pid for pid, _ in process_tree.descendants(sandbox)]  # now: the monitor outside may have answered first
     level = len(process_tree.namespace_pids(os.getpid()))
     found = {pid: pid for pid in pids}  # without a process namespace they are the same
     for pid in pids:

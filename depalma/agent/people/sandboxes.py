@@ -106,4 +106,9 @@ def _software() -> list[str]:
     packages = sys.path if sys.flags.safe_path else sys.path[1:]  # the first is merely where the agent was started
     programs = [folder for name in ("PATH", "LD_LIBRARY_PATH") for folder in os.environ.get(name, "").split(":")]
     found = [sys.prefix, sys.base_prefix, python, os.path.dirname(depalma.__file__), *packages, *programs]
+    for above, name in (os.path.split(folder.rstrip("/")) for folder in programs):
+        if name in ("shims", "condabin"):  # pyenv and conda: the programs themselves are elsewhere in there
+            found.append(above)
+        elif name == "bin":  # not all that is beside it: ~/.local and ~/.cargo also have keys
+            found += [os.path.join(above, part) for part in ("lib", "lib64", "libexec", "pyvenv.cfg")]
     return [path for path in found if os.path.isabs(path)]
