@@ -18,7 +18,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 _JOBS = itertools.count(1)
 IMPORTS = "import builtins, decimal, gc, json, logging, os, random, resource, signal, socket, subprocess, sys, warnings"
 STATEFUL = """
-import collections, functools, itertools
+import collections, contextvars, functools, itertools, threading
+LOCAL, CURRENT = threading.local(), contextvars.ContextVar("current")
 NUMBER, NESTED, BYTES = 0, {"seen": []}, bytearray(2)
 IDS, COUNTS, LARGE = itertools.count(), collections.Counter(), list(range(50_000))
 class Config:
@@ -109,6 +110,8 @@ FOR_GOOD = {
     "stateful.NUMBER += 1": "stateful.NUMBER",
     "stateful.NESTED['seen'].append(1)": "stateful.NESTED",
     "stateful.COUNTS['a'] += 1; import colorsys": "stateful.COUNTS",
+    "stateful.LOCAL.user = 1": "vars(stateful.LOCAL)",
+    "stateful.CURRENT.set(1)": "stateful.CURRENT.get(0)",
     "stateful.LARGE.pop()": "len(stateful.LARGE)",
     "stateful.BYTES[0] = 1": "stateful.BYTES",
     "next(stateful.IDS)": "repr(stateful.IDS)",
@@ -205,6 +208,21 @@ async def test_isolated_tasks_have_fresh_random_state_and_working_threads(slot: 
 
     assert (len(set(fresh)), len(set(seeded))) == (8, 1)
     assert await slot.run("it = 'concurrent.futures' in sys.modules", isolate=True, user="cy") == [True]
+
+
+async def test_an_installed_library_stays_warm_and_its_generators_are_fresh(slot: Slot) -> None:
+    installed = slot.agent.folder / "site-packages"
+    installed.mkdir()
+    (installed / "noise.py").write_text(
+        "import random, numpy.random as n\nALL = random.Random(), (A := n.default_rng()), n, (B := n.default_rng(1))"
+    )
+    slot.module("finds_noise", f"import sys\nsys.path.append({str(installed)!r})")
+    draws = "warm = 'noise' in sys.modules; import finds_noise, noise; it = warm, *(g.random() for g in noise.ALL)"
+
+    warm, *drawn = zip(*await slot.run(*[draws] * 4, isolate=True, user="di"), strict=True)
+
+    assert warm == (False, True, True, True)
+    assert [len(set(numbers)) for numbers in drawn] == [4, 4, 4, 1]
 
 
 @pytest.mark.parametrize(

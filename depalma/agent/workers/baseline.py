@@ -7,6 +7,7 @@ variable, a handler, a thread) joins the baseline, because the module is not imp
 from __future__ import annotations
 
 import _thread
+import faulthandler
 import os
 import sys
 import time
@@ -54,6 +55,7 @@ class Baseline:
             self._tasks += 1
             was_short = took_s < _SHORT_S and self._tasks % _SHORT_IN_A_ROW > 0
             setting, children = self._settings.put_back(was_short=was_short), self._kill_children()
+            faulthandler.cancel_dump_traceback_later()
             self._environment.put_back()
             self._generators.renew()
             self._own.clear_caches()

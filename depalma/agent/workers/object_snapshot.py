@@ -5,10 +5,12 @@ It follows built-in containers and the user's own functions, classes and objects
 
 from __future__ import annotations
 
+import _thread
 import gc
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from enum import EnumType
 from functools import cache, partial
 from itertools import count
@@ -34,12 +36,12 @@ class ObjectSnapshot:
         self._readers: list[Callable[[], object]] = []
         self._caches: list[Any] = []
         self._left = _MOST_ITEMS
-        seen = {id(sys.modules), id(vars(sys.modules["builtins"]))}
+        seen: dict[int, object] = {id(each): each for each in (sys.modules, vars(sys.modules["builtins"]))}
         pending = deque(roots)
         while pending:
             value = pending.popleft()
             if type(value) not in _ATOMS and id(value) not in seen:
-                seen.add(id(value))
+                seen[id(value)] = value
                 pending.extend(self._visit(value))
         self._copies = [each.copy() for each in self._dicts]
         self._contents = self._read()
@@ -53,10 +55,15 @@ class ObjectSnapshot:
             return _parts_of_function(value)
         if issubclass(kind, type):
             return (*gc.get_referents(vars(value)), *value.__bases__) if _is_users(value) else ()
+        if kind in (MethodType, partial, staticmethod, classmethod):
+            return gc.get_referents(value)
+        return (vars(value),) if kind is _thread._local else self._visit_object(value, kind)
+
+    def _visit_object(self, value: Any, kind: type) -> Iterable[object]:
         if kind is _CACHED:
             self._caches += [value] if _is_users(value) else []
-        elif kind in (MethodType, partial, staticmethod, classmethod):
-            return gc.get_referents(value)
+        elif kind is ContextVar:
+            self._readers.append(partial(value.get, None))
         elif kind is count:
             self._readers.append(value.__repr__)
         elif kind.__name__ in ("bytearray", "array", "ndarray") and not _is_users(kind):

@@ -7,11 +7,12 @@ import importlib
 import os
 import sys
 from collections.abc import Collection, Iterable
+from types import ModuleType
 
 from depalma.agent.supervisor import process_tree
 from depalma.agent.workers.environment import OF_A_TASK, variables_read
 from depalma.agent.workers.library_globals import is_own
-from depalma.agent.workers.random_state import randomness_used
+from depalma.agent.workers.random_state import note_numpy_generators, randomness_used
 
 
 class _LeftOut(BaseException):
@@ -48,7 +49,7 @@ class Preloader:
 
     def _import(self, name: str, package: str) -> bool:
         """Returns whether this process may still fork."""
-        descriptors = os.listdir("/proc/self/fd")
+        descriptors, modules = os.listdir("/proc/self/fd"), len(sys.modules)
         with randomness_used() as chance, variables_read() as variables:
             try:
                 importlib.import_module(name)
@@ -60,5 +61,7 @@ class Preloader:
         if package not in sys.modules:  # if parts of it are left, the next import would not bind them to it
             return not any(each.startswith(f"{package}.") for each in sys.modules)
         if not is_own(getattr(sys.modules.get(name), "__dict__", {})):
+            for module in list(sys.modules.values())[modules:] if chance else ():
+                note_numpy_generators(vars(module).values() if type(module) is ModuleType else ())
             return True  # libraries reckon with forks
         return not (chance or variables & OF_A_TASK or os.listdir("/proc/self/fd") != descriptors)

@@ -157,6 +157,7 @@ def _stop_timer(timer: int, _: object) -> None:
 
 
 def _set_handlers(handlers: tuple[Any, ...]) -> None:
+    signal.set_wakeup_fd(-1)  # of an event loop that was not closed
     for number, handler in zip(_SIGNALS, handlers, strict=True):
         if handler is not None and _signal.getsignal(number) != handler:
             signal.signal(number, handler)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import pickle
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -13,6 +13,7 @@ from typing import Any
 _GLOBAL = {"random": ("Random", "getstate"), "numpy.random": ("RandomState", "get_state")}
 #: By id: the generators without a seed that libraries made when they were imported ahead.
 _unseeded: dict[int, Any] = {}
+_unseeded_of_numpy: dict[int, Any] = {}
 
 
 def reseed_after_fork() -> None:
@@ -20,6 +21,17 @@ def reseed_after_fork() -> None:
     for owner in (sys.modules.get("numpy.random"), sys.modules.get("torch"), *_unseeded.values()):
         if owner is not None and hasattr(owner, "seed"):
             owner.seed()
+    for bits in _unseeded_of_numpy.values():
+        bits.state = type(bits)().state
+
+
+def note_numpy_generators(values: Iterable[Any]) -> None:
+    """Notes for `reseed_after_fork` which of a library's globals came from `default_rng()` without a seed."""
+    kind = getattr(sys.modules.get("numpy.random"), "Generator", None)
+    for bits in [value.bit_generator for value in values if type(value) is kind]:
+        entropy = getattr(getattr(bits, "_seed_seq", None), "entropy", None)
+        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; people's seeds are short
+            _unseeded_of_numpy[id(bits)] = bits
 
 
 class GlobalGenerators:
