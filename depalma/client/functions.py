@@ -9,11 +9,10 @@ from __future__ import annotations
 import os
 import pickle
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from depalma.model.function_names import find, name_of
-from depalma.shipping import loading, pickling, results
+from depalma.shipping import loaded_functions, pickling, results
 from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
@@ -140,17 +139,7 @@ class Pickled(Nested):
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls the function."""
-        opened = _opened_large if loading.is_large(self.data) else _opened
-        return opened(self.data, os.environ.get("DEPALMA_JOB_ID"))(*arguments, **keywords)
+        return loaded_functions.function_of(self.data, os.environ.get("DEPALMA_JOB_ID"))(*arguments, **keywords)
 
     def _opener(self) -> Callable[[bytes], Any]:
         return Pickled
-
-
-@lru_cache(maxsize=64)
-def _opened(data: bytes, job: str | None) -> Callable[..., Any]:
-    function: Callable[..., Any] = pickle.loads(data)
-    return function
-
-
-_opened_large = lru_cache(maxsize=2)(_opened.__wrapped__)

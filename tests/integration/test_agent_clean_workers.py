@@ -9,6 +9,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
+from depalma.client.functions import Pickled
 from depalma.model import JobSpec, Payload
 from depalma.model.protocol import Assignment
 from depalma.testing.fake_leader import AgentProcess, FakeLeader
@@ -173,6 +174,8 @@ async def test_a_function_that_came_by_value_has_its_globals_as_they_were_sent(s
     exec("n, seen = 0, []\ndef f():\n global n\n n += 1\n seen.append(n)\n return seen", script)
     spec = JobSpec(kind="function", function_pickle=Payload(inline=cloudpickle.dumps(script["f"])))
     assert await slot.calls(spec, [()] * 3) == [[1]] * 3
+    of_an_executor = Pickled(cloudpickle.dumps(script["f"]))
+    assert await slot.calls(JobSpec(kind="function", function="operator:call"), [(of_an_executor,)] * 3) == [[1]] * 3
 
 
 async def test_a_job_may_ask_to_keep_its_state(slot: Slot) -> None:

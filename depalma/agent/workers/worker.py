@@ -37,7 +37,7 @@ from depalma.agent.workers.process_settings import watch_setters
 from depalma.agent.workers.random_state import reseed_after_fork
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
-from depalma.shipping import loading, results
+from depalma.shipping import loaded_functions, loading, results
 
 if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
@@ -75,23 +75,20 @@ class WorkerJob:
     """What the tasks of a job share in this worker."""
 
     def __init__(self, message: tuple[Any, ...]) -> None:
-        self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message[2:8]
+        self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message[1:8]
         self.own_code, self.unforkable = message[8:]
         self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self._function: Callable[..., Any] | None = None
-        self._as_loaded: ObjectSnapshot | None = None
 
     def function(self) -> Callable[..., Any]:
-        """Returns the job's function, loaded again if a task has changed its globals. Errors: those of its module."""
-        if self._function is None or (self._as_loaded is not None and self._as_loaded.changed()):
-            if self.reference:
+        """Returns the job's function. Errors: whatever its module raises."""
+        if self.reference:
+            if self._function is None:
                 self._function = find(self.reference)
-            elif self.pickled or self.path:
-                self._function = pickle.loads(self.pickled or _read(self.path))
-                self._as_loaded = ObjectSnapshot([self._function]) if self.is_cleaned_up else None
-            else:
-                raise RuntimeError("neither the job nor the task's argument names a function")
-        return self._function
+            return self._function
+        if not (self.pickled or self.path):
+            raise RuntimeError("neither the job nor the task's argument names a function")
+        return loaded_functions.function_of(self.pickled or self.path, self.key)
 
 
 class Worker:
@@ -271,6 +268,7 @@ class Worker:
         self._entered, self._task_variables = job, {}
         if self._baseline is None and job.is_cleaned_up:
             self._baseline = Baseline(self._environment, self._libraries)
+            loaded_functions.watch = lambda function: ObjectSnapshot([function]).changed
         return ""
 
     def _enter_task(self, task: WorkerTask, job: WorkerJob) -> None:

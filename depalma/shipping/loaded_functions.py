@@ -1,0 +1,36 @@
+"""In a worker: keeps functions that came as pickles loaded, until a task changes what they hold."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable
+from typing import Any
+
+from depalma.shipping import loading
+
+Function = Callable[..., Any]
+#: Says whether globals or closure of a function have changed since it was loaded.
+HasChanged = Callable[[], object]
+
+_MOST, _MOST_LARGE = 256, 2
+_small: dict[object, tuple[Function, HasChanged | None]] = {}
+_large: dict[object, tuple[Function, HasChanged | None]] = {}
+#: Set by a worker that cleans up after its tasks.
+watch: Callable[[Function], HasChanged] | None = None
+
+
+def function_of(source: bytes | str, job: object) -> Function:
+    """Returns a job's function from its pickle, or from the file with that. Errors: whatever unpickling raises."""
+    key = source, job
+    function, has_changed = _small.get(key) or _large.get(key) or (None, None)
+    if function is not None and not (has_changed and has_changed()):
+        return function
+    kept, most = (_large, _MOST_LARGE) if isinstance(source, str) or loading.is_large(source) else (_small, _MOST)
+    if key not in kept and len(kept) >= most:
+        del kept[next(iter(kept))]
+    if isinstance(source, str):
+        with open(source, "rb") as file:
+            source = file.read()
+    loaded: Function = pickle.loads(source)
+    kept[key] = loaded, watch(loaded) if watch is not None else None
+    return loaded
