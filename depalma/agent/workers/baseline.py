@@ -11,7 +11,7 @@ import faulthandler
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -33,10 +33,11 @@ _SHORT_S, _SHORT_IN_A_ROW = 0.0001, 16
 class Baseline:
     """The clean state of this process. There is one such object, made before the first task."""
 
-    def __init__(self, environment: Environment, libraries: LibraryGlobals) -> None:
+    def __init__(self, environment: Environment, libraries: LibraryGlobals, on_import: Callable[[], None]) -> None:
         process_tree.become_subreaper()  # so that it sees a daemon that a task has started
         self.unshareable: list[str] = []  #: own modules whose import depended on its task
         self._environment = environment
+        self._on_import = on_import
         self._libraries = libraries
         libraries.accept()
         self._own = ObjectSnapshot(libraries.own)
@@ -123,6 +124,7 @@ class Baseline:
             self._children |= _children() - children
             with self._or_spoiled():
                 self._accept_import(settings, read)
+                self._on_import()
 
     def _accept_import(self, settings: list[Any], read: set[str]) -> None:
         inputs = read & set(map(os.fsdecode, self._environment.changed))  # what the import took from this task

@@ -167,8 +167,7 @@ class Worker:
             spoiled = self._baseline.restore(took_s) if self._baseline is not None else ""
             ending = (*packed, None, None, "", self._usage.since(cpu_s) if took_s > _MEASURED_S else None)
         wrote = self._keep_output(task)
-        if newest_module() != self._newest:
-            self._tell_modules()
+        self._tell_modules()
         if spoiled:
             self._say("spoiled", task.job, spoiled[:200])
         self._say(*task[:3], *ending, started, time(), wrote)
@@ -201,7 +200,12 @@ class Worker:
         self._renew_scratch("")
 
     def _tell_modules(self) -> None:
-        """Tells the agent what had to be imported: workers that are forked later have it from the beginning."""
+        """Tells the agent what had to be imported: workers that are forked later have it from the beginning.
+
+        Not only when the task has ended: those that it submits need new workers, and mostly the same modules.
+        """
+        if newest_module() == self._newest or os.getpid() != self.pid:
+            return
         if self._baseline is not None and self._baseline.unshareable:
             self._say("unforkable", [name.partition(".")[0] for name in self._baseline.unshareable[:_MODULES]])
         self._tell(new_modules(self._newest))
@@ -267,7 +271,7 @@ class Worker:
             return f"the environment or the code of the task cannot be set up: {error!r}"
         self._entered, self._task_variables = job, {}
         if self._baseline is None and job.is_cleaned_up:
-            self._baseline = Baseline(self._environment, self._libraries)
+            self._baseline = Baseline(self._environment, self._libraries, self._tell_modules)
             loaded_functions.watch = lambda function: ObjectSnapshot([function]).changed
         return ""
 
