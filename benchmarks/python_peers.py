@@ -65,10 +65,10 @@ def no_ops(executor: Executor) -> float:
 
 
 def submissions(client: Any) -> float:
-    """2,000 calls of `submit`, until each has the id of its job."""
+    """2,000 calls of `submit`, until all are acknowledged."""
     started = time.perf_counter()
     futures = [client.submit(abs, n) for n in range(2000)]
-    assert all(future.job_id for future in futures)
+    client.flush()
     seconds = time.perf_counter() - started
     assert [future.result() for future in futures] == list(range(2000))
     return seconds
