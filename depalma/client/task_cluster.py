@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import tempfile
 from collections.abc import Mapping
 from functools import cache
 
@@ -37,9 +38,9 @@ def _ask(name: str) -> TaskAccess:
 
 @cache
 def file_with(text: str) -> str:
-    """Returns the path of a file in memory that lasts as long as this process; empty for no text."""
+    """Returns the path of a nameless file that lasts as long as this process; empty for no text."""
     if not text:
         return ""
-    fd = os.memfd_create("depalma-authority")
-    os.write(fd, text.encode())
-    return f"/proc/self/fd/{fd}"
+    with tempfile.TemporaryFile() as file:  # not `os.memfd_create`, which the Pythons of conda lack
+        file.write(text.encode())
+        return f"/proc/self/fd/{os.dup(file.fileno())}"

@@ -77,6 +77,13 @@ def test_what_a_task_does_not_wait_for_runs_as_its_user(client: Client) -> None:
     assert (left.user, list(client.job(left.id).results())) == ("ann", [1])
 
 
+def test_a_task_of_a_person_submits_as_that_person(cluster: LocalCluster, client: Client) -> None:
+    token = client.post("/v1/users", {"name": "bea"})["token"]
+    with Client(cluster.masters, token=token, ca=cluster.ca) as own:
+        who, value = own.submit(lambda: (Client().get("/v1/whoami"), Client().submit(abs, -7).result())).result(60)
+    assert (who["name"], who["role"], who["kind"], value) == ("bea", "user", "task", 7)
+
+
 def test_a_command_may_submit_too(client: Client) -> None:
     job = client.command([sys.executable, "-m", "depalma.ctl", "run", "--", "echo", "below"])
     assert (job.wait(60).state, job.logs(0)) == ("succeeded", "below\n")

@@ -26,7 +26,8 @@ from depalma.agent.workers.random_state import GlobalGenerators
 _SPARE_DESCRIPTORS = 64
 #: Threads that were told to end may need a moment, and waiting for it costs less than a new worker.
 _THREADS_END_S = 0.005
-#: Leaked files, and kernel settings that native code has changed, are looked for after one in so many short tasks.
+#: Looked for only after one in so many short tasks: leaked files, patches deep inside a library, and kernel settings
+#: that native code has changed.
 _SHORT_S, _SHORT_IN_A_ROW = 0.0001, 16
 
 
@@ -62,12 +63,14 @@ class Baseline:
             self._own.clear_caches()
             if not was_short and _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
                 return "the number of open files"
-            return setting or children or self._spoiled or self._threads_left() or self._module_state()
+            return setting or children or self._spoiled or self._threads_left() or self._module_state(was_short)
         except BaseException as error:  # it may have broken anything, and its signal handlers may still raise
             return f"what the worker relies on ({type(error).__name__})"
 
-    def _module_state(self) -> str:
-        return self._libraries.patched() or (self._own.changed() if self._libraries.own else "")
+    def _module_state(self, was_short: bool = False) -> str:
+        libraries = self._libraries
+        patched = "" if was_short and libraries.public_ones_are_untouched() else libraries.patched()
+        return patched or (self._own.changed() if libraries.own else "")
 
     def _kill_children(self) -> str:
         if _children() == self._children:

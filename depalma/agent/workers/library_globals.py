@@ -60,6 +60,13 @@ class LibraryGlobals:
         self._copies: list[Namespace] = [{}]
         self._versions = [_version(sys.modules)] if _HAS_VERSIONS else []
         self._seen = bytes(8)
+        self._public_versions = self._versions[:]  #: of `json` and `numpy.linalg`: a fifth of scikit-learn's modules
+        self._public_seen = b""
+
+    def public_ones_are_untouched(self) -> bool:
+        """Returns whether the modules that people import themselves are as at the last call."""
+        before, self._public_seen = self._public_seen, b"".join(self._public_versions)
+        return _HAS_VERSIONS and before == self._public_seen
 
     def _touched(self) -> list[int]:
         """Returns the positions of the namespaces that may have changed since the last call."""
@@ -89,6 +96,8 @@ class LibraryGlobals:
             self._copies.append(namespace.copy())
             if _HAS_VERSIONS:
                 self._versions.append(_version(namespace))
+                if name == "__main__" or (name.count(".") < 2 and "._" not in f".{name}"):
+                    self._public_versions.append(self._versions[-1])
         for at in touched:
             self._copies[at] = self._namespaces[at].copy()
         self._seen = b"".join(self._versions)
