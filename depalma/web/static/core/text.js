@@ -9,7 +9,8 @@ const hex = (number, digits) => number.toString(16).toUpperCase().padStart(digit
 /** Returns the text with hidden characters spelled out, cut to a length that a browser lays out at once. */
 export function visible(text) {
   const rest = text.length - MAX_LENGTH;
-  const kept = rest > 100 ? `${text.slice(0, MAX_LENGTH)}… (${rest.toLocaleString("en")} more characters)` : text;
+  const half = MAX_LENGTH / 2; // the end stays too: it is what matters of a traceback
+  const kept = rest > 100 ? `${text.slice(0, half)} … (${rest} more characters) … ${text.slice(-half)}` : text;
   return kept.replace(HIDDEN, (character) => `‹U+${hex(character.charCodeAt(0), 4)}›`);
 }
 

@@ -14,12 +14,11 @@ export const STEERING = {
   },
   hold: {
     about: "No more tasks start until the release. Running ones go on.",
-    fits: (job) => unfinished(job) && job.tasks.queued > 0 && job.state !== "held",
+    fits: (job) => unfinished(job) && job.tasks.queued > 0 && !job.held,
   },
-  // A held job counts as running while its last tasks run.
   release: {
     about: "Held tasks may start again.",
-    fits: (job) => job.state === "held" || (job.state === "running" && job.tasks.queued > 0),
+    fits: (job) => job.held,
   },
   suspend: {
     about: "Running tasks stand still and keep their place until they are resumed.",

@@ -38,7 +38,7 @@ function squares(states, columns) {
     );
     const each = (shape) => middles.join(shape) + shape;
     return html`
-      <path class=${toneOf(state)} d=${each("m-5.5-5.5h11v11h-11z")} />
+      <path class=${state === "working" ? state : toneOf(state)} d=${each("m-5.5-5.5h11v11h-11z")} />
       ${state !== "queued" && html`<path class="sign" d=${each(SIGNS[iconOf(state)] ?? "")} />`}
     `;
   });

@@ -115,7 +115,7 @@ export function Output({ task, query }) {
   const following = Object.keys(NOWHERE).every((name) => !query[name]);
   const view = useView(route, { ...source, offset: query.line ?? query.from, before: query.before });
   const context = useFetched(query.line && route, { ...source, before: query.line, limit: CONTEXT_BYTES });
-  const wanted = useSettled(query.find, 200);
+  const wanted = useSettled(query.find);
   const options = flags({ stderr: source.stream === "stderr", attempt: query.attempt });
   const key = `${source.stream} ${source.attempt}`;
   const streams = html`

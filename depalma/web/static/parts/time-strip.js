@@ -6,7 +6,7 @@ import { AsTable, Axis, Cursor, Lane, shareAt } from "./chart.js";
 import { Icon } from "./icon.js";
 import { lookOf } from "./marks.js";
 
-const MARK_PX = 28;
+const MARK_PX = 22;
 
 function bands({ leaders, marks }, share) {
   const term = ({ leader, since, until }) => {
@@ -14,8 +14,10 @@ function bands({ leaders, marks }, share) {
     return html`<span class="span busy" style=${style}>${leader} leads</span>`;
   };
   // Of marks that would cover each other, the one that matters most is drawn.
-  const byWeight = [...marks].sort((one, other) => lookOf(other).rank - lookOf(one).rank);
-  const placed = new Map(byWeight.map((mark) => [Math.round((share(mark.at) * innerWidth) / MARK_PX), mark]));
+  const placed = [];
+  for (const mark of marks.toSorted((one, other) => lookOf(one).rank - lookOf(other).rank)) {
+    if (placed.every(({ at }) => Math.abs(share(at) - share(mark.at)) * innerWidth > MARK_PX)) placed.push(mark);
+  }
   const sign = (mark) => html`
     <span class="state ${lookOf(mark).tone}" style=${{ left: `${100 * share(mark.at)}%` }} title=${mark.text}>
       <${Icon} name=${lookOf(mark).icon} />
@@ -23,7 +25,7 @@ function bands({ leaders, marks }, share) {
   `;
   return html`
     <div class="band">${leaders.map(term)}</div>
-    <div class="band">${[...placed.values()].map(sign)}</div>
+    <div class="band">${placed.map(sign)}</div>
   `;
 }
 

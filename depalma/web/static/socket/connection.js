@@ -3,8 +3,19 @@
 const SILENT_MS = 2500; // a master sends its status every second
 const LEADERLESS_MS = 3000; // a master that hears no leader may be the one that is cut off
 
+/**
+ * Returns where the token may be sent: never in the clear if the page or the master has TLS. A plain page of masters
+ * with TLS came through a tunnel, which finds the next master itself.
+ */
+export function originsOf(own, masters) {
+  const secure = (url) => url.startsWith("https:");
+  const usable = secure(own)
+    ? masters.map((url) => url.replace("http:", "https:"))
+    : masters.filter((url) => !secure(url));
+  return [...new Set([own, ...usable.map((url) => new URL(url).origin)])];
+}
+
 export class Connection {
-  // Our own origin always stays among them: it may be a tunnel, and the only way in.
   origins = [location.origin];
   origin = location.origin;
   failures = 0;
@@ -44,8 +55,7 @@ export class Connection {
   receive(message) {
     this.listener.received(message);
     if (message.type !== "status") return;
-    const masters = message.masters.map((url) => `${location.protocol}//${new URL(url).host}`);
-    this.origins = [...new Set([location.origin, ...masters])];
+    this.origins = originsOf(location.origin, message.masters);
     this.failures = 0;
     if (message.live) this.liveAt = performance.now();
     else if (performance.now() - this.liveAt > LEADERLESS_MS) this.tryNext();

@@ -85,6 +85,7 @@ const USE = [
 
 function Usage({ job }) {
   const show = (usage) => {
+    const measured = usage.cpu_s?.count;
     const rows = [
       { name: "Run time", ...usage.run_s, format: duration, asked: usage.timeout_s && duration(usage.timeout_s) },
       { name: "CPU time", ...usage.cpu_s, format: duration, asked: count(usage.cpus, "CPU") },
@@ -99,9 +100,10 @@ function Usage({ job }) {
       <${Table}
         label="Measured use"
         columns=${USE}
-        rows=${rows.filter((row) => row.count)}
+        rows=${rows.filter((row) => row.max)}
         empty="Known when a task has ended."
       />
+      ${measured < usage.run_s?.count && html`<p class="note">CPU and memory are of ${count(measured, "task")}.</p>`}
     `;
   };
   return html`
@@ -151,8 +153,11 @@ function OnlyOutput({ job, query }) {
   );
 }
 
-function actionsOf(job, me) {
-  const verbs = Object.keys(STEERING).filter((verb) => me.maySteer(job) && STEERING[verb].fits(job));
+function Actions({ job, me }) {
+  // A held job counts as running while its last tasks run; only its waiting tasks tell.
+  const map = useView(job.tasks.running > 0 && job.tasks.queued > 0 && `/v1/jobs/${job.id}/map`).data;
+  const held = job.state === "held" || Boolean(map?.states.held);
+  const verbs = Object.keys(STEERING).filter((verb) => me.maySteer(job) && STEERING[verb].fits({ ...job, held }));
   return [
     job.tasks.queued > 0 &&
       html`
@@ -199,7 +204,7 @@ export function Job({ id, query, me }) {
     title: `Job ${job.id} · ${jobTitle(job)}`,
     badge: html`<${State} state=${job.state} />`,
     about: capital(job.reason),
-    actions: actionsOf(job, me),
+    actions: html`<${Actions} job=${job} me=${me} />`,
   };
   return html`
     <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>

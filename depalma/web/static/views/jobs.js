@@ -95,7 +95,7 @@ export function Jobs({ query, me }) {
         No job matches.
         <a href=${href("/jobs")}>Clear the filters</a>
       `
-    : "No jobs yet.";
+    : query.archive ? "No jobs yet." : "No recent jobs.";
   const show = ({ jobs, total, notes }) => {
     const selectable = jobs.filter((job) => me.maySteer(job) && !job.archived).map((job) => job.id);
     const ticks = selectable.length > 0 && tickColumn(selectable, selection, select);

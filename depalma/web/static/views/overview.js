@@ -91,9 +91,10 @@ const Activity = () =>
       0,
       running.findIndex((value) => value != null),
     );
+    // Without the last bin: it is not full yet, and would look like a drop.
     const lanes = [
-      { label: "Running tasks", tone: "busy", values: running.slice(first) },
-      { label: "Finished per second", tone: "good", values: perSecond(finished.slice(first), step_s) },
+      { label: "Running tasks", tone: "busy", values: running.slice(first, -1) },
+      { label: "Finished per second", tone: "good", values: perSecond(finished.slice(first, -1), step_s) },
     ];
     return html`<${Chart} lanes=${lanes} since=${since + first * step_s} step=${step_s} />`;
   });

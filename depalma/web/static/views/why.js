@@ -180,8 +180,9 @@ export function Why({ id, query }) {
     ...Object.fromEntries(Object.keys(TRIALS).map((name) => [name, query[name]])),
     at: isoTime(query.at),
   };
+  const nothingWaits = html`<${Card}><p class="lead">No task of this job waits.</p><//>`;
   const show = (why) => html`
-    <${Card}>${why.waiting ? answer(why) : html`<p class="lead">No task of this job waits.</p>`}<//>
+    <${Card}>${answer(why)}<//>
     <div class="columns">
       <div class="stack">
         <${Obstacles} why=${trial.data ?? why} />
@@ -200,7 +201,7 @@ export function Why({ id, query }) {
       badge=${view.data && html`<${State} state=${view.data.state} />`}
       command=${ctl("why", id, flags(options))}
     >
-      ${loaded(view, show)}
+      ${loaded(view, (why) => (why.waiting ? show(why) : nothingWaits))}
     <//>
   `;
 }
