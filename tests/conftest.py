@@ -23,6 +23,7 @@ LEFT = "depalma_left_behind"
 GRACE_S = 20.0
 #: Files that take longest on their own, so they begin first: one that begins last would run alone in the end.
 LONGEST = (
+    "test_page",
     "test_jobs_by_schedule", "test_code_log", "test_ctl_faults", "test_agent_code_entries", "test_hosts_run_time",
     "test_example_runs", "test_client_faults", "test_order", "test_masters_change", "test_jobs_in_order",
     "test_webhooks", "test_replica_processes", "test_joining", "test_deploy_keeper", "test_cluster_certificates",

@@ -1,0 +1,555 @@
+"""The web page in a real Chromium, on a real cluster. One file, since its tests share both."""
+
+from __future__ import annotations
+
+import random
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from importlib.resources import files
+from typing import Any
+
+import click
+import pytest
+from playwright.sync_api import Browser, Locator, Page, expect
+
+from depalma import LocalCluster
+from depalma.ctl.main import cli
+from tests.browser.driver import call, chromium, sign_in, visit
+from tests.browser.lab import VIEWS, Lab
+from tests.system.calm import START_S, STEADY
+
+pytestmark = pytest.mark.timeout(400)
+PATIENCE_MS = 60_000
+DESK, PHONE = {"width": 1280, "height": 720}, {"width": 320, "height": 640}
+MARKUP = "<img src=x onerror=alert(1)><u>'\"$(id)`id`"
+HOSTILE = f"{MARKUP}\x07\u202egpj.exe"
+SPELLED = f"{MARKUP}‹U+0007›‹U+202E›gpj.exe"
+expect.set_options(timeout=PATIENCE_MS)
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    with LocalCluster(masters=3, agents=2, slots=2, settings=STEADY, start_s=START_S) as cluster:
+        lab = Lab(cluster)
+        lab.fill(frames=12)
+        lab.call("GET", "/v1/jobs/1?until=final&wait=80s")
+        lab.call("GET", "/v1/jobs/2?until=started&wait=80s")
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    # No page lives long enough here for optimised code to pay.
+    with chromium("--js-flags=--no-maglev --no-turbofan", "--disable-software-rasterizer") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def defects() -> list[str]:
+    """Exceptions in any page, and what the content policy refused."""
+    return []
+
+
+def _new_page(browser: Browser, defects: list[str]) -> Page:
+    context = browser.new_context(viewport=DESK, timezone_id="Asia/Tokyo")
+    context.set_default_timeout(PATIENCE_MS)
+    context.on("weberror", lambda failure: defects.append(str(failure.error.stack)))
+    context.add_init_script("addEventListener('securitypolicyviolation', (e) => reportError(Error(e.blockedURI)))")
+    return context.new_page()
+
+
+@pytest.fixture(scope="module")
+def shared_page(browser: Browser, lab: Lab, defects: list[str]) -> Page:
+    page = _new_page(browser, defects)
+    sign_in(page, lab.url("m1"), lab.tokens["ada"])
+    return page
+
+
+@pytest.fixture
+def page(shared_page: Page) -> Page:
+    """Signed in as an administrator."""
+    shared_page.keyboard.press("Escape")
+    shared_page.set_viewport_size(DESK)
+    return shared_page
+
+
+@pytest.fixture
+def own_page(browser: Browser, defects: list[str]) -> Iterator[Page]:
+    """A blank page, as in a browser of its own."""
+    page = _new_page(browser, defects)
+    yield page
+    page.context.close()
+
+
+@pytest.fixture(autouse=True)
+def _no_defects(defects: list[str]) -> Iterator[None]:
+    defects.clear()
+    yield
+    assert defects == []
+
+
+def button(within: Page | Locator, name: str) -> Locator:
+    return within.get_by_role("button", name=name, exact=True)
+
+
+def row(page: Page, text: str) -> Locator:
+    return page.locator("tbody tr", has_text=text)
+
+
+def check_commands(within: Page | Locator) -> list[str]:
+    """Has `depalmactl` parse each command that is shown, and returns them."""
+    lines = within.locator(".command code").all_text_contents()
+    for line in lines:
+        command: Any = cli
+        context, words = click.Context(cli), shlex.split(line)[1:]
+        while isinstance(command, click.Group):
+            command = command.get_command(context, words.pop(0))
+        assert command is not None, line
+        command.make_context(line, words, parent=context)
+    return lines
+
+
+def act(page: Page, opener: Locator, **fields: str) -> str:
+    """Fills and confirms a dialog; returns the secret that it showed then, or else its command."""
+    opener.press("Enter")
+    dialog = page.locator("dialog")
+    for name, text in fields.items():
+        field = dialog.locator(f"[name={name}]")
+        field.select_option(text) if name == "role" else field.fill(text)
+    [shown] = check_commands(dialog)
+    dialog.locator(".primary").press("Enter")
+    expect(dialog.locator("form")).to_have_count(0)
+    if dialog.count():
+        shown = dialog.locator(".secret code").inner_text()
+        button(dialog, "Done").press("Enter")
+        expect(dialog).to_have_count(0)
+    return shown
+
+
+def axe_findings(page: Page) -> list[str]:
+    """Runs all of axe's rules in the light theme, and in the dark one those that look at colours."""
+    if not page.evaluate("'axe' in window"):
+        page.evaluate(files("axe_playwright_python").joinpath("axe.min.js").read_text() + ";0")
+    return page.evaluate("""async () => {
+      const found = [];
+      const themes = {
+        dark: {runOnly: ["color-contrast", "link-in-text-block"]},
+        light: {rules: {"target-size": {enabled: true}}},
+      };
+      for (const [theme, options] of Object.entries(themes)) {
+        document.documentElement.dataset.theme = theme;
+        const {violations} = await axe.run({...options, preload: false, resultTypes: ["violations"]});
+        for (const {id, nodes: [node]} of violations) found.push(`${theme} ${id} ${node.html} ${node.failureSummary}`);
+      }
+      return found;
+    }""")
+
+
+def sticks_out(page: Page) -> list[str]:
+    """Returns the parts that are wider than their room."""
+    return page.evaluate("""() => [...document.querySelectorAll("html, .card:not(:has(.cursor))")]
+      .filter((one) => one.scrollWidth > one.clientWidth + 1).map((one) => one.innerText.slice(0, 60))""")
+
+
+def each(page: Page, module: str, function: str, calls: list[list[Any]]) -> list[Any]:
+    """Returns what a function of the page gives for each list of arguments."""
+    script = (
+        "async ([file, name, calls]) => { const all = await import(file); return calls.map((c) => all[name](...c)) }"
+    )
+    return page.evaluate(script, [f"/ui/static/{module}.js", function, calls])
+
+
+# ---------------------------------------------------------------- for everybody
+
+
+@pytest.mark.parametrize("view", VIEWS)
+def test_a_view_passes_axe_fits_a_phone_and_shows_valid_commands(page: Page, view: str) -> None:
+    visit(page, view)
+
+    assert page.get_by_role("alert").all_text_contents() == []
+    assert check_commands(page)
+    assert axe_findings(page) == []
+    page.set_viewport_size(PHONE)  # also the desk's window at a zoom of 400 %
+    assert sticks_out(page) == []
+
+
+def test_the_keyboard_alone_finds_a_job_and_opens_a_task_of_its_map(page: Page) -> None:
+    def tab_to(selector: str) -> None:
+        page.locator(selector).wait_for()
+        for _ in range(60):
+            page.keyboard.press("Tab")
+            if page.evaluate("(selector) => document.activeElement.matches(selector)", selector):
+                return
+        pytest.fail(f"Tab does not reach {selector}")
+
+    visit(page, "/jobs")
+    tab_to("[aria-label='Search jobs']")
+    page.keyboard.type("atrium")
+    expect(page.locator("[data-job]")).to_have_count(1)
+    tab_to("[data-job] a")
+    page.keyboard.press("Enter")
+    tab_to(".map")
+    page.keyboard.press("End")
+    expect(page.locator(".map")).to_have_attribute("aria-valuetext", "Task 1.11: failed")
+    page.keyboard.press("Enter")
+    expect(page.locator("h1")).to_have_text("Task 1.11")
+
+    page.go_back()
+    page.go_back()
+    expect(page.get_by_label("Search jobs")).to_have_value("atrium")
+
+
+def test_times_are_in_the_stated_zone(page: Page) -> None:
+    visit(page, "/schedules")
+    expect(page.get_by_label("Times in")).to_have_value("Asia/Tokyo")
+    expect(row(page, "leap-day")).to_contain_text("12:00:00")
+
+    page.get_by_label("Times in").select_option("UTC")
+
+    expect(row(page, "leap-day")).to_contain_text("03:00:00")
+
+
+def test_an_address_that_leads_nowhere_says_so(page: Page) -> None:
+    for view, words in {
+        "/nothing/%ff": "No such page",
+        "/jobs/99999": "no job 99999",
+        "/hosts/ws99": "no host 'ws99'",
+        "/jobs?sort=colour&offset=x": "colour",
+        "/jobs/3/why?memory=much&at=x": "“much” is not a size",
+        "/time?at=1e99&span=x": "Rewind",
+        "/jobs/1/why": "No task of this job waits",
+        "/time?at=5": "1970",
+    }.items():
+        visit(page, view)
+        expect(page.locator("main")).to_contain_text(words)
+
+
+# ---------------------------------------------------------------- the views
+
+
+def test_a_job_names_what_failed_with_its_argument_and_gives_its_files(page: Page) -> None:
+    visit(page, "/jobs/1")
+    expect(page.locator(".list > li", has_text="frame-0007.exr")).to_contain_text("1 failed")
+    expect(page.locator(".list > li")).to_have_count(2)
+
+    page.get_by_role("table", name="Result files").get_by_role("link", name="1.3").click()
+    with page.expect_download() as download:
+        button(page, "Download frame-0003.exr").click()
+
+    assert download.value.path().read_text() == "rendered frame-0003.exr\n"
+
+
+def test_a_map_of_a_million_tasks_zooms_to_one(page: Page, lab: Lab) -> None:
+    job = lab.submit("million", count=1_000_000, hold=True)
+    visit(page, f"/jobs/{job}")
+    assert page.locator("*").count() < 1000
+
+    page.locator(".map").press("End")
+    page.keyboard.press("Enter")
+    expect(page.locator(".map")).to_have_attribute("aria-valuetext", f"Task {job}.999999: held")
+    page.locator(".map svg").click(position={"x": 4, "y": 4})
+
+    expect(page.locator("h1")).to_have_text(f"Task {job}.999000")
+
+
+def test_output_is_followed_searched_paged_and_downloaded(page: Page, lab: Lab) -> None:
+    script = r"trap 'printf \\033[31mbye\\033[0m; exit' TERM; seq 200000; sleep 600 & wait"
+    job = lab.submit("counting", "sh", "-c", script)
+    visit(page, f"/tasks/{job}.0")
+    lines = page.locator("[data-output] > div")
+    expect(lines.last).to_have_text("200000")
+
+    lab.call("POST", "/v1/jobs/cancel", {"jobs": [job]})
+    expect(page.locator("[data-output] .red")).to_have_text("bye")
+    expect(lines.last).to_be_in_viewport()
+
+    page.locator("[data-output-search]").fill("123456")
+    page.locator("[data-hit]").click()
+    expect(page.locator(".found mark")).to_have_text("123456")
+    last = int(lines.last.inner_text())
+    button(page, "Later").click()
+    expect(lines.first).to_have_text(str(last + 1))
+    button(page, "Earlier").click()
+    expect(lines.last).to_have_text(str(last))
+
+    with page.expect_download() as download:
+        button(page, "Download").click()
+    assert download.value.path().read_text().split("\n") == [*map(str, range(1, 200_001)), "\033[31mbye\033[0m"]
+
+
+def test_a_bulk_action_takes_all_that_were_found_and_none_that_came_later(page: Page, lab: Lab) -> None:
+    spec = {"kind": "command", "argv": ["true"], "hold": True, "tags": ["bulk"]}
+    lab.call("POST", "/v1/graphs", {"jobs": [spec] * 60})
+    visit(page, "/jobs?tag=bulk&state=held")
+    page.get_by_label("Select this page").check()
+    button(page, "Select all 60").click()
+    late = lab.call("POST", "/v1/jobs", spec)["id"]
+    expect(page.get_by_label(f"Select job {late}")).not_to_be_checked()
+
+    assert act(page, button(page, "Cancel")) == "depalmactl search --state held --tag bulk --do cancel"
+
+    expect(page.locator(".messages")).to_contain_text("60 of 60 jobs changed")
+    expect(page.locator("[data-job]")).to_have_count(1)
+    page.get_by_label(f"Select job {late}").check()
+    assert axe_findings(page) == []
+    assert act(page, button(page, "Release")) == f"depalmactl release {late}"
+    expect(page.locator("main")).to_contain_text("No job matches")
+
+
+def test_a_job_that_is_held_while_it_runs_can_be_released(page: Page, lab: Lab) -> None:
+    visit(page, f"/jobs/{lab.submit('two', 'sleep', '600', count=2, max_running=1)}")
+    expect(page.locator(".heading .state")).to_have_text("Running")
+    expect(button(page, "Release")).to_have_count(0)
+
+    for verb in ("Hold", "Release", "Suspend", "Resume", "Cancel"):
+        act(page, button(page, verb))
+
+    expect(page.locator(".heading .state")).to_have_text("Cancelled")
+
+
+def test_what_if_tries_other_memory_and_changes_nothing(page: Page, lab: Lab) -> None:
+    visit(page, "/jobs/3/why")
+    expect(page.locator(".list > li", has_text="memory")).to_contain_text("2 hosts")
+
+    page.get_by_label("Memory", exact=True).fill("10M")
+
+    expect(page.locator("main")).to_contain_text("would start at once")
+    expect(page).to_have_url(re.compile(r"/why\?memory=10M$"))
+    assert lab.call("GET", "/v1/jobs/3")["state"] == "queued"
+
+
+def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab) -> None:
+    main = page.locator("main")
+    visit(page, "/jobs/3")
+    assert (
+        act(page, button(page, "Edit"), priority="-2", tags="a, b") == "depalmactl set 3 --priority -2 --tag a --tag b"
+    )
+    visit(page, "/schedules")
+    act(page, button(page, "Add a schedule"), name="yearly", cron="@yearly", line="echo 'a b'")
+    act(page, button(row(page, "yearly"), "Remove"))
+    visit(page, "/webhooks")
+    act(page, button(page, "Add a webhook"), name="second", url=lab.url("m1") + "/second")
+    for verb in ("Test", "Replay", "Remove"):
+        act(page, button(page.locator(".card", has_text="second"), verb))
+    visit(page, "/queue")
+    act(page, button(page, "Set a limit"), name="*", limit="70")
+    act(page, page.get_by_title("Set the share of ann"), weight="2.5")
+    expect(row(page, "each user")).to_contain_text("of 70 tasks")
+    visit(page, "/code/1?from=2")
+    expect(page.locator(".output .good")).to_have_text("+SAMPLES = 64")
+    act(page, button(page, "Roll back to this"))
+    visit(page, "/people")
+    token = act(page, button(page, "Add a person"), name="cleo")
+    act(page, button(row(page, "cleo"), "Change role"), role="viewer")
+    assert call(lab.url("m1"), token, "GET", "/v1/whoami")["role"] == "viewer"
+    for verb in ("New token", "Revoke", "Remove"):
+        act(page, button(row(page, "cleo"), verb))
+    expect(main).not_to_contain_text("cleo")
+
+    visit(page, "/record?person=ada")
+    check_commands(page)
+    for target, changes in {"yearly": 2, "second": 4, "cleo": 5}.items():
+        expect(row(page, target)).to_have_count(changes)
+    assert lab.call("GET", "/v1/code/3")["rollback_of"] == 1
+    assert lab.call("GET", "/v1/jobs/3")["tags"] == ["a", "b"]
+
+
+def test_the_strip_is_dragged_and_its_moment_has_an_address(page: Page, lab: Lab) -> None:
+    visit(page, "/time")
+    expect(row(page, "train-denoiser")).to_be_visible()
+    strip = page.locator("[data-strip]")
+    strip.hover()
+    page.mouse.down()
+    page.mouse.move(0, 300, steps=3)
+    page.mouse.up()
+
+    at = int(strip.get_attribute("aria-valuenow") or "")
+    assert at <= lab.call("GET", "/v1/jobs/2")["started_at"] + 1
+    strip.press("ArrowRight")
+    expect(page).to_have_url(re.compile(f"at={at + 1}"))
+    page.reload()
+    expect(strip).to_have_attribute("aria-valuenow", str(at + 1))
+    button(page, "Earlier").click()
+    expect(page.locator("main")).to_contain_text("Nothing ran")
+
+
+# ---------------------------------------------------------------- safe
+
+
+def test_what_people_wrote_stays_text(page: Page, lab: Lab) -> None:
+    script = 'echo "$0"; echo "$0" >&2; : > "$0"; head -c 1000000 /dev/zero | tr "\\0" W >&2; exit 1'
+    job = lab.submit(HOSTILE, "sh", "-c", script, HOSTILE, "W" * 100_000, user=HOSTILE, tags=[HOSTILE], outputs=["*"])
+    lab.call("GET", f"/v1/jobs/{job}?until=final&wait=80s")
+    spec = {"kind": "command", "argv": [HOSTILE, "W" * 100_000], "user": HOSTILE}
+    lab.call("POST", "/v1/schedules", {"name": "odd", "cron": "@yearly", "job": spec})
+    lab.call("POST", "/v1/webhooks", {"name": "odd", "url": lab.url("m1") + "/<u>", "tags": [HOSTILE]})
+    lab.call("POST", "/v1/hosts", {"name": "odd", "labels": {"note": HOSTILE}})
+    lab.call("POST", "/v1/hosts/odd/drain", {"reason": HOSTILE, "by": HOSTILE})
+    page.set_viewport_size(PHONE)
+
+    task = f"/tasks/{job}.0"
+    for view in ("/", "/jobs?q=img", f"/jobs/{job}", f"{task}?stream=stderr", "/queue", "/schedules", "/webhooks",
+                 "/hosts/odd", "/record?action=host.drain", task):  # fmt: skip
+        visit(page, view)
+        expect(page.locator("main")).to_contain_text(MARKUP)
+        assert page.locator("main img, main u").count() == 0, view
+        assert not re.search("[\x07\u202e]|W{40000}", page.content()), view
+        assert sticks_out(page) == [], view
+    expect(page.locator("[data-output]")).to_have_text(SPELLED)
+    lab.call("DELETE", "/v1/hosts/odd")
+
+
+def test_a_million_characters_in_a_field_get_one_refusal_and_stay_there(page: Page) -> None:
+    visit(page, "/jobs/3")
+    button(page, "Edit").click()
+    assert axe_findings(page) == []
+    page.get_by_label("Name").fill("x" * 1_000_000)
+    page.keyboard.press("Enter")
+
+    expect(page.locator("dialog").get_by_role("alert")).to_contain_text("allowed")
+    assert len(page.locator("dialog").inner_text()) < 25_000
+    assert len(page.get_by_label("Name").input_value()) == 1_000_000
+
+
+def test_a_shell_takes_the_words_of_a_copied_command_literally(page: Page) -> None:
+    chance = random.Random(1)
+    words = ["".join(chance.choices("a1 '\"\\$`!*~=#;\n\t\r\x1b\u202eé😀", k=chance.randrange(7))) for _ in range(300)]
+
+    [line] = each(page, "core/text", "ctl", [words])
+
+    printed = subprocess.check_output(["bash", "-c", 'depalmactl() { printf "%s\\0" "$@"; }; ' + line])
+    assert printed.decode().split("\0")[:-1] == words
+    assert line.isprintable()
+
+
+def test_colour_codes_vanish_from_any_text_and_colour_it(page: Page) -> None:
+    chance = random.Random(2)
+    codes = ["\033[1;31m", "\033[m", "\033[38;5;208m", "\033[48;2;1m", "\033[38m", "\033[2K", "\033]0;title\007"]
+    lines = [chance.choices([*codes, *"am[;1<é"], k=12) for _ in range(200)]
+
+    parsed = each(page, "core/ansi", "parseLine", [["".join(line)] for line in lines])
+    [bar] = each(page, "core/ansi", "parseLine", [["10%\r\033[1;38;2;0;200;0m99%\033[22m!\r"]])
+
+    texts = ["".join(piece["text"] for piece in one["pieces"]) for one in parsed]
+    assert texts == ["".join(part for part in line if part not in codes) for line in lines]
+    assert bar["pieces"] == [{"text": "99%", "classes": "bold green"}, {"text": "!", "classes": "green"}]
+
+
+def test_a_fail_over_never_gives_up_tls(page: Page) -> None:
+    masters = ["https://m1:7070", "http://m2:7070"]
+
+    found = each(page, "socket/connection", "originsOf", [["http://localhost", masters[:1]], [masters[0], masters]])
+
+    assert found == [["http://localhost"], ["https://m1:7070", "https://m2:7070"]]
+
+
+def test_signing_in_keeps_neither_a_cookie_nor_the_pasted_token_and_ends_with_it(own_page: Page, lab: Lab) -> None:
+    page, token = own_page, lab.call("POST", "/v1/users", {"name": "guest"})["token"]
+    page.add_init_script("delete window.SharedWorker")  # as on some phones
+    page.goto(lab.url("m2") + "/ui/jobs/2#code=used-up")
+    expect(page.get_by_role("alert")).to_be_visible()
+    assert axe_findings(page) == []
+    page.get_by_label("paste your token").fill("zwei Wörter")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("not a token")
+
+    page.get_by_label("paste your token").fill(token)
+    page.keyboard.press("Enter")
+
+    expect(page.locator("h1")).to_contain_text("train-denoiser")
+    assert (page.context.cookies(), page.evaluate("localStorage.length + location.hash")) == ([], "0")
+    assert token not in page.evaluate("JSON.stringify(sessionStorage)")
+    lab.call("DELETE", "/v1/users/guest/tokens")
+    expect(page.locator("h1")).to_have_text("Sign in to Depalma")
+
+
+def test_people_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> None:
+    page = own_page
+    offers = page.locator("main button[title]:not([aria-label]), main tbody input, main button.large")
+    sign_in(page, lab.url("m3"), lab.tokens["vera"])
+    expect(page.get_by_role("link", name="People")).to_have_count(0)
+    for view in ("/jobs", "/jobs/1", "/tasks/2.0", "/queue", "/schedules", "/code/2", "/hosts/h1", "/masters"):
+        visit(page, view)
+        assert offers.all_text_contents() + page.get_by_role("alert").all_text_contents() == [], view
+        assert not re.search("epoch|backup|frame-00|SAMPLES", page.content()), view
+
+    visit(page, "/jobs/1")
+    sign_in(page, lab.url("m3"), lab.tokens["ann"], "/jobs/1")  # a link pasted into the open tab
+    expect(offers).to_have_text(["Retry"])
+    for view in ("/jobs/2", "/hosts/h2", "/workstation?host=h2"):
+        visit(page, view)
+        assert offers.all_text_contents() == [], view
+    visit(page, "/workstation")
+    expect(page.locator(".lead")).to_have_text("bob computes on h1.")
+    act(page, button(page, "Change"), hours="mon-sun")
+    button(page, "Not now").click()
+    expect(page.locator(".heading .state")).to_have_text("Owner present")
+    check_commands(page)
+    button(page, "Let it compute").click()
+    expect(page.locator(".heading .state")).to_have_text("Up")
+
+
+# ---------------------------------------------------------------- staying live
+
+
+def test_tabs_share_the_sign_in_and_one_socket_and_one_can_be_paused(own_page: Page, lab: Lab) -> None:
+    job = lab.submit("before", hold=True)
+    sockets: list[object] = []
+    sign_in(own_page, lab.url("m2"), lab.tokens["ann"], f"/jobs/{job}")
+    tabs = [own_page.context.new_page() for _ in range(2)]
+    for tab in tabs:
+        tab.on("websocket", lambda socket: sockets.append(socket))
+        tab.goto(own_page.url)
+        expect(tab.locator("h1")).to_contain_text("before")
+    own_page.close()
+    button(tabs[1], "Pause updates").click()
+
+    lab.call("POST", "/v1/jobs/set", {"jobs": [job], "name": "after"})
+
+    expect(tabs[0].locator("h1")).to_contain_text("after")
+    expect(tabs[1].locator("h1")).to_contain_text("before")
+    button(tabs[1], "Pause updates").click()
+    expect(tabs[1].locator("h1")).to_contain_text("after")
+    assert sockets == []  # none but the shared worker's
+    button(tabs[0], "Sign out").click()
+    expect(tabs[1].locator("h1")).to_have_text("Sign in to Depalma")
+
+
+def test_the_page_leaves_a_frozen_master(own_page: Page, lab: Lab) -> None:
+    follower = min({"m1", "m2", "m3"} - {lab.cluster.leader()})
+    sign_in(own_page, lab.url(follower), lab.tokens["ada"], "/jobs/3")
+    lab.cluster.pause(follower)
+    try:
+        act(own_page, button(own_page, "Hold"))
+        expect(own_page.locator(".heading .state")).to_have_text("Held")
+    finally:
+        lab.cluster.resume(follower)
+
+
+def test_the_page_outlives_the_leader_that_served_it_and_keeps_what_is_typed(own_page: Page, lab: Lab) -> None:
+    page, leader = own_page, lab.cluster.leader(60)
+    follower = min({"m1", "m2", "m3"} - {leader})
+    sign_in(page, lab.url(leader), lab.tokens["ada"], "/hosts/h2")
+    button(page, "Drain").click()
+    page.keyboard.type("new ")
+
+    lab.cluster.pause(follower)  # no majority: the page stays marked until we have seen it
+    try:
+        lab.cluster.kill(leader)
+        expect(page.locator(".messages")).to_contain_text("What you see is as of")
+        expect(page.locator("html")).to_have_attribute("data-live", "false")
+        page.keyboard.type("kernel\n")
+    finally:
+        lab.cluster.resume(follower)
+
+    expect(page.locator(".heading")).to_contain_text("New kernel (by ada)")
+    expect(page.locator("html")).to_have_attribute("data-live", "true")
+    expect(page.locator("dialog")).to_have_count(0)
+    act(page, button(page, "Undrain"))
+    page.get_by_role("link", name="Masters").click()
+    expect(row(page, "Unreachable")).to_contain_text(leader)
+    lab.cluster.restart(leader)
+    act(page, page.get_by_title(f"Make {leader} the leader"))
+    expect(page.locator(".link-state")).to_contain_text(f"{leader} leads")
