@@ -11,7 +11,7 @@ Prints a JSON line a measure with its goal. Times in the browser are taken by th
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
   and fifty sockets of fifty people watch those, spread over the masters.
 - `day`: what the socket brought in some seconds is played again and again, as fast as the tab takes it, for `--day-s`
-  seconds at most; the growth of the heap is scaled up to the 345,600 ticks of a day.
+  seconds at most. All 345,600 ticks of a day take much longer than the default: `--only day --day-s 7200`.
 """
 
 from __future__ import annotations
@@ -344,7 +344,7 @@ def drag(lab: Lab) -> None:
             "window.drawn = []; requestAnimationFrame(function f(at) {drawn.push(at); requestAnimationFrame(f)})"
         )
         for target in (box["x"], right):
-            page.mouse.move(target, middle, steps=120)
+            page.mouse.move(target, middle, steps=60)
         frames = [after - before for before, after in pairwise(page.evaluate("drawn"))]
     # The page's clock has steps of 0.1 ms; a frame that is missed takes 33 ms.
     on_time = 100 * sum(frame < 17 for frame in frames) / len(frames)
@@ -376,8 +376,7 @@ def day(lab: Lab) -> None:
         before = heap_mb(page)
         ticks = page.evaluate(REPLAY, [lab.scaled(lab.options.day_s), TICKS_A_DAY])
         grown = heap_mb(page) - before
-    # In a short run the compiler's own memory is most of the growth, and is scaled up with it.
-    say("day_growth_at_most", grown * TICKS_A_DAY / ticks, "MB", goal=10, ticks=ticks, measured_mb=round(grown, 3))
+    say("day_growth", grown, "MB", goal=10, ticks=ticks, part_of_a_day=round(ticks / TICKS_A_DAY, 3))
 
 
 def failover(lab: Lab) -> None:

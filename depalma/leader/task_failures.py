@@ -34,7 +34,7 @@ _UNREADABLE = (UnknownBlob, BadBlob, OSError, ValueError, IndexError)  # OSError
 async def with_failures(state: ClusterState, blobs: BlobService, views: Sequence[View]) -> list[View]:
     """Returns the views, with `failure` set in those that tell of one which the state still has."""
     found = list(views)
-    reader = _Reader(blobs)
+    reader = FailureReader(blobs)
     for place, view in enumerate(found):
         if (failed := _failed_task(state, view)) is not None:
             found[place] = replace(view, failure=await reader.failure(*failed))
@@ -61,7 +61,9 @@ def _failed_task(state: ClusterState, view: JobView | TaskView | EventView) -> t
     return (job, view.task) if record is not None and record.attempt == view.detail.get("attempt") else None
 
 
-class _Reader:
+class FailureReader:
+    """Reads arguments and stderr of tasks for one answer."""
+
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self._deadline = asyncio.get_running_loop().time() + _PATIENCE_S
@@ -70,6 +72,7 @@ class _Reader:
         record, spec = job.outcome(index), job.spec
         if record is None or record.state not in _BAD_STATES:
             return None
+        argument = await self.argument(job, index, _TEXT_BYTES) if spec.kind == "command" else None
         return TaskFailure(
             task=f"{job.id}.{index}",
             state=record.state,
@@ -78,24 +81,25 @@ class _Reader:
             signal=record.signal,
             host=record.host,
             command=(shlex.join(spec.argv) or command_of(spec))[:_TEXT_BYTES],
-            argument=await self._argument(job, index) if spec.kind == "command" else None,
-            stderr=await self._stderr(record.tail),
+            argument=None if argument is None else argument.decode(errors="backslashreplace"),
+            stderr=await self.stderr(record.tail),
             stderr_file=spec.stderr,
         )
 
-    async def _argument(self, job: Job, index: int) -> str | None:
+    async def argument(self, job: Job, index: int, limit_bytes: int) -> bytes | None:
+        """Returns the start of a task's argument; None if it has none, or that cannot be read."""
         payload, position = job.argument_of(index)
         if payload is None:
             return None
         try:
-            data = (
-                await self._item(payload.digest, position) if payload.digest else items.read(payload.inline, position)
-            )
+            if payload.digest:
+                return await self._item(payload.digest, position, limit_bytes)
+            return items.read(payload.inline, position, limit_bytes)
         except _UNREADABLE:
             return None
-        return data[:_TEXT_BYTES].decode(errors="backslashreplace")
 
-    async def _stderr(self, tail: OutputTail | None) -> str | None:
+    async def stderr(self, tail: OutputTail | None) -> str | None:
+        """Returns the last lines of an attempt's stderr; None if they cannot be read."""
         if tail is None:
             return ""
         try:
@@ -105,6 +109,6 @@ class _Reader:
         lines = data.rstrip()[-_TEXT_BYTES:].decode(errors="replace").split("\n")[-_STDERR_LINES:]
         return "\n".join(line.rstrip().rpartition("\r")[2] for line in lines)  # of a progress bar, its last state
 
-    async def _item(self, digest: str, position: int) -> bytes:
+    async def _item(self, digest: str, position: int, limit_bytes: int = 0) -> bytes:
         async with asyncio.timeout_at(None if digest and self._blobs.has(digest) else self._deadline):
-            return await self._blobs.item(digest, position)
+            return await self._blobs.item(digest, position, limit_bytes)

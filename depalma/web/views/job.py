@@ -6,28 +6,24 @@ import asyncio
 
 from aiohttp import web
 
-from depalma import items
 from depalma.api.context import Api, now
 from depalma.api.request_parsing import query_integer
 from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.tasks import find_task
-from depalma.blobs.service import UnknownBlob
+from depalma.leader.task_failures import FailureReader
 from depalma.model import MAX_TASKS
 from depalma.model.job_views import FailedTask, FailureGroup, Failures, JobUsage, TaskArgument, TaskMap, Timeline
-from depalma.model.output_tail import OutputTail, unpack
 from depalma.slices import in_slices
 from depalma.state.jobs import Job
-from depalma.state.queries.failure_groups import ERROR_CHARACTERS
 from depalma.state.queries.task_map import task_map
 from depalma.web.views.caches import CACHES, JobCache
 from depalma.web.views.call_text import MAX_CHARACTERS, call_text
 from depalma.web.views.parameters import LAST_MOMENT, number_of, with_job
 
-#: Failures that one request puts into groups: some 0.2 s.
-FAILURES_AT_ONCE = 20_000
+#: Failures that one request puts into groups: a tenth of a second for calls, more for commands.
+FAILURES_AT_ONCE = 5_000
 _GROUPS = 20
 _ARGUMENT_BYTES = 256 * 1024
-_UNREADABLE = (UnknownBlob, ValueError, IndexError, OSError)
 
 
 @with_job
@@ -59,11 +55,12 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
     cache = await request.app[CACHES].of_job(job)
     groups = []
     async with cache.grouping:
-        await _group(api, job, cache)
+        reader = FailureReader(api.services.blobs)
+        await _group(reader, job, cache)
         for group in cache.failures.largest(_GROUPS):
             for index, _ in group.examples:
                 if index not in cache.arguments:
-                    cache.arguments[index] = await _argument(api, job, index)
+                    cache.arguments[index] = await _argument(reader, job, index)
                     await asyncio.sleep(0)
             examples = [FailedTask(f"{job.id}.{index}", host, cache.arguments[index]) for index, host in group.examples]
             hosts = dict(group.hosts.most_common(5))
@@ -75,47 +72,27 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
     return api.reply(request, Failures(total, other, total - cache.failures.count, groups))
 
 
-async def _group(api: Api, job: Job, cache: JobCache) -> None:
+async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
     groups = cache.failures
-    unreadable: set[str] = set()
     for index in cache.figures.failed_tasks[groups.count : groups.count + FAILURES_AT_ONCE]:
         record = job.outcome(index)
         # All that a command says about its failure is in its output.
         if record is not None and record.tail is not None and job.spec.kind == "command" and not record.error_code:
-            groups.add(index, record, await _stderr(api, record.tail, unreadable), await _argument(api, job, index))
+            groups.add(index, record, await reader.stderr(record.tail) or "", await _argument(reader, job, index))
         else:
             groups.add(index, record)
-        if not groups.count % 200:
+        if not groups.count % 50:
             await asyncio.sleep(0)
-
-
-async def _stderr(api: Api, tail: OutputTail, unreadable: set[str]) -> str:
-    if not tail.inline and (not tail.digest or tail.digest in unreadable):
-        return ""
-    try:
-        data = tail.inline or await api.services.blobs.item(tail.digest, tail.item)
-        return unpack(data).stderr[-ERROR_CHARACTERS:].decode(errors="replace")
-    except _UNREADABLE:
-        unreadable.add(tail.digest)
-        return ""
 
 
 async def argument(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the argument of a task, shortened."""
-    return api.reply(request, TaskArgument(await _argument(api, *find_task(api, request.match_info["task"]))))
+    reader = FailureReader(api.services.blobs)
+    return api.reply(request, TaskArgument(await _argument(reader, *find_task(api, request.match_info["task"]))))
 
 
-async def _argument(api: Api, job: Job, index: int) -> str:
-    packed, place = job.argument_of(index)
-    if packed is None:
-        return ""
-    try:
-        if packed.digest:
-            data = await api.services.blobs.item(packed.digest, place, _ARGUMENT_BYTES)
-        else:
-            data = items.read(packed.inline, place)
-    except _UNREADABLE:
-        return "(it cannot be read)"
+async def _argument(reader: FailureReader, job: Job, index: int) -> str:
+    data = await reader.argument(job, index, _ARGUMENT_BYTES) or b""
     if job.spec.kind == "function" and data:
         return call_text(data)
     text = data.decode(errors="replace")
