@@ -66,9 +66,9 @@ def late():
     return read("table.txt")
 def plugin(name): return importlib.import_module(name).NAME
 def needs_package(): import only_here
-def nested(masters, token_file):
+def nested():
     import depalma
-    with depalma.Client(masters, token_file=token_file) as client:
+    with depalma.Client() as client:
         return client.submit(late).result()
 """,
     "shapes.py": "class Square:\n    def __rmul__(self, n): return f'{n} squares'",
@@ -86,7 +86,7 @@ def nested(masters, token_file):
     "site-packages/rare-1.5.dist-info/top_level.txt": "only_here",
 }
 SCRIPT = """
-import functools, os, pathlib, site
+import functools, pathlib, site
 site.addsitedir("site-packages")
 import depalma, helpers, shapes
 
@@ -106,8 +106,7 @@ def fib(n): return n if n < 2 else fib(n - 1) + fib(n - 2)
 
 with depalma.Client() as client, client.executor() as executor:
     assert list(client.map(helpers.double, range(3), isolate=True).results()) == [0, 2, 4]
-    cluster = os.environ["DEPALMA_MASTERS"], os.environ["DEPALMA_TOKEN_FILE"]
-    assert client.submit(helpers.late).result() == client.submit(helpers.nested, *cluster).result() == "a table"
+    assert client.submit(helpers.late).result() == client.submit(helpers.nested).result() == "a table"
     assert client.submit(helpers.plugin, "chosen").result() == "chosen"
     assert (client.submit(inside).result(), client.submit(fib, 50).result()) == ("lazy", 12586269025)
 
