@@ -20,15 +20,14 @@ from depalma.model import Payload
 
 @pytest.mark.parametrize(
     ("text", "seconds"),
-    [("30s", 30), ("500ms", 0.5), ("5", 5), ("0.25", 0.25), ("1.5s", 1.5), ("2m", 120), ("0", 0), ("0.1h", 360)],
-)
+    [("30s", 30), ("500ms", 0.5), ("5", 5), ("0.25", 0.25), ("1.5s", 1.5), ("2m", 120), ("0", 0), ("0.1h", 360),
+     ("1 s", 1), ("1S", 1), (".5", 0.5)],
+)  # fmt: skip
 def test_durations(text: str, seconds: float) -> None:
     assert duration_s(text, "wait") == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize(
-    "text", ["", "s", "-1s", "1 s", "1S", "1d", "nan", "inf", "1e3", "601", "11m", "1s2", ".5", "5.", "0x10", "1_0"]
-)
+@pytest.mark.parametrize("text", ["", "s", "-1s", "1d", "nan", "inf", "1e3", "601", "11m", "1s2", "5.", "0x10", "1_0"])
 def test_what_is_no_duration_is_named(text: str) -> None:
     with pytest.raises(Problem, match=r"^wait: .* given; allowed: a duration like 30s, 500ms, 2m or 5"):
         duration_s(text, "wait")

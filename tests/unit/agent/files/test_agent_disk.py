@@ -12,12 +12,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from depalma.agent.files.agent_folder import OutputFiles, ReportJournal
 from depalma.agent.supervisor.death_notice import _records
+from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.worker import Worker
 from depalma.model import Report
 
@@ -143,7 +145,7 @@ def worker(tmp_path: Path) -> Iterator[Worker]:
     for name in ("spool", "scratch", "trash", "output", "blobs/out"):
         (tmp_path / name).mkdir(parents=True)
     near, far = socket.socketpair()
-    made = Worker(far, str(tmp_path), "1", 10_000, 10_000)
+    made = Worker(far, str(tmp_path), "1", 10_000, 10_000, LibraryGlobals())
     kept = [os.dup(1), os.dup(2)]
     try:
         for number, name in ((1, "out"), (2, "err")):
@@ -160,15 +162,19 @@ def worker(tmp_path: Path) -> Iterator[Worker]:
         os.environ.pop("DEPALMA_SCRATCH", None)
 
 
+def task(index: int) -> Any:
+    return SimpleNamespace(job=7, task=index, attempt=1, keep_scratch="")
+
+
 def test_output_that_cannot_be_kept_is_not_the_next_tasks(tmp_path: Path) -> None:
     with worker(tmp_path) as one:
         (tmp_path / "output/7").write_text("in the way, as a full disk would be")
         os.write(1, b"of the first")
-        assert one._keep_output(f"{tmp_path}/output/7/0.1", "") is False
+        assert one._keep_output(task(0)) is False
         (tmp_path / "output/7").unlink()
         os.write(1, b"of the second")
 
-        assert one._keep_output(f"{tmp_path}/output/7/1.1", "") is True
+        assert one._keep_output(task(1)) is True
 
     assert (tmp_path / "output/7/1.1.out").read_bytes() == b"of the second"
 
@@ -178,12 +184,12 @@ def test_a_function_may_do_away_with_its_scratch_folder(tmp_path: Path) -> None:
     with worker(tmp_path) as one:
         shutil.rmtree(one.scratch)
 
-        assert one._keep_output(f"{tmp_path}/output/7/0.1", "") is False
+        assert one._keep_output(task(0)) is False
 
         assert os.listdir(one.scratch) == []
         os.rmdir(one.scratch)
         Path(one.scratch).write_text("a file")
-        one._keep_output(f"{tmp_path}/output/7/1.1", "")
+        one._keep_output(task(1))
         assert os.listdir(one.scratch) == []
 
 
@@ -198,15 +204,16 @@ def test_a_result_for_which_there_is_no_room_takes_none(tmp_path: Path) -> None:
 def test_a_function_may_lock_its_scratch_folder(tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
     program = (
-        "import os, socket\n"
+        "import os, socket, types\n"
         "from pathlib import Path\n"
+        "from depalma.agent.workers.library_globals import LibraryGlobals\n"
         "from depalma.agent.workers.worker import Worker\n"
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "for name in ('spool', 'scratch', 'trash'): Path(name).mkdir()\n"
-        "worker = Worker(socket.socketpair()[0], '.', '1', 1000, 1000)\n"
+        "worker = Worker(socket.socketpair()[0], '.', '1', 1000, 1000, LibraryGlobals())\n"
         "Path(worker.scratch, 'result').write_text('value')\n"
         "os.chmod(worker.scratch, 0o500)\n"
-        "worker._keep_output('output/7/0.1', 'kept')\n"
+        "worker._keep_output(types.SimpleNamespace(job=7, task=0, attempt=1, keep_scratch='kept'))\n"
         "assert Path('kept/result').read_text() == 'value'\n"
         "assert os.listdir(worker.scratch) == []\n"
     )
