@@ -360,12 +360,13 @@ def test_the_strip_is_dragged_and_its_moment_has_an_address(page: Page, lab: Lab
     visit(page, "/time")
     expect(row(page, "train-denoiser")).to_be_visible()
     strip = page.locator("[data-strip]")
+    at = int(strip.get_attribute("aria-valuemin") or "")
     strip.hover()
     page.mouse.down()
     page.mouse.move(0, 300, steps=3)
     page.mouse.up()
 
-    at = int(strip.get_attribute("aria-valuenow") or "")
+    expect(strip).to_have_attribute("aria-valuenow", str(at))
     assert at <= lab.call("GET", "/v1/jobs/2")["started_at"] + 1
     strip.press("ArrowRight")
     expect(page).to_have_url(re.compile(f"at={at + 1}"))

@@ -3,7 +3,6 @@
 import { html } from "./core/html.js";
 import { connect, session, setToken } from "./core/live.js";
 import { Store, useStore } from "./core/store.js";
-import { Shell } from "./shell.js";
 import { render } from "./vendor/preact.js";
 import { redeem, SignIn } from "./views/sign-in.js";
 
@@ -24,10 +23,8 @@ function Root() {
 }
 
 session.listeners.add(({ token }) => token && refusedLink.set(""));
-connect(await tokenFromLink());
+// The sign-in and the socket get ready while the views load.
+const [, { Shell }] = await Promise.all([tokenFromLink().then(connect), import("./shell.js")]);
 // A link that is pasted into a tab that shows the page already does not load it again.
 addEventListener("hashchange", () => tokenFromLink().then((token) => token && setToken(token)));
-render(
-  html`<${Root} />`,
-  document.getElementById("page"),
-);
+render(html`<${Root} />`, document.getElementById("page"));

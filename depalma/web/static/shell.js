@@ -148,10 +148,7 @@ export function Shell() {
     <div class="shell">
       <${Side} me=${me} path=${path} skip=${() => main.current.focus()} />
       <main ref=${main} tabindex="-1">
-        ${loaded(
-          whoami,
-          () => html`<${View} key="${me.name} ${path}" path=${path} query=${query} me=${me} />`,
-        )}
+        ${loaded(whoami, () => html`<${View} key="${me.name} ${path}" path=${path} query=${query} me=${me} />`)}
         <p class="note zone">Times are in ${zone.value}.</p>
       </main>
     </div>

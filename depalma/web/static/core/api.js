@@ -67,10 +67,7 @@ export function useFetched(route, query, version) {
       busy.current = false;
       setSeen({ ...answer, route, path, version });
     };
-    get(path).then(
-      (data) => done({ data }),
-      (error) => done({ error }),
-    );
+    get(path).then((data) => done({ data }), (error) => done({ error }));
   });
   return route && seen.route === route ? { ...seen, pending: seen.path !== path } : {};
 }

@@ -47,13 +47,13 @@ export const parseDateTime = (text) => new Date(zone.value === "UTC" ? `${text}Z
 export function parseDuration(text) {
   if (/^\d+(\.\d+)?$/.test(text)) return Number(text);
   if (!/^(\d+(\.\d+)?[dhms])+$/.test(text))
-    throw new Error(`“${text}” is not a time. Write it like 90s, 15m or 1h30m.`);
+    throw new Error(`“${text.slice(0, 40)}” is not a time. Write it like 90s, 15m or 1h30m.`);
   return sum(Array.from(text.matchAll(/([\d.]+)(\w)/g), ([, amount, unit]) => amount * SECONDS[unit]));
 }
 
 export function parseSize(text) {
   const match = /^(\d+(?:\.\d+)?)(?:([KMGT])i?)?B?$/i.exec(text);
-  if (!match) throw new Error(`“${text}” is not a size. Write it like 500M or 2G.`);
+  if (!match) throw new Error(`“${text.slice(0, 40)}” is not a size. Write it like 500M or 2G.`);
   return Math.round(match[1] * 1024 ** (match[2] ? "KMGT".indexOf(match[2].toUpperCase()) + 1 : 0));
 }
 

@@ -21,11 +21,7 @@ function copy(text) {
 export function CopyButton({ text, label, children }) {
   const [outcome, setOutcome] = useState("");
   useEffect(() => setOutcome(""), [text]);
-  const click = () =>
-    copy(text).then(
-      () => setOutcome("Copied"),
-      () => setOutcome("Not copied"),
-    );
+  const click = () => copy(text).then(() => setOutcome("Copied"), () => setOutcome("Not copied"));
   return html`
     <button type="button" aria-label=${label} title=${label} onClick=${click} onBlur=${() => setOutcome("")}>
       <${Icon} name="copy" />
@@ -91,8 +87,7 @@ export const Notice = ({ tone = "warn", icon = "alert", role, children }) => htm
 export const Problem = ({ error }) => error && html`<${Notice} tone="bad" role="alert">${capital(error.message)}<//>`;
 
 /** What the masters say is missing from an answer. */
-export const Notes = ({ notes = [] }) =>
-  notes.map((note) => html`<p class="note">${capital(note)}</p>`);
+export const Notes = ({ notes = [] }) => notes.map((note) => html`<p class="note">${capital(note)}</p>`);
 
 /** Returns what `show` makes of an answer, or why there is none. */
 export function loaded({ data, error }, show) {
@@ -132,8 +127,7 @@ export const when = (at) =>
   at ? html`<span class="time" title="${dateTime(at)} ${zone.value}">${time(at)}</span>` : NOTHING;
 export const tags = (words) => words.length > 0 &&
   words.map((word) => html`<span class="tag">${word}</span>`);
-export const hostLink = (name) =>
-  name ? html`<a href=${href(path`/hosts/${name}`)}>${name}</a>` : NOTHING;
+export const hostLink = (name) => name ? html`<a href=${href(path`/hosts/${name}`)}>${name}</a>` : NOTHING;
 export const taskLink = (id, query) => html`<a href=${href(`/tasks/${id}`, query)}>${id}</a>`;
 export const jobLink = (id, name) => html`
   <a class="job" href=${href(`/jobs/${id}`)}>

@@ -31,17 +31,18 @@ function useWidth(box) {
   return width;
 }
 
+// A square is drawn once, as a pattern: a thousand stroked shapes would be painted too slowly for dragging.
 function squares(states, columns) {
-  return [...new Set(states)].map((state) => {
-    const middles = states.flatMap((one, index) =>
-      one === state ? [`M${((index % columns) + 0.5) * UNIT} ${(Math.floor(index / columns) + 0.5) * UNIT}`] : [],
-    );
-    const each = (shape) => middles.join(shape) + shape;
-    return html`
-      <path class=${state === "working" ? state : toneOf(state)} d=${each("m-5.5-5.5h11v11h-11z")} />
-      ${state !== "queued" && html`<path class="sign" d=${each(SIGNS[iconOf(state)] ?? "")} />`}
-    `;
-  });
+  const place = (index) => `M${(index % columns) * UNIT} ${Math.floor(index / columns) * UNIT}h16v16h-16z`;
+  const places = (state) => states.map((one, index) => (one === state ? place(index) : "")).join("");
+  const draw = (state) => html`
+    <pattern id="square-${state}" width=${UNIT} height=${UNIT} patternUnits="userSpaceOnUse">
+      <path class="square ${state === "working" ? state : toneOf(state)}" d="M2.5 2.5h11v11h-11z" />
+      ${state !== "queued" && html`<path class="sign" d="M8 8${SIGNS[iconOf(state)] ?? ""}" />`}
+    </pattern>
+    <path fill="url(#square-${state})" shape-rendering="crispEdges" d=${places(state)} />
+  `;
+  return [...new Set(states)].sort().map(draw);
 }
 
 /** `describe(index)` puts a square into words, `open(index)` is what a click or Enter does. */
@@ -49,13 +50,13 @@ export function StateMap({ label, states, describe, open, hint }) {
   const box = useRef();
   const width = useWidth(box);
   const [pointed, point] = useState(null);
-  const side = Math.max(11, Math.min(28, Math.sqrt((width * HEIGHT_PX) / states.length)));
+  const side = Math.max(11, Math.min(28, Math.round(Math.sqrt((width * HEIGHT_PX) / states.length))));
   const columns = Math.max(1, Math.floor(width / side));
   const drawn = useMemo(() => squares(states, columns), [states.join(), columns]);
   const at = pointed in states ? pointed : null;
   const under = (event) => {
     const { left, top } = event.currentTarget.getBoundingClientRect();
-    const cell = (pixels) => Math.floor((pixels * columns) / width);
+    const cell = (pixels) => Math.floor(pixels / side);
     return cell(event.clientY - top) * columns + cell(event.clientX - left);
   };
   const press = (event) => {
@@ -88,6 +89,7 @@ export function StateMap({ label, states, describe, open, hint }) {
       onBlur=${() => point(null)}
     >
       <svg
+        width=${columns * side}
         viewBox="0 0 ${columns * UNIT} ${Math.ceil(states.length / columns) * UNIT}"
         aria-hidden="true"
         onPointerMove=${(event) => point(under(event))}
@@ -97,13 +99,7 @@ export function StateMap({ label, states, describe, open, hint }) {
         ${drawn}
         ${at != null &&
         html`
-          <rect
-            x=${(at % columns) * UNIT + 1}
-            y=${Math.floor(at / columns) * UNIT + 1}
-            width="14"
-            height="14"
-            rx="2"
-          />
+          <rect x=${(at % columns) * UNIT + 1} y=${Math.floor(at / columns) * UNIT + 1} width="14" height="14" rx="2" />
         `}
       </svg>
       <p class="note">${at == null ? hint : describe(at)}</p>

@@ -12,8 +12,7 @@ const ENOUGH_HITS = 100;
 export function drawPieces(pieces, wanted) {
   const pattern = wanted && new RegExp(`(${wanted.replace(/[^\w\s]/g, "\\$&")})`, "i");
   // In stretches, since one long text would be cut.
-  const draw = (part, index) =>
-    index % 2 ? html`<mark>${part}</mark>` : part.match(/.{1,4000}/gsu);
+  const draw = (part, index) => index % 2 ? html`<mark>${part}</mark>` : part.match(/.{1,4000}/gsu);
   return pieces.map(
     ({ text, classes }) => html`
       <span class=${classes || null}>${(pattern ? text.split(pattern) : [text]).map(draw)}</span>

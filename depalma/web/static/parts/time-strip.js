@@ -1,11 +1,13 @@
 // The cluster's past as a strip with a cursor. While it is dragged, only the cursor moves; the rest is drawn once.
 
 import { dateTime } from "../core/format.js";
-import { html, useMemo, useState } from "../core/html.js";
+import { html, useMemo, useRef, useState } from "../core/html.js";
 import { AsTable, Axis, Cursor, Lane, shareAt } from "./chart.js";
 import { Icon } from "./icon.js";
 import { lookOf } from "./marks.js";
 
+// The cluster below follows whenever the pointer rests this long: each moment costs the leader a search.
+const REST_MS = 80;
 const MARK_PX = 22;
 
 function bands({ leaders, marks }, share) {
@@ -32,10 +34,7 @@ function bands({ leaders, marks }, share) {
 /** Returns the stretch of a history from its first recorded value to `latest`: a young cluster fills the strip too. */
 function recorded(history, latest) {
   const step = history.step_s;
-  const first = Math.max(
-    0,
-    history.running.findIndex((value) => value != null),
-  );
+  const first = Math.max(0, history.running.findIndex((value) => value != null));
   const end = Math.max(first + 1, Math.min(history.running.length, Math.ceil((latest - history.since) / step)));
   const lane = (label, tone, values) => ({ label, tone, values: values.slice(first, end) });
   const lanes = [
@@ -48,6 +47,7 @@ function recorded(history, latest) {
 
 export function TimeStrip({ history, at, latest, choose }) {
   const [dragged, drag] = useState(null);
+  const resting = useRef();
   const { lanes, step, since, until } = useMemo(() => recorded(history, latest), [history]);
   const share = (moment) => Math.max(0, Math.min(1, (moment - since) / (until - since)));
   const drawn = useMemo(
@@ -55,9 +55,16 @@ export function TimeStrip({ history, at, latest, choose }) {
     [history],
   );
   const go = (moment) => choose(Math.round(Math.max(since, Math.min(until, moment))));
+  const momentAt = (part) => since + part * (until - since);
   const move = (event) => {
     drag(shareAt(event));
-    go(since + shareAt(event) * (until - since));
+    clearTimeout(resting.current);
+    resting.current = setTimeout(go, REST_MS, momentAt(shareAt(event)));
+  };
+  const drop = () => {
+    clearTimeout(resting.current);
+    go(momentAt(dragged));
+    drag(null);
   };
   const grab = (event) => {
     event.currentTarget.setPointerCapture(event.pointerId);
@@ -93,13 +100,15 @@ export function TimeStrip({ history, at, latest, choose }) {
         aria-valuetext=${dateTime(at)}
         onPointerDown=${grab}
         onPointerMove=${dragged == null ? null : move}
-        onLostPointerCapture=${() => drag(null)}
+        onLostPointerCapture=${drop}
         onKeyDown=${press}
       >
         ${drawn}
         <${Cursor} share=${dragged ?? share(at)} />
       </div>
-      <${Axis} since=${since} until=${until}>Drag, click, or use the arrow keys<//>
+      <${Axis} since=${since} until=${until}>
+        ${dragged == null ? "Drag, click, or use the arrow keys" : html`<b>${dateTime(momentAt(dragged))}</b>`}
+      <//>
       <${AsTable} lanes=${lanes} since=${since} step=${step} />
     </div>
   `;

@@ -81,14 +81,8 @@ export function Host({ id, query, me }) {
       </div>
       <div class="stack">
         <${Card} title="Details"><${Facts} facts=${factsOf(host)} /><//>
-        <${Card}
-          title="History"
-          tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}
-        >
-          ${loaded(
-            history,
-            ({ marks }) => html`<${Marks} marks=${marks} />`,
-          )}
+        <${Card} title="History" tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}>
+          ${loaded(history, ({ marks }) => html`<${Marks} marks=${marks} />`)}
         <//>
       </div>
     </div>

@@ -208,10 +208,7 @@ export function Job({ id, query, me }) {
   };
   return html`
     <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>
-      ${loaded(
-        view,
-        () => html`<${Body} job=${job} query=${query} me=${me} />`,
-      )}
+      ${loaded(view, () => html`<${Body} job=${job} query=${query} me=${me} />`)}
     <//>
   `;
 }

@@ -83,10 +83,7 @@ export function Masters({ me }) {
   `;
   return html`
     <${Page} title="Masters" command="depalmactl master ls">
-      ${loaded(
-        useView("/v1/masters"),
-        ({ masters }) => html`<${Members} masters=${masters} me=${me} />`,
-      )}
+      ${loaded(useView("/v1/masters"), ({ masters }) => html`<${Members} masters=${masters} me=${me} />`)}
       ${loaded(useView("/v1/history/masters"), past)}
     <//>
   `;

@@ -53,10 +53,7 @@ function JobLists({ summary }) {
     `;
   }
   const list = (title, states, rows, columns, empty) => html`
-    <${Card}
-      title=${title}
-      tools=${rows.length > 0 && html`<a href=${jobsIn(states)}>All ${title.toLowerCase()}</a>`}
-    >
+    <${Card} title=${title} tools=${rows.length > 0 && html`<a href=${jobsIn(states)}>All ${title.toLowerCase()}</a>`}>
       <${Table}
         label="${title} jobs"
         rows=${rows}
@@ -73,11 +70,7 @@ function JobLists({ summary }) {
   ];
 }
 
-const AllHosts = () =>
-  loaded(
-    useView("/v1/host-map"),
-    (map) => html`<${HostMap} hosts=${mappedHosts(map)} />`,
-  );
+const AllHosts = () => loaded(useView("/v1/host-map"), (map) => html`<${HostMap} hosts=${mappedHosts(map)} />`);
 
 const TROUBLED = [
   { title: "Host", cell: (host) => hostLink(host.name) },
@@ -87,10 +80,7 @@ const TROUBLED = [
 
 const Activity = () =>
   loaded(useView("/v1/history", { last_s: 900, bins: 240 }), ({ running, finished, since, step_s }) => {
-    const first = Math.max(
-      0,
-      running.findIndex((value) => value != null),
-    );
+    const first = Math.max(0, running.findIndex((value) => value != null));
     // Without the last bin: it is not full yet, and would look like a drop.
     const lanes = [
       { label: "Running tasks", tone: "busy", values: running.slice(first, -1) },
@@ -100,39 +90,27 @@ const Activity = () =>
   });
 
 const Lately = () =>
-  loaded(
-    useView("/v1/history/marks", { limit: 5 }),
-    ({ marks }) => html`<${Marks} marks=${marks} />`,
-  );
+  loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
 
 export function Overview() {
   const view = useView("/v1/summary");
-  const show = (summary) => html`
-    <${Figures} summary=${summary} />
-    <div class="columns">
-      <div class="stack"><${JobLists} summary=${summary} /></div>
-      <div class="stack">
-        <${Card}
-          title="Hosts"
-          tools=${html`<a href=${href("/hosts")}>All hosts</a>`}
-        >
-          <${AllHosts} />
-          ${summary.troubled.length > 0 &&
-          html`
-            <${Table} label="Hosts that take no work" columns=${TROUBLED} rows=${summary.troubled} rowKey="name" />
-          `}
-        <//>
-        <${Card}
-          title="Activity"
-          tools=${html`<a href=${href("/time")}>Rewind</a>`}
-        >
-          <${Activity} />
-        <//>
-        <${Card} title="Lately"><${Lately} /><//>
+  const summary = view.data;
+  const cluster = summary && html`<span class="tag">${summary.cluster}</span>`;
+  return html`
+    <${Page} title="Overview" badge=${cluster} command="depalmactl top">
+      ${loaded(view, () => html`<${Figures} summary=${summary} />`)}
+      <div class="columns" hidden=${!summary}>
+        <div class="stack">${summary && html`<${JobLists} summary=${summary} />`}</div>
+        <div class="stack">
+          <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}>
+            <${AllHosts} />
+            ${summary?.troubled.length > 0 &&
+            html`<${Table} label="Hosts in trouble" columns=${TROUBLED} rows=${summary.troubled} rowKey="name" />`}
+          <//>
+          <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Rewind</a>`}><${Activity} /><//>
+          <${Card} title="Lately"><${Lately} /><//>
+        </div>
       </div>
-    </div>
+    <//>
   `;
-  const cluster =
-    view.data && html`<span class="tag">${view.data.cluster}</span>`;
-  return html`<${Page} title="Overview" badge=${cluster} command="depalmactl top">${loaded(view, show)}<//>`;
 }

@@ -71,10 +71,12 @@ const remove = ({ name }) => ({
   },
 });
 
+const until = (end) => html`<span class="time">until ${dateTime(end).slice(0, 10)}</span>`;
+
 const token = ({ id, expires_at: end, used_at: used }) => html`
   <div class="token">
     <code>${id}</code>${" "}
-    ${end < now() ? html`<${State} state="timed_out">Expired<//>` : `until ${dateTime(end).slice(0, 10)}`}
+    ${end < now() ? html`<${State} state="timed_out">Expired<//>` : until(end)}
     <p class="note">${used ? `last used ${time(used)}` : "never used"}</p>
   </div>
 `;

@@ -35,7 +35,7 @@ const SET_LIMIT = {
   verb: "Save",
   fields: [
     { name: "kind", label: "Of a", value: "user", options: ["user", "tag", "group"] },
-    { name: "name", label: "Name", required: true, hint: "For users, * stands for each one." },
+    { name: "name", label: "Name", required: true, maxlength: 200, hint: "For users, * stands for each one." },
     { name: "limit", label: "At most", type: "number", hint: "Empty removes the limit." },
   ],
   command: ({ kind, name, limit }) => ctl("order", "limit", kind, name || "NAME", limit || "none"),
@@ -89,10 +89,7 @@ function Limits({ order, me }) {
     { title: "In use", cell: use },
   ];
   return html`
-    <${Card}
-      title="Limits and quotas"
-      tools=${me.admin && html`<${ActionButton} action=${SET_LIMIT}>Set a limit<//>`}
-    >
+    <${Card} title="Limits and quotas" tools=${me.admin && html`<${ActionButton} action=${SET_LIMIT}>Set a limit<//>`}>
       <${PagedTable}
         label="Limits and quotas"
         name="limits"

@@ -28,7 +28,7 @@ const COLUMNS = [
   },
   { title: "Action", cell: ({ action }) => action },
   { title: "Target", cell: ({ target }) => target },
-  { title: "Values", class: "prose minor muted", cell: ({ detail }) => html`<span class="clamp">${readable(detail)}</span>` },
+  { title: "Values", class: "prose muted", cell: ({ detail }) => html`<p class="clamp">${readable(detail)}</p>` },
   { title: "Token", class: "minor muted", cell: ({ token }) => html`<code>${token}</code>` },
   { title: "Address", class: "minor muted", cell: ({ address }) => address },
 ];

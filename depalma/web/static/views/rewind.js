@@ -50,8 +50,7 @@ const TASKS = [
 
 function Moment({ moment: { leader, term, running, queued, hosts, jobs, tasks, marks, notes }, host }) {
   const up = hosts.filter(({ state }) => state === "up").length;
-  const everywhere =
-    host && html`<button onClick=${() => setQuery({ host: null })}>All hosts</button>`;
+  const everywhere = host && html`<button onClick=${() => setQuery({ host: null })}>All hosts</button>`;
   return html`
     <div class="tiles">
       <${Figure} label="Leader" icon="crown" tone=${leader ? "busy" : "bad"} value=${leader || "None"}>
@@ -113,10 +112,7 @@ export function Rewind({ query }) {
   const moment = useFetched("/v1/history/moment", { at, host });
   const shown = useMemo(
     () =>
-      loaded(
-        moment,
-        (data) => html`<${Moment} moment=${data} host=${host} />`,
-      ),
+      loaded(moment, (data) => html`<${Moment} moment=${data} host=${host} />`),
     [moment.data, moment.error, query.offset, query.jobs, zone.value],
   );
   const choose = (wanted) => {

@@ -82,10 +82,7 @@ function Webhook({ hook }) {
   };
   const buttons = actionsOf(hook).map((action) => html`<${ActionButton} action=${action} />`);
   return html`
-    <${Card}
-      title=${hook.name}
-      tools=${html`<div class="row">${buttons}</div>`}
-    >
+    <${Card} title=${hook.name} tools=${html`<div class="row">${buttons}</div>`}>
       <${Facts} facts=${facts} />
       ${hook.error && html`<${Notice} tone="bad">${hook.error}<//>`}
     <//>

@@ -123,10 +123,7 @@ function Obstacles({ why }) {
 }
 
 const Ahead = ({ why }) => html`
-  <${Card}
-    title="Before it in the queue"
-    tools=${html`<a href=${href("/queue")}>${count(why.ahead_total, "job")}</a>`}
-  >
+  <${Card} title="Before it in the queue" tools=${html`<a href=${href("/queue")}>${count(why.ahead_total, "job")}</a>`}>
     <${Notes} notes=${why.position} />
     <${Table}
       label="Jobs before it"

@@ -98,10 +98,7 @@ function Rules({ host, mine }) {
     "Move away": after(policy.requeue_s),
   };
   return html`
-    <${Card}
-      title="When it may compute"
-      tools=${mine && html`<${ActionButton} action=${editRules(host)}>Change<//>`}
-    >
+    <${Card} title="When it may compute" tools=${mine && html`<${ActionButton} action=${editRules(host)}>Change<//>`}>
       <${Facts} facts=${conditions} />
       <h3>When I need it, tasks</h3>
       <${Facts} facts=${steps} />
@@ -179,10 +176,7 @@ export function Workstation({ query, me }) {
       about=${host && capital(host.reason)}
     >
       ${name
-        ? loaded(
-            view,
-            () => html`<${Body} host=${host} query=${query} me=${me} />`,
-          )
+        ? loaded(view, () => html`<${Body} host=${host} query=${query} me=${me} />`)
         : none}
     <//>
   `;
