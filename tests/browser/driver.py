@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from uuid import uuid4
 
 from playwright.sync_api import Browser, Page, sync_playwright
 
@@ -43,11 +46,20 @@ def chromium(*flags: str, **options: Any) -> Iterator[Browser]:
 
 
 def call(master: str, token: str, method: str, path: str, body: object = None) -> Any:
-    """Returns a master's answer to one request."""
+    """Returns a master's answer to one request, which is repeated while there is no leader."""
     data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(master + path, data, {"Authorization": f"Bearer {token}"}, method=method)
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=90) as response:
-        return json.load(response)
+    headers = {"Authorization": f"Bearer {token}", "Idempotency-Key": uuid4().hex}
+    request = urllib.request.Request(master + path, data, headers, method=method)
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=90) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            if error.code != 503 or time.monotonic() > deadline:
+                raise
+            error.close()
+            time.sleep(0.1)
 
 
 def sign_in(page: Page, master: str, token: str, view: str = "/") -> None:
