@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import glob
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -31,6 +32,7 @@ _DRIVER_S = 20.0  #: without persistence mode NVIDIA's driver first starts each 
 _GPUS_AT_ONCE = 4  #: `nvidia-smi pmon` shows no more
 _TERMINALS = ("/dev/tty[0-9]*", "/dev/pts/[0-9]*")
 _DEVICES = "/dev/input/event*"
+_DEV = re.compile(r"^/dev/(?=tty|pts/|input/)")  #: left out of the names of devices, as `who` does
 _CLASSES = "/sys/class/input"
 _SESSIONS = "/run/systemd/sessions/*"
 _DESKTOPS = ("x11", "wayland", "mir")
@@ -87,7 +89,7 @@ class InputActivity:
             for name in glob.glob(pattern):
                 with contextlib.suppress(OSError):
                     seen = os.stat(name)
-                    found.append((seen.st_atime, name.removeprefix("/dev/"), seen.st_rdev))
+                    found.append((seen.st_atime, _DEV.sub("", name), seen.st_rdev))
         found.sort(reverse=True)
         if found != self._found:
             self._found, self._sure_s = found, now + _SURE_S
@@ -103,7 +105,7 @@ class InputActivity:
         for name, handle in list(self._open.items()):
             try:
                 while os.read(handle, 4096):  # it only matters that there is input, not which
-                    self._device_at = wall, name.removeprefix("/dev/")
+                    self._device_at = wall, _DEV.sub("", name)
             except BlockingIOError:
                 continue
             except OSError:  # unplugged
