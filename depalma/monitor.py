@@ -43,6 +43,7 @@ from depalma.agent.supervisor.messages import (
 )
 from depalma.agent.supervisor.process_suspender import ProcessSuspender
 from depalma.agent.supervisor.spawner import FORK_SERVER, SANDBOX, SlotFolders, SpawnedProcess, Spawner, marker
+from depalma.agent.supervisor.spool_labels import SpoolLabels
 from depalma.agent.supervisor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.supervisor.unkillable import UnkillableProcesses
 
@@ -81,6 +82,7 @@ class Monitor:
         self.channel = channel
         self.groups = groups
         self.slot_folders = SlotFolders(root, output_limit_bytes)
+        self.spool_labels = SpoolLabels(self.slot_folders.spool)
         self.spawner = Spawner(self.slot_folders, groups)
         self.suspender = ProcessSuspender(groups)
         self.unkillable = UnkillableProcesses()
@@ -216,6 +218,8 @@ class Monitor:
                 raise SpawnError(request.refusal, 126)
             if request.slot == SANDBOX:
                 request.variables[sandbox.METHOD.encode()] = self.sandbox_method.encode()
+            if request.person and request.slot >= 0:
+                self.spool_labels.write(request.slot, out or err)
             self.spawner.spawn(process, request, fd, self.lease_until)
         except SpawnError as error:
             process.cut_lifeline()

@@ -510,6 +510,7 @@ class Runner:
         for handle in self.workers.values():
             self._forget_handle(handle)
         self.fork_servers.forget_all()
+        self.folders.keep_left_output()
         for known in (self.workers, self.commands, self.queues, self._by_key, self._known_environments):
             known.clear()
         self._argument_files.clear()

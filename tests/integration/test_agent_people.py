@@ -239,7 +239,7 @@ async def test_files_large_values_and_limits_work_as_outside(host: Host) -> None
             assert outputs.extractfile("out/table").read() == b"for all"
 
     large = os.urandom(100_000)
-    report = await host.run("ann", *call("builtins:bytes", large))
+    report = await host.run("ann", *call("builtins:bytes", large, env={"LARGE": "x" * 100_000}))
     assert pickle.loads(host.leader.blobs[report.result.digest]) == large
     report = await host.run("ann", *call("builtins:exec", "import os; print('last words'); os._exit(3)"))
     assert (report.exit_code, (await host.leader.ask_output((report.job, 0, 1))).data) == (3, b"last words\n")
@@ -335,3 +335,21 @@ async def test_an_orderly_stop_warns_tasks(doomed: Host) -> None:
     assert await doomed.agent.exit_code() == 0
     assert is_dead(process)
     assert (doomed.common / "stop").read_text() == "warned\n"
+
+
+@pytest.mark.parametrize("end", ["sandbox", "agent"])
+@pytest.mark.parametrize("doomed", ["namespaces"], indirect=True)
+async def test_what_a_command_has_printed_outlasts_the_incarnation(doomed: Host, end: str) -> None:
+    leader = doomed.leader
+    ref, process = await doomed.sleeper("ann", "echo so far")
+    await doomed.sleeper("bob", f"echo his >../../spool/9.out; echo {ref[0]}/1.1 >../../spool/9.attempt")
+    before = leader.hellos[-1].incarnation
+    if end == "sandbox":
+        process.parent().parent().kill()
+    else:
+        doomed.agent.signal(signal.SIGKILL)
+        await doomed.agent.exit_code()
+        await doomed.start()
+    await wait_until(lambda: leader.hellos[-1].incarnation != before and leader.connected, "new incarnation")
+    assert (await leader.ask_output(ref)).data == b"so far\n"
+    assert (await leader.ask_output((ref[0], 1, 1))).data == b""

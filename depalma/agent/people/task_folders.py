@@ -3,6 +3,7 @@
 ```
 people/NAME/work/     like the agent's folder: spool/ scratch/ trash/ output/ staged/ blobs/; and tmp/
 people/NAME/given/    read-only for her: blobs/ (hard links of those of her jobs), large arguments
+people/NAME/jobs/     hidden from her: an empty file for each of her jobs here (left_output.py)
 people/NAME/home/     HOME of her tasks; it stays
 ```
 
@@ -24,6 +25,7 @@ from pathlib import Path
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files.agent_folder import move, opened_folder, remove_tree
 from depalma.agent.files.staging import name_of
+from depalma.agent.people.left_output import keep_left_output
 from depalma.model import AttemptRef
 
 log = logging.getLogger(__name__)
@@ -65,7 +67,9 @@ class PersonFolder(TaskFolder):
         self.path, self.given = f"{self._own}/work", self._own / "given"
         self._blobs: set[str] = set()
         self._with_outputs: set[AttemptRef] = set()
-        for name in ("", "home", "given", "given/blobs", "work", *(f"work/{part}" for part in (*_PARTS, "tmp"))):
+        self._jobs: set[int] = set()
+        work = (f"work/{part}" for part in ("", *_PARTS, "tmp"))
+        for name in ("", "home", "jobs", "given", "given/blobs", *work):
             (self._own / name).mkdir(mode=0o700, parents=True, exist_ok=True)
         with contextlib.suppress(FileExistsError):
             os.symlink(self.given / "blobs", f"{self.path}/blobs/cache")
@@ -82,6 +86,9 @@ class PersonFolder(TaskFolder):
         return super().blob(digest)
 
     def hand_over(self, attempt: LocalAttempt) -> None:
+        if attempt.job.id not in self._jobs:
+            os.close(os.open(f"{self._own}/jobs/{attempt.job.id}", os.O_CREAT, 0o600))
+            self._jobs.add(attempt.job.id)
         for digest in (*attempt.argument.own_code, *attempt.argument.attached):
             self.blob(digest)
         if attempt.job.spec.outputs:
@@ -133,6 +140,10 @@ class PersonFolder(TaskFolder):
     def sweep(self, live: set[AttemptRef]) -> None:
         """Hands to the agent's trash what none of these attempts needs, and the blobs that were evicted."""
         self._with_outputs &= live
+        for ended in self._jobs - {job for job, _, _ in live}:
+            self._jobs.remove(ended)
+            with contextlib.suppress(OSError):
+                os.unlink(f"{self._own}/jobs/{ended}")
         jobs, names = {str(job) for job, _, _ in live}, set(map(name_of, live))
         for part, needed in (("trash", set()), ("output", jobs), ("staged", names)):
             with contextlib.suppress(OSError):
@@ -151,6 +162,7 @@ class PersonFolder(TaskFolder):
         if os.path.lexists(self.path):
             return False
         self._discard(str(self.given))
+        self._discard(f"{self._own}/jobs")
         self._opened.close()
         return True
 
@@ -163,8 +175,15 @@ class TaskFolders:
         self._root = root
         self._shared = TaskFolder(root)
         self._of_people: dict[str, PersonFolder] = {}
-        for left in (*root.glob("people/*/work"), *root.glob("people/*/given")):
-            remove_tree(left)
+        for own in root.glob("people/*"):
+            keep_left_output(own, root / "output")
+            for part in ("work", "given", "jobs"):
+                remove_tree(own / part)
+
+    def keep_left_output(self) -> None:
+        """Keeps what has been printed in the sandboxes, all of which are dead or about to be."""
+        for person in self._of_people:
+            keep_left_output(self._root / "people" / person, self._root / "output")
 
     def of(self, person: str) -> TaskFolder:
         """Returns the folder that a person has; without one, that of the agent."""
