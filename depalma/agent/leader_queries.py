@@ -1,4 +1,4 @@
-"""Answers the leader's questions: about the processes of tasks, their output, and the load of the last hour."""
+"""Answers the leader's questions: about the processes of tasks, their output, recent load, installed modules."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
+from depalma.installed_modules import installed_among
 from depalma.model import output_lines
 from depalma.model.protocol import (
     Answer,
+    AskInstalled,
     AskLoadHistory,
     AskOutput,
     AskProcesses,
+    Installed,
     LoadHistoryAnswer,
     Output,
     Processes,
@@ -66,6 +69,10 @@ class LeaderQueries:
             self._link.flush()
         elif isinstance(frame, AskLoadHistory):
             self._send(LoadHistoryAnswer(frame.request, self._meter.history(frame.last_s)))
+        elif isinstance(frame, AskInstalled):
+            loop, environments = asyncio.get_running_loop(), self._runner.root / "code" / "envs"
+            looking = loop.run_in_executor(self._thread, installed_among, frame.modules, environments)
+            looking.add_done_callback(lambda done: self._send(Installed(frame.request, done.result())))
         else:
             self._answer_output(frame)
 

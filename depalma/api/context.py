@@ -63,7 +63,7 @@ class Api:
         self.access = Access(self)
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
         self.commands_of_masters: dict[MasterAddress, tuple[str, ...]] = {}  #: the kinds that each said it knows
-        self._code_names = CodeNames(services.blobs)
+        self._code_names = CodeNames(services)
         # Whose a name is must not change between the check of a command and its turn in the log.
         code, schedules = asyncio.Lock(), asyncio.Lock()
         self._locks: dict[type, asyncio.Lock] = {

@@ -28,7 +28,7 @@ from depalma.state.commands import (
     RevokeTokens,
     SetPerson,
 )
-from depalma.state.handlers.people import TOKEN_ID, bad_person_name, find_person
+from depalma.state.handlers.people import TOKEN_ID, bad_person_name, find_person, schedules_of
 from depalma.state.people import Person
 
 log = logging.getLogger(__name__)
@@ -138,12 +138,12 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a person; the response names what goes on under their name."""
+    """Removes a person; the response names their jobs, which go on, and their schedules, which are gone."""
     name = await _name_for_log(api, request.match_info["user"])
+    schedules = schedules_of(api.state, name)
     applied = await api.execute(RemovePerson(idempotency_key(request), name, now()))
     jobs = (job for job in api.state.jobs.values() if name in (job.spec.user, job.submitted_by) and not job.is_final)
-    schedules = (one for one in api.state.schedules.values() if name in (one.spec.user, one.submitted_by))
-    left = UserRemoval(tuple(job.id for job in jobs), tuple(one.name for one in schedules))
+    left = UserRemoval(tuple(job.id for job in jobs), schedules)
     return api.reply(request, left, version=applied.version)
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from depalma.api.caller import Caller
 from depalma.api.schemas import HostAcknowledgement, HostCode, Lines
 from depalma.model import CodeView, EventView, HostView, JobSpec, JobView, ProcessView, ScheduleView, TaskView
+from depalma.model.job_views import WhyWaiting
 from depalma.model.people import HIDDEN
 from depalma.state.jobs import Job
 
@@ -89,6 +90,12 @@ class Redaction:
     def _lines(self, view: Lines) -> Lines:
         return view if self._may_read(None) else Lines(list(map(_without_quotes, view.lines)))
 
+    def _why(self, view: WhyWaiting) -> WhyWaiting:
+        view = replace(view, ahead=self.of(view.ahead))
+        if self._may_read(view.job):
+            return view
+        return replace(view, reason=_without_quotes(view.reason), forecast=_without_quotes(view.forecast))
+
     def _process(self, view: ProcessView) -> ProcessView:
         job = view.task.partition(".")[0]
         return view if self._may_read(int(job) if job.isdecimal() else 0) else replace(view, command=HIDDEN)
@@ -130,6 +137,7 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     JobView: Redaction._job,
     TaskView: Redaction._task,
     Lines: Redaction._lines,
+    WhyWaiting: Redaction._why,
     ProcessView: Redaction._process,
     CodeView: Redaction._code,
     HostAcknowledgement: Redaction._acknowledgement,

@@ -46,7 +46,7 @@ class PeopleMethods:
 
     @api_method
     def remove_user(self, name: str) -> ApiCall[UserRemoval]:
-        """Removes a person with all tokens; returns their unfinished jobs and their schedules, which go on."""
+        """Removes a person with all tokens and schedules; returns those schedules, and their jobs, which go on."""
         return msgspec.convert((yield from send("DELETE", _path(name), None)), UserRemoval)
 
     @api_method

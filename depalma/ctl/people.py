@@ -140,12 +140,13 @@ def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
 @_NAME
 @click.pass_obj
 def user_remove(session: CliSession, name: str) -> None:
-    """Remove a person with all tokens. Their jobs and schedules go on, and are named."""
+    """Remove a person with all tokens and schedules. Their jobs go on, and are named."""
     left = session.send("DELETE", _path(name))
     _show_change(session, {"name": name, **left}, "removed")
-    for what, how in (("jobs", "cancel"), ("schedules", "cron rm")):
-        if left[what]:
-            session.warn(f"{what} of {name} go on: {listed(left[what], limit=20)}; to end them: depalmactl {how}")
+    if left["schedules"]:
+        session.warn(f"schedules of {name} were removed too: {listed(left['schedules'], limit=20)}")
+    if left["jobs"]:
+        session.warn(f"jobs of {name} go on: {listed(left['jobs'], limit=20)}; to end them: depalmactl cancel")
 
 
 @command("whoami", examples=("depalmactl whoami",))

@@ -12,9 +12,11 @@ from depalma.model import AttemptRef, LoadHistory, ProcessView
 from depalma.model.output_lines import Search
 from depalma.model.protocol import (
     Answer,
+    AskInstalled,
     AskLoadHistory,
     AskOutput,
     AskProcesses,
+    Installed,
     LoadHistoryAnswer,
     Output,
     Processes,
@@ -52,6 +54,14 @@ class AgentQueries:
         return {
             host: answer.history for host, answer in answers.items() if isinstance(answer, LoadHistoryAnswer)
         }, missing
+
+    async def installed(self, modules: tuple[str, ...], timeout_s: float) -> dict[str, str]:
+        """Returns those of the modules that are installed on a host which answers in time, each with such a host."""
+        names = self._by_host.keys() | {host.name for host in self._context.state.hosts.values() if host.state == "up"}
+        answers, _ = await self._ask_all(
+            names, lambda number: AskInstalled(number, modules), timeout_s, lambda session: session.tells_installed
+        )
+        return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
     async def output(
         self,

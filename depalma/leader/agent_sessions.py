@@ -38,6 +38,7 @@ from depalma.model.protocol import (
     Heartbeat,
     HeartbeatAnswer,
     Hello,
+    Installed,
     LoadHistoryAnswer,
     MastersChanged,
     Output,
@@ -149,6 +150,7 @@ class AgentSessions:
         session = AgentSession(hello.host, hello.incarnation, hello.facts, websocket)
         session.tells_history, session.suspends_jobs = hello.tells_history, hello.suspends_jobs
         session.supports_exec, session.lends_slots = hello.takes_visits, hello.lends_slots
+        session.tells_installed = hello.tells_installed
         self.welcome(session)
         # No await from here on: an earlier commit is in the state that _reconcile reads, a later one finds the session.
         earlier = self.by_host.get(hello.host)
@@ -275,7 +277,7 @@ class AgentSessions:
             case OwnerReport(reason, step, suspended):
                 told = NoteOwner(session.host, session.incarnation, reason, step, suspended, self._context.wall())
                 self._spawn(self._propose(session, told))
-            case Processes() | LoadHistoryAnswer() | Output():
+            case Processes() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
             case ExecMessage() | ExecEnded():
                 self.exec_sessions.told(session, frame)

@@ -25,6 +25,7 @@ from depalma.leader.task_failures import with_failures
 from depalma.leader.webhook_requests import body_of, headers_of, missing_before, pause_s, plain, retry_after_s
 from depalma.model import EventView
 from depalma.state.commands import DeliverWebhooks
+from depalma.state.event_secrets import without_paths
 from depalma.state.outbox import Webhook
 
 log = logging.getLogger(__name__)
@@ -208,7 +209,7 @@ def _explained(error: Exception) -> str:
         number = None if isinstance(cause, socket.gaierror) else cause.errno
         why = cause.strerror or str(cause) if number is None else os.strerror(number)
         return plain(f"cannot connect to {error.host}:{error.port}: {why}")
-    return plain(f"{type(error).__name__}: {error}")
+    return plain(without_paths(f"{type(error).__name__}: {error}"))
 
 
 def _client() -> aiohttp.ClientSession:

@@ -44,7 +44,7 @@ class NewToken(Struct, frozen=True, kw_only=True):
 
 
 class UserRemoval(Struct, frozen=True):
-    """What goes on under the name of a person who was removed."""
+    """The jobs of a removed person, which go on, and the schedules that were removed with them."""
 
     jobs: tuple[int, ...]
     schedules: tuple[str, ...]

@@ -44,6 +44,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     #: incarnations of this host of which it is certain that nothing lives; None: an older agent, which does not say
     over: tuple[str, ...] | None = None
     lends_slots: bool = False  #: Waiting may be sent
+    tells_installed: bool = False  #: AskInstalled may be sent
 
 
 class Heartbeat(Frame, frozen=True, tag="beat"):
@@ -98,6 +99,13 @@ class LoadHistoryAnswer(Frame, frozen=True, tag="load_history"):
 
     request: int
     history: LoadHistory
+
+
+class Installed(Frame, frozen=True, tag="installed"):
+    """Answers AskInstalled."""
+
+    request: int
+    modules: tuple[str, ...]
 
 
 class Output(Frame, frozen=True, tag="output"):
@@ -267,6 +275,13 @@ class AskLoadHistory(Frame, frozen=True, tag="ask_load_history"):
     last_s: float
 
 
+class AskInstalled(Frame, frozen=True, tag="ask_installed"):
+    """Which of these top-level modules, in lower case, the host has without the code log."""
+
+    request: int
+    modules: tuple[str, ...]
+
+
 class AskOutput(Frame, frozen=True, tag="ask_output"):
     request: int
     job: int
@@ -308,8 +323,8 @@ class ExecMessage(Frame, frozen=True, tag="visit"):
 
 
 #: What answers a question, and what is one.
-Answer = Processes | LoadHistoryAnswer | Output
-Question = AskProcesses | AskLoadHistory | AskOutput
+Answer = Processes | LoadHistoryAnswer | Installed | Output
+Question = AskProcesses | AskLoadHistory | AskInstalled | AskOutput
 FromVisit = ExecMessage | ExecEnded
 ToVisit = OpenExec | ExecMessage | CloseExec
 FromAgent = Hello | Heartbeat | Started | Reports | CodeAcknowledged | CodeProblem | OwnerReport | Answer | FromVisit

@@ -1,4 +1,4 @@
-"""In a worker: has imports find an unpacked bundle, after the code log and before what is installed."""
+"""In a worker: has imports find an unpacked bundle, before what is installed."""
 
 from __future__ import annotations
 
@@ -11,17 +11,22 @@ from types import CodeType
 from depalma.shipping import bundle
 
 
-def install(folder: str) -> list[str]:
-    """Makes the modules of a bundle importable, but for those that the code log has. Returns their names."""
+def install(folder: str, *, before_code_log: bool) -> list[str]:
+    """Makes the modules of a bundle importable, but for those that the code log has. Returns their names.
+
+    `before_code_log`: those too. Or whoever adds `helpers.py` there would have it run as each person who has one.
+    """
     with open(f"{folder}/{bundle.MODULES}", encoding="utf-8") as file:
-        names = [name for name in file.read().splitlines() if not _in_code_log(name)]
+        names = [name for name in file.read().splitlines() if before_code_log or not _in_code_log(name)]
     prefixes = tuple(f"{name}." for name in names)
     for name in [name for name in sys.modules if f"{name}.".startswith(prefixes)]:
         del sys.modules[name]  # the host's own, from the fork server
     tops = {name.partition(".")[0] for name in names}
     homes = {top: _same_on_host(top, folder) or folder for top in tops if not _in_code_log(top)}
+    if before_code_log:
+        homes |= {top: folder for top in tops if PathFinder.find_spec(top, sys.path[:1])}
     sys.path.insert(1, folder)
-    sys.meta_path.insert(0, _Finder(folder, homes))
+    sys.meta_path.insert(0, _Finder(folder, homes, frozenset(names if before_code_log else ())))
     return names
 
 
@@ -67,15 +72,21 @@ def _read(path: str) -> bytes:
 
 
 class _Finder:
-    """Finds the modules of a bundle. `homes`: by top-level name, the folder in which they appear to be."""
+    """Finds the modules of a bundle. `homes`: by top-level name, the folder in which they appear to be. `first`:
+    modules that are looked for nowhere else, even in a namespace package."""
 
-    def __init__(self, folder: str, homes: dict[str, str]) -> None:
+    def __init__(self, folder: str, homes: dict[str, str], first: frozenset[str]) -> None:
+        self._first = first
         self._folder = folder
         self._homes = homes
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         home = self._homes.get(name.partition(".")[0])
         spec = PathFinder.find_spec(name, path or [home]) if home else None
+        if home and path and any(f"{first}.".startswith(f"{name}.") for first in self._first):
+            own = PathFinder.find_spec(name, [os.path.join(home, *name.split(".")[:-1])])
+            if own is not None and (own.origin or spec is None or spec.origin):  # or both are parts of a namespace
+                spec = own
         if home is None or spec is None:
             return None
         if spec.origin is None and path is None:

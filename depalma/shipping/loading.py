@@ -17,7 +17,7 @@ _shipped: set[str] = set()
 folders: list[str] = []
 
 
-def enter(root: str, own_code: tuple[str, ...]) -> None:
+def enter(root: str, own_code: tuple[str, ...], *, of_person: bool) -> None:
     """Prepares a worker in the agent's folder `root` for tasks with these bundles. Errors: OSError, ValueError."""
     global _root, _entered
     _root = root
@@ -26,7 +26,8 @@ def enter(root: str, own_code: tuple[str, ...]) -> None:
 
         folders[:] = [bundle_folders.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in own_code]
         for folder in reversed(folders):
-            _shipped.update(name.partition(".")[0] for name in bundle_imports.install(folder))
+            names = bundle_imports.install(folder, before_code_log=of_person)
+            _shipped.update(name.partition(".")[0] for name in names)
         _entered = own_code
 
 

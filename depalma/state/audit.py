@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from depalma.state.commands import AddSchedule, AddTasks, AnyCommand, ChangeMasters, ExecTask, SubmitGraph, SubmitJob
 from depalma.state.commands.origin import Origin
+from depalma.state.event_secrets import program_of
 
 KEEP_ENTRIES = 10_000
 _DETAIL_CHARACTERS = 2_000
@@ -85,7 +86,7 @@ def _described(command: AnyCommand, origin: Origin, answer: Any) -> tuple[str, s
         target = next((str(fields.pop(name)) for name in _TARGETS if name in fields), "")
     values = {name: value for name, value in fields.items() if name in _DETAILS and value not in (None, "", (), {})}
     if fields.get("argv"):
-        values["program"] = fields["argv"][0].partition(" ")[0].partition("=")[0]
+        values["program"] = program_of(fields["argv"][0])
     if isinstance(command, AddSchedule):
         values |= _for(command.spec.user, origin)
     return action, target, values

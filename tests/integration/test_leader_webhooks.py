@@ -184,6 +184,17 @@ async def test_a_receiver_that_refuses_is_asked_again_after_growing_pauses(tmp_p
         assert kinds == ["webhook.added", "webhook.failing", "webhook.recovered"]
 
 
+async def test_an_error_does_not_quote_the_path_of_the_url(tmp_path: Path) -> None:
+    async with running_master(tmp_path) as master, receiving() as receiver:
+        receiver.answer = lambda request: request.transport.write(b"SSH-2.0\r\n\r\n") or web.Response()
+        await add(master, f"{receiver.url}?key=secret")
+        await submit(master)
+        await eventually(lambda: of(master).error)
+
+        assert of(master).error.startswith("ClientResponseError")
+        assert "secret" not in of(master).error
+
+
 async def test_retry_after_is_honoured(tmp_path: Path) -> None:
     async with running_master(tmp_path) as master, receiving() as receiver:
         receiver.answer = lambda request: (

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from depalma import Client, LocalCluster
+from depalma.errors import DepalmaError
 
 MODULE = """
 import os
@@ -42,3 +43,23 @@ def test_own_code_data_and_children_stay_in_the_sandbox(tmp_path: Path, monkeypa
     assert doctor.returncode == 1
     assert "h1: the agent's account holds keys" in doctor.stdout
     assert ("h1: the agent runs as root" in doctor.stdout) == (os.getuid() == 0)
+
+
+def test_a_user_replaces_nothing_that_others_import(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ann/whose.py", "ann/parts/one.py", "bob/whose.py", "bob/parts/one.py", "bob/solver.py"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"def name(_): return {name[:3]!r}")
+    with LocalCluster(masters=1, agents=1, slots=1, settings={"lease_s": 30}) as cluster, cluster.client() as shared:
+        (environments,) = Path(cluster.token_file).parents[1].rglob("code/envs")
+        (environments / "one/lib/python3.11/site-packages/solver").mkdir(parents=True)
+        monkeypatch.syspath_prepend(tmp_path / "ann")
+        ann, bob = (Client(cluster.masters, token=shared.add_user(who).token, ca=cluster.ca) for who in ("ann", "bob"))
+        with ann, bob:
+            bob.add_code(tmp_path / "bob/whose.py")
+            bob.add_code(tmp_path / "bob/parts")
+            for module in ("whose", "parts.one"):
+                assert list(ann.map(f"{module}:name", [0]).results()) == ["bob"], "she has asked for the code log's"
+                assert list(ann.map(importlib.import_module(module).name, [0]).results()) == ["ann"]
+            with pytest.raises(DepalmaError, match="solver is installed on h1"):
+                bob.add_code(tmp_path / "bob/solver.py")
+        shared.add_code(tmp_path / "bob/solver.py")

@@ -149,6 +149,7 @@ class AgentCore:
             suspends_jobs=True,
             takes_visits=True,
             lends_slots=True,
+            tells_installed=True,
         )
 
     @property

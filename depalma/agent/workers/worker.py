@@ -76,7 +76,7 @@ class WorkerJob:
 
     def __init__(self, message: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message[1:8]
-        self.own_code, self.unforkable = message[8:]
+        self.own_code, self.unforkable, self.of_person = message[8:]
         self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self._function: Callable[..., Any] | None = None
 
@@ -139,7 +139,7 @@ class Worker:
                 return
             message = marshal.loads(data)
             if message[0] == "job":
-                if len(message) == 5:
+                if len(message) == 6:
                     message = (*marshal.loads(_read(message[2])), *message[3:])
                 self.jobs.pop(message[1], None)
                 self.jobs[message[1]] = WorkerJob(message)
@@ -266,7 +266,7 @@ class Worker:
         try:
             self._environment.replace(self._task_variables, {})
             self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
-            loading.enter(self.root, job.own_code)
+            loading.enter(self.root, job.own_code, of_person=job.of_person)
         except (OSError, ValueError) as error:
             return f"the environment or the code of the task cannot be set up: {error!r}"
         self._entered, self._task_variables = job, {}

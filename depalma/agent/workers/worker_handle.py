@@ -157,11 +157,11 @@ def job_message(
     message = ("job", job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
     data = marshal.dumps(message)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
-        return (*message, own_code, unforkable)
+        return (*message, own_code, unforkable, bool(job.template.person))
     path = folder / f"job.{job.key}"
     path.with_name("job.new").write_bytes(data)
     path.with_name("job.new").rename(path)  # another worker may be reading it
-    return ("job", job.key, str(path), own_code, unforkable)
+    return ("job", job.key, str(path), own_code, unforkable, bool(job.template.person))
 
 
 def gpus_of(attempt: LocalAttempt) -> str:

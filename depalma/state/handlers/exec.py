@@ -7,6 +7,7 @@ from depalma.model.exec_protocol import MAX_COMMAND_BYTES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, ExecTask
 from depalma.state.event_log import Detail
+from depalma.state.event_secrets import SHELL, program_of
 from depalma.state.handlers.validation import bad_field
 from depalma.state.jobs import Job
 
@@ -29,7 +30,9 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | CommandReject
     if isinstance(ref, CommandRejected):
         return ref
     host = job.running[ref[1]].host
-    shown = " ".join(command.argv)[:MAX_SHOWN] or "a shell"
+    shown = " ".join(command.argv)[:MAX_SHOWN] or SHELL
+    if state.people.by_name:
+        shown = program_of(shown)
     detail: Detail = {"by": command.by, "command": shown, "tty": command.tty}
     state.events.add("task.visited", command.at, host=host, refs=(ref,), detail=detail)
     state.dedup.keep("visit", command.request, ref, command.at)

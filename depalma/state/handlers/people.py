@@ -20,7 +20,9 @@ from depalma.state.commands import (
     SetPerson,
     UnpauseHost,
 )
+from depalma.state.event_secrets import cut_earlier_events
 from depalma.state.handlers.host_settings import host_that_stays
+from depalma.state.handlers.schedules import drop_schedule
 from depalma.state.handlers.validation import LATEST_AT, bad_digest, bad_field, bad_range
 from depalma.state.hosts import Host
 from depalma.state.people import Person, Token
@@ -63,6 +65,8 @@ def add_person(state: ClusterState, command: AddPerson) -> Applied | CommandReje
         return CommandRejected("name_taken", f"there is a user {name} already; {advice}")
     if len(state.people.by_name) >= MAX_PEOPLE:
         return CommandRejected("too_many", f"there are {MAX_PEOPLE} users, the most that there may be; remove some")
+    if not state.people.by_name:
+        cut_earlier_events(state.events)
     person = Person(name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
     return _give_token(state, "user.add", person, command)
 
@@ -121,7 +125,7 @@ def set_person(state: ClusterState, command: SetPerson) -> Applied | CommandReje
 
 
 def remove_person(state: ClusterState, command: RemovePerson) -> Applied | CommandRejected:
-    """Removes a person, their tokens, and the rights that name them."""
+    """Removes a person, their tokens and schedules, and the rights that name them."""
     if known := state.dedup.find("user.remove", command.request):
         return Applied(known.value, state.version)
     person = find_person(state, command.name)
@@ -135,8 +139,15 @@ def remove_person(state: ClusterState, command: RemovePerson) -> Applied | Comma
     for host in state.hosts.values():
         if host.person == person.name:
             _change_host(state, host, "person", "", command.at)
+    for name in schedules_of(state, person.name):
+        drop_schedule(state, name, command.at)
     state.dedup.keep("user.remove", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def schedules_of(state: ClusterState, name: str) -> tuple[str, ...]:
+    """Returns the schedules that submit under a person's name, or that they have added for another."""
+    return tuple(one.name for one in state.schedules.values() if name in (one.spec.user, one.submitted_by))
 
 
 def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | CommandRejected:

@@ -82,10 +82,23 @@ def remove_schedule(state: ClusterState, command: RemoveSchedule) -> Applied | C
         return Applied(known.value, state.version)
     if command.name not in state.schedules:
         return CommandRejected("unknown_schedule", f"there is no schedule {command.name[:80]}")
-    del state.schedules[command.name]
-    state.events.add("schedule.removed", command.at, detail={"schedule": command.name})
+    drop_schedule(state, command.name, command.at)
     state.dedup.keep("schedule.remove", command.request, None, command.at)
     return Applied(None, state.version)
+
+
+def drop_schedule(state: ClusterState, name: str, at: float) -> None:
+    """Removes a schedule that exists."""
+    del state.schedules[name]
+    state.events.add("schedule.removed", at, detail={"schedule": name})
+
+
+def _lost_right(state: ClusterState, schedule: Schedule) -> str:
+    """Returns why the person who added a schedule could not submit its job now; empty if they could."""
+    person, user = state.people.by_name.get(schedule.submitted_by), schedule.spec.user
+    if person is None or (person.role != "viewer" and user in (person.name, *person.submits_for)):
+        return ""
+    return f"{person.name} may no longer submit jobs of {user}"
 
 
 def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | CommandRejected:
@@ -101,10 +114,11 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | Comma
     detail: Detail = {"schedule": schedule.name, "tick_at": command.tick_at}
     busy = schedule.overlap == "skip" and last is not None and not last.is_final
     schedule.next_at, schedule.last_at = command.next_at, command.tick_at
-    if not command.run or busy:
+    refused = _lost_right(state, schedule)
+    if not command.run or busy or refused:
         schedule.skipped += 1
         reason = f"job {schedule.last_job} still lives" if busy else "missed, and not made up for"
-        state.events.add("schedule.skipped", command.at, detail={**detail, "reason": reason})
+        state.events.add("schedule.skipped", command.at, detail={**detail, "reason": refused or reason})
         return Applied(None, state.version)
     job = create(state, schedule.spec, command.at)
     job.submitted_by = schedule.submitted_by

@@ -20,6 +20,7 @@ from depalma.state.commands import (
     TryWebhook,
 )
 from depalma.state.event_log import Detail
+from depalma.state.event_secrets import without_paths
 from depalma.state.handlers.validation import bad_field, bad_name, bad_range
 from depalma.state.outbox import Webhook
 
@@ -31,6 +32,8 @@ MAX_ERROR: Final = 300
 MAX_BY: Final = 200
 #: By hand: the parsers of different Python versions read the odd URL differently, and replicas must agree.
 _URL = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::(?P<port>[0-9]{1,5}))?(?:[/?][!-~]*)?")
+#: In what was meant as a URL: a password, or a path or query, that is long enough to be a secret.
+_MAYBE_KEY = re.compile(r"(?<=//).{4,}(?=@)|(?<=[^:/][/?#]).{4,}", re.DOTALL)
 _SECRET = re.compile(r"[!-~]{16,200}")
 _KIND = re.compile(r"\*|[a-z_]+\.(?:\*|[a-z_]+)")
 
@@ -55,7 +58,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | CommandRe
     webhooks.add(webhook)
     if state.events.fresh is None:
         state.events.fresh = []
-    detail: Detail = {"webhook": name, "url": _shown_url(webhook.url), "by": command.by}
+    detail: Detail = {"webhook": name, "url": _shown_url(state, webhook.url), "by": command.by}
     state.events.add("webhook.added", command.at, detail=detail)
     state.changes.webhooks.add(name)
     state.dedup.keep("add_webhook", command.request, None, command.at)
@@ -202,7 +205,7 @@ def bad_url(field: str, url: str) -> CommandRejected | None:
     match = _URL.fullmatch(url) if len(url) <= MAX_URL else None
     if match is None or "#" in url or not 0 < int(match["port"] or 1) <= 65_535:
         allowed = f"http://HOST[:PORT][/PATH] or https://…, at most {MAX_URL} characters, without user and fragment"
-        return bad_field(field, url, allowed)
+        return bad_field(field, _MAYBE_KEY.sub("…", url[:MAX_URL]), allowed)
     return None
 
 
@@ -226,9 +229,9 @@ def _bad_by(by: str) -> CommandRejected | None:
     return bad_field("by", by, f"at most {MAX_BY} characters") if len(by) > MAX_BY else None
 
 
-def _shown_url(url: str) -> str:
-    """Returns the URL without its query, which may be a secret."""
-    return url.partition("?")[0]
+def _shown_url(state: ClusterState, url: str) -> str:
+    """Returns the URL without its query, which may be a secret; with people also without its path."""
+    return without_paths(url) if state.people.by_name else url.partition("?")[0]
 
 
 def _unknown(name: str) -> CommandRejected:

@@ -142,10 +142,10 @@ async def test_each_route_with_each_role(lab: Lab, settings: Settings) -> None:
 
 
 async def fill_with_quotes(lab: Lab) -> None:
-    """Gives Ann jobs 2 to 5 whose errors quote the command: failed, queued again, a gang, archived."""
+    """Gives Ann jobs 2 to 6 whose errors quote the command: failed, queued again, a gang, archived, a gang again."""
     bench, now = lab.bench, time.time()
     failure = {"outcome": "failed", "exit_code": 1, "error": f"Traceback\nError: {WORDS}"}
-    for fields in ({}, {"retries": 1}, {"count": 2, "gang": 2}, {}):
+    for fields in ({}, {"retries": 1}, {"count": 2, "gang": 2}, {}, {"count": 2, "gang": 2, "retries": 1}):
         job = (await lab.submit("ann", **fields)).id
         if "gang" in fields:
             bench.master.apply(c.AssignGang(1, (("h1", "h1-1", ((job, 0, 1), (job, 1, 1))),), now))
@@ -168,7 +168,7 @@ async def test_no_read_shows_an_environment_or_the_command_lines_of_others(
     caplog.set_level(logging.DEBUG)
     await fill_with_quotes(lab)
     reads = [route for route in ROUTES if route.method == "GET" and route.right.roles]
-    paths = {path_of(route, job) for route in reads for job in range(1, 6)} | {"/v1/jobs?all=1"}
+    paths = {path_of(route, job) for route in reads for job in range(1, 7)} | {"/v1/jobs?all=1"}
     paths = {path for path in paths if not path.endswith(("/snapshot", "/logs", "/output", "/openapi.json"))}
     for who in ("vic", "bob", "ann", "ada"):
         answers = {path: (await lab.raw(who, "GET", path))[1] for path in paths}
@@ -197,6 +197,24 @@ async def test_others_decides_about_command_lines(lab: Lab, connect: Any, settin
             text = (await lab.raw("bob", "GET", path))[1]
             assert ((WORDS in text), '"DB"' in text) == (settings.others != "list", False), path
     assert (await lab("ann", "GET /v1/schedules/s"))["spec"]["env"] == {"DB": "(hidden)"}
+
+
+async def test_with_people_events_have_neither_arguments_of_exec_nor_paths_of_webhooks(bench: Bench) -> None:
+    bench.host_up()
+    await bench.post("/v1/jobs", JOB, 201)
+    bench.assign(1, 0)
+    for name in ("before", "after"):
+        bench.master.apply(c.ExecTask("", 1, 0, ("mysql", f"-p{SECRET}"), time.time()))
+        bench.master.apply(c.ExecTask("", 1, 0, (), time.time()))
+        await bench.post("/v1/webhooks", {"name": name, "url": f"{bench.url}/{SECRET}", "kinds": ["code.*"]}, 201)
+        if name == "before":
+            await bench.post("/v1/users", {"name": "ann"}, 201)
+    details = [event["detail"] for event in (await bench.get("/v1/events"))["events"]]
+    shown = [detail[key] for detail in details for key in ("command", "url") if key in detail]
+    assert shown == ["mysql", "a shell", bench.url] * 2
+    assert SECRET not in str(await bench.get("/v1/tasks/1.0/explain"))
+    for url in (f"http://ann:{SECRET}@a", f"http://a/{SECRET} x", f"a/{SECRET}"):
+        assert SECRET not in str(await bench.post("/v1/webhooks", {"name": "bad", "url": url}, 400))
 
 
 async def test_a_snapshot_for_others_has_no_secret(lab: Lab, tmp_path: Path) -> None:
@@ -318,7 +336,35 @@ async def test_a_program_submits_for_its_people_and_steers_only_that(lab: Lab) -
     assert (await lab(ci, "GET /v1/hosts/h1"))["person"] == ""
 
 
-async def test_a_name_in_the_code_log_is_of_whoever_was_first(lab: Lab, tmp_path: Path) -> None:
+async def test_a_schedule_submits_only_while_its_person_may(lab: Lab) -> None:
+    state = lab.bench.master.state
+    ci = (await lab("ada", "POST /v1/users", {"name": "ci", "submits_for": ["bob"]}, 201))["token"]
+    for who, name, user in ((ci, "for-bob", "bob"), ("shared", "claimed", "ann")):
+        await lab(who, "POST /v1/schedules", {"name": name, "cron": "@daily", "job": JOB | {"user": user}}, 201)
+
+    def submitting() -> list[str]:
+        before = len(state.jobs)
+        for one in state.schedules.values():
+            lab.bench.master.apply(c.TickSchedule(one.name, one.next_at, one.next_at + 1, True, time.time()))
+        return [job.spec.name for job in state.jobs.values()][before:]
+
+    await lab("ada", "PATCH /v1/users/ann", {"role": "viewer"})
+    assert submitting() == ["for-bob", "claimed"]
+    await lab("ada", "PATCH /v1/users/ann", {"role": "user"})
+    await lab("ada", "PATCH /v1/users/ci", {"submits_for": []})
+    assert submitting() == ["s", "claimed"]
+    assert (await lab("ada", "DELETE /v1/users/ann"))["schedules"] == ["s", "claimed"]
+    assert list(state.schedules) == ["for-bob"]
+
+
+async def test_a_user_adds_no_code_at_which_every_host_would_fail(lab: Lab) -> None:
+    body = {"name": "his", "kind": "folder", "digest": await lab.bench.master.blobs.put_bytes(b"x"), "size_bytes": 0}
+    assert (await lab("bob", "POST /v1/code", body, 400))["detail"].startswith("digest: ")
+
+
+async def test_a_name_in_the_code_log_is_of_whoever_was_first(lab: Lab, tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setattr("depalma.api.code_names.ASK_S", 0.0)  # h1 has no agent
+
     async def add(who: str, name: str, member: str = "", *, requirements: bool = False) -> int:
         file = tmp_path / "w-1-py3-none-any.whl"
         with zipfile.ZipFile(file, "w") as wheel:
@@ -328,7 +374,7 @@ async def test_a_name_in_the_code_log_is_of_whoever_was_first(lab: Lab, tmp_path
         return (await lab.raw(who, "POST", "/v1/code", body | {"requirements": digest * requirements}))[0]
 
     assert [await add("ann", "helpers.py"), await add("ann", "kit", "tools/a.py")] == [201, 201]
-    for name in ("helpers.py", "helpers", "Helpers.so", "tools.py", "sitecustomize.py", "json", "depalma"):
+    for name in ("helpers.py", "helpers", "Helpers.so", "tools.py", "sitecustomize.py", "json", "depalma", "yarl.py"):
         assert [await add("bob", name), await add("bob", "his", name)] == [403, 403], name
     assert await add("bob", "his", requirements=True) == 403
     assert [await add(who, "helpers.py") for who in ("ada", "ann", "bob")] == [201, 201, 403]

@@ -60,13 +60,13 @@ const revoke = ({ name, tokens }) => ({
 const remove = ({ name }) => ({
   title: `Remove ${name}`,
   verb: "Remove",
-  about: "Their tokens end at once. Their jobs and schedules go on.",
+  about: "Their tokens and schedules end at once. Their jobs go on.",
   danger: true,
   command: () => ctl("user", "remove", name),
   async run() {
     const { jobs, schedules } = await call("DELETE", path`/v1/users/${name}`);
     return {
-      message: `${name} is removed; ${count(jobs.length, "job")} and ${count(schedules.length, "schedule")} go on.`,
+      message: `${name} is removed with ${count(schedules.length, "schedule")}; ${count(jobs.length, "job")} will go on.`,
     };
   },
 });

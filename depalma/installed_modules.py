@@ -1,0 +1,25 @@
+"""Which modules this machine has installed, and so an entry of the code log with their name would hide."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pkgutil
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+
+def installed_among(names: Iterable[str], environments: Path | None = None) -> tuple[str, ...]:
+    """Returns those of these lower-case names that this Python has, or a virtual environment in a folder (blocks)."""
+    folders = sys.path[0 if sys.flags.safe_path else 1 :]  # the first is merely where the process was started
+    if environments is not None:
+        folders += map(str, environments.glob("*/lib/python*/site-packages"))
+    found: set[str] = set()
+    for folder in folders:
+        with contextlib.suppress(OSError):
+            if os.path.basename(folder) in ("site-packages", "dist-packages"):  # with packages that have no __init__
+                found.update(name.partition(".")[0].lower() for name in os.listdir(folder))
+            else:
+                found.update(module.name.lower() for module in pkgutil.iter_modules([folder]))
+    return tuple(name for name in names if name in found)
