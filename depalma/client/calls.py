@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.accounting import AccountingPage
+from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows
 from depalma.client.specs import PreparedJob, login_name
@@ -111,7 +112,9 @@ def submit(prepared: PreparedJob, session: str = "") -> ApiCall[Submitted]:
     headers = (("Depalma-Session", session),) if session else ()
     body = msgspec.msgpack.encode((yield from stored(prepared)))
     answer = yield Request("POST", "/v1/jobs", body, MSGPACK, headers=headers)
-    return Submitted(int(answer.json()["id"]), answer.master)
+    submitted = Submitted(int(answer.json()["id"]), answer.master)
+    deadlocks.note(submitted.id, prepared.spec)
+    return submitted
 
 
 def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
@@ -216,7 +219,8 @@ def jobs(params: Mapping[str, object]) -> ApiCall[list[JobView]]:
 
 
 def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
-    """Returns the job when it is over. Errors: TimeoutError."""
+    """Returns the job when it is over. Errors: TimeoutError; in a task DepalmaError for a deadlock."""
+    watch = deadlocks.DeadlockWatch()
     deadline = None if timeout_s is None else time.monotonic() + timeout_s
     while True:
         slice_s = SLICE_S if deadline is None else max(0.0, min(SLICE_S, deadline - time.monotonic()))
@@ -226,6 +230,8 @@ def wait_job(job_id: int, timeout_s: float | None) -> ApiCall[JobView]:
             return view
         if deadline is not None and time.monotonic() >= deadline:
             raise TimeoutError(f"job {view.id} is {view.state} after {timeout_s:g} s")
+        if errors := (yield from watch.look({job_id})):
+            raise errors[job_id]
 
 
 def tasks(job_id: int, state: str | None = None, limit: int | None = None) -> ApiCall[list[TaskView]]:

@@ -16,7 +16,7 @@ from depalma.client.cancellations import Cancellations
 from depalma.client.cluster_methods import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.connections import ConnectionPool
 from depalma.client.exec import ExecResult
-from depalma.client.executor import Executor
+from depalma.client.executor import Executor, ExecutorOptions
 from depalma.client.executor_job import ExecutorJob
 from depalma.client.functions import Function
 from depalma.client.futures import LoneFuture, PendingFutures, TaskFuture
@@ -143,7 +143,7 @@ class Client(
             specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options), watch=False
         )
 
-    def executor(self, max_workers: int | None = None, **options: Unpack[JobOptions]) -> Executor:
+    def executor(self, max_workers: int | None = None, **options: Unpack[ExecutorOptions]) -> Executor:
         """Returns a `concurrent.futures.Executor` whose calls run on the cluster with these options, at most
         `max_workers` at once."""
         return Executor(self, max_workers=max_workers, **options)

@@ -23,6 +23,7 @@ from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference
 from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.specs import JobOptions, PreparedJob
+from depalma.shipping import definitions
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
@@ -32,11 +33,20 @@ T = TypeVar("T")
 _INTERRUPTED_S = 2.0
 
 
+class ExecutorOptions(JobOptions, total=False):
+    """The options of a job, and those of `ProcessPoolExecutor`."""
+
+    initializer: Callable[..., object] | None
+    initargs: Iterable[Any]
+    max_tasks_per_child: int | None
+
+
 class Executor(StandardExecutor):
     """Runs calls on the cluster, in place of a `ProcessPoolExecutor`; options are those of `JobOptions`.
 
     Without a client it makes its own, for the current context. `max_workers` (also as in `Executor(4)`): at most so
     many calls run at once; by default as many as the cluster has room for. `mp_context` has no effect.
+    With an `initializer` it has workers of its own, which call that with `initargs` first and keep their state.
     """
 
     def __init__(
@@ -45,7 +55,7 @@ class Executor(StandardExecutor):
         *,
         max_workers: int | None = None,
         mp_context: object = None,
-        **options: Unpack[JobOptions],
+        **options: Unpack[ExecutorOptions],
     ) -> None:
         from depalma.client.client import Client
 
@@ -53,14 +63,16 @@ class Executor(StandardExecutor):
             client, max_workers = None, client
         if not isinstance(client, Client | None):
             raise TypeError(f"client: {client!r} given; allowed: a Client, or None for the current context")
+        initializer, initargs = options.pop("initializer", None), options.pop("initargs", ())
         self._options = option_checks.of_executor(options, max_workers)
+        self._initializer = None if initializer is None else functions.Initializer(initializer, initargs or ())
         self._own_client = client is None
         self._client = client or Client()
         self._client._of_executor |= self._own_client
         self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None
         #: what stands for each function in a call; None: it is the job's own
-        self._pickled: weakref.WeakKeyDictionary[Any, Pickled | None] = weakref.WeakKeyDictionary()
+        self._pickled = weakref.WeakKeyDictionary[Any, tuple[Pickled | None, definitions.Definitions]]()
         self._siblings: dict[str, Executor] = {}
         self._begin()
         self._client._executors.add(self)
@@ -156,6 +168,7 @@ class Executor(StandardExecutor):
                 raise RuntimeError("cannot change the options after shutdown")
             if key not in self._siblings:
                 self._siblings[key] = Executor(self._client, **merged)
+                self._siblings[key]._initializer = self._initializer
             return self._siblings[key]
 
     def flush(self, timeout_s: float | None = None) -> None:
@@ -182,7 +195,10 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, fn: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         prepared = self._prepared or self._prepare(fn)
-        call = functions.pack_call(self._sent_as(fn, prepared), args, kwargs)
+        if self._initializer is None:
+            call = functions.pack_call(self._sent_as(fn, prepared), args, kwargs)
+        else:
+            call = self._initializer.pack_call(fn, args, kwargs)
         self._job.add(Call(future, self._code.add_to(call, prepared.function), prepared))
 
     def _prepare(self, fn: Function) -> PreparedJob:
@@ -191,8 +207,11 @@ class Executor(StandardExecutor):
         with self._lock:
             if self._prepared is None:
                 prepared = specs.function_job(fn, [], is_open=True, options=self._options)
-                if isinstance(fn, types.FunctionType):
-                    self._pickled[fn] = None
+                if self._initializer is not None:
+                    spec = replace(prepared.spec, env=prepared.spec.env | self._initializer.env)
+                    prepared = replace(prepared, spec=spec, function=b"")
+                elif isinstance(fn, types.FunctionType):
+                    self._pickled[fn] = None, definitions.used_by(fn)
                 else:
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
@@ -204,9 +223,10 @@ class Executor(StandardExecutor):
             return None if fn and fn == prepared.spec.function else Reference(fn)
         if not isinstance(fn, types.FunctionType):
             return fn
-        if fn not in self._pickled:
-            self._pickled[fn] = Pickled(functions.dumps(fn))
-        return self._pickled[fn]
+        known = self._pickled.get(fn)
+        if known is None or (known[1] and not definitions.are_current(known[1], fn)):
+            known = self._pickled[fn] = Pickled(functions.dumps(fn)), definitions.used_by(fn)
+        return known[0]
 
     def _finish_if_late(self) -> None:
         """In an atexit handler nobody may come later to wait for the calls, and there may be no threads."""

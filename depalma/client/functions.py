@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import os
 import pickle
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from depalma.model.function_names import find, name_of
-from depalma.shipping import loaded_functions, pickling, results
+from depalma.shipping import initializer, loaded_functions, pickling, results
 from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
@@ -143,3 +144,29 @@ class Pickled(Nested):
 
     def _opener(self) -> Callable[[bytes], Any]:
         return Pickled
+
+
+class Initializer(Nested):
+    """An executor's initializer with its arguments, pickled once. Errors: TypeError, those of pickling."""
+
+    def __init__(self, function: Callable[..., object], arguments: Iterable[Any]) -> None:
+        if not callable(function):
+            raise TypeError(f"initializer must be a callable; {function!r} given")
+        self._anchor = initializer.anchor_of(function)
+        arguments = tuple(arguments)
+        try:
+            self.data = pickling.dumps((self._anchor, function, arguments))
+        except Exception as error:
+            _explain(error, {"initializer": function, "initargs": arguments})
+            raise
+        #: Workers with this variable are not cleaned, and serve no other executor.
+        self.env = {"DEPALMA_KEEP_STATE": os.urandom(8).hex()}
+
+    def pack_call(self, function: Function, arguments: tuple[object, ...], keywords: dict[str, object]) -> bytes:
+        """Returns the bytes of a task that runs after it."""
+        called = Reference(function) if isinstance(function, str) else function
+        setup: Any = self  # arrives as bytes
+        return pack_call(partial(initializer.call_after, setup, self._anchor, called), arguments, keywords)
+
+    def _opener(self) -> Callable[[bytes], Any]:
+        return bytes

@@ -12,14 +12,6 @@ from depalma.client.specs import JobOptions, bad_option
 from depalma.shipping.stored_value import StoredValue
 
 _OPTIONS = frozenset(JobOptions.__annotations__)
-_SET_UP = "workers belong to the cluster, not to one executor: set up in the function, or pass env={…}"
-#: Options of the standard executors, and what to do instead.
-_INSTEAD = {
-    "initializer": _SET_UP,
-    "initargs": _SET_UP,
-    "max_tasks_per_child": "isolate=True gives each call a new process",
-    "thread_name_prefix": "name=… names the job",
-}
 _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "int": ((int,), "a whole number"),
     "float": ((int, float), "a number"),
@@ -32,10 +24,13 @@ _MAY_BE_NEGATIVE = frozenset({"priority", "code_index", "timeout_retries", "lost
 def of_executor(options: JobOptions, max_workers: int | None) -> JobOptions:
     """Returns the options of an executor's job, which is made only later. Errors: TypeError, ValueError."""
     given: Any = dict(options)
-    for name, instead in _INSTEAD.items():
-        if given.pop(name, None):  # libraries pass on the defaults
-            raise TypeError(f"unknown option {name!r}; {instead}")
-    specs.fields(given, ("max_workers",))
+    if prefix := given.pop("thread_name_prefix", None):
+        given.setdefault("name", prefix)
+    if (most := given.pop("max_tasks_per_child", None)) is not None:
+        if not isinstance(most, int) or most < 1:
+            raise bad_option("max_tasks_per_child", most, "a whole number from 1 on")
+        given["isolate"] = True
+    specs.fields(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
     for name, value in given.items():
         if value is not None:
             _check(name, value)

@@ -69,7 +69,7 @@ class ResultRegistry:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __contains__(self, job: int) -> bool:
+    def __contains__(self, job: object) -> bool:
         return job in self._entries
 
     def cursors(self) -> dict[int, int]:
@@ -138,6 +138,14 @@ class ResultRegistry:
             with entry.lock:
                 for reader in entry.readers:
                     reader.sink.broken(error)
+
+    def fail_job(self, job: int, error: Exception) -> None:
+        """Tells the sinks of one job that no more results will come."""
+        entry = self._entry(job)
+        with entry.lock:
+            self.discard(job)
+            for reader in entry.readers:
+                reader.sink.broken(error)
 
     def _entry(self, job: int) -> _Entry:
         with self._lock:

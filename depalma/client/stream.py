@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import islice
 
-from depalma.client import calls
+from depalma.client import api_call, calls, deadlocks
 from depalma.client.background import start_thread
 from depalma.client.connections import FAILURES, ConnectionPool, HttpStream
 from depalma.client.result_registry import CursorGap, ResultRegistry, ResultSink
@@ -199,13 +199,16 @@ class ResultStream:
             stream.close()
 
     def _read(self, stream: HttpStream, enough: Callable[[], bool]) -> None:
-        reader = FrameReader()
+        reader, watch = FrameReader(), deadlocks.DeadlockWatch()
         while not enough():
             data = stream.read()
             if not data:
                 return
             for batch in reader.feed(data):
                 self.registry.accept(batch)
+            if deadlocks.at_risk:
+                for job, error in api_call.run(watch.look(self.registry), self._connections.call).items():
+                    self.registry.fail_job(job, error)
             now = time.monotonic()
             with self._changed:
                 if self._closed or self._reopen:

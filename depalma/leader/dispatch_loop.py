@@ -72,6 +72,8 @@ class DispatchLoop:
             wasted_s = context.spent() - spent_s - TASK_S * tasks
             if commands and await self._commit(commands):
                 self._wake.set()  # for tasks beyond the round's limit, and those that came meanwhile
+            if self._waiting.abandoned:
+                await self._waiting.cancel_abandoned()
             if self._waiting.need_newer_masters and await self._waiting.ask_masters():
                 self._wake.set()
             await self._pause(began_s + SHARE * wasted_s)

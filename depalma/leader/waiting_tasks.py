@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from math import inf
 
+from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef
 from depalma.model.protocol import Waiting
 from depalma.scheduler.lent_slots import is_limited, waiting_tasks
 from depalma.scheduler.placement import HostOffer
-from depalma.state.commands import AssignNested
+from depalma.state.commands import AssignNested, CancelJobs
+from depalma.state.queue.nested_jobs import WaitingTask
 
 #: How often masters of an earlier release are asked again.
 _ASK_S = 5.0
@@ -24,6 +28,9 @@ class WaitingTasks:
         self._context = context
         self._sessions = sessions
         self._hosts: set[str] = set()  #: where tasks waited at the last look
+        self._tasks: list[WaitingTask] = []  #: those of the last look
+        #: open jobs of executors whose task was cancelled
+        self.abandoned: set[int] = set()
         self._limited = False  #: a limit or a quota counted one of them
         self._masters_know = False
         self._asked_s = -inf
@@ -44,6 +51,12 @@ class WaitingTasks:
         waiting = waiting_tasks(state, offers)
         if not (waiting or self._hosts):
             return
+        for task in (*self._tasks, *waiting):  # it may have been cancelled and have ended since the last look
+            job, index = task.job, task.ref[1]
+            if job.cancelled or index in job.cancelling or job.state_of(index) == "cancelled":
+                children = (state.jobs[child] for child in task.children.jobs)
+                self.abandoned.update(child.id for child in children if child.open and child.spec.kind == "function")
+        self._tasks = waiting
         # A child may bring a limit for a tag that its parent has.
         self._limited = any(
             is_limited(state, task.job)
@@ -59,6 +72,14 @@ class WaitingTasks:
                 session.waiting = refs
                 session.send(Waiting(self._sessions.orders.next_order(), self._context.term, refs))
         self._hosts = set(by_host)
+
+    async def cancel_abandoned(self) -> None:
+        """Does for the executors of cancelled tasks what Ctrl-C does for those of a program."""
+        context = self._context
+        jobs = tuple(sorted(job for job in self.abandoned if job in context.state.jobs))
+        with suppress(NotLeader, OutcomeUnknown, Rejected):  # the next round tries again
+            await context.execute(CancelJobs("", jobs, context.wall(), "its cancelled parent task"))
+            self.abandoned.clear()
 
     async def ask_masters(self) -> bool:
         """Finds out whether all masters know `AssignNested`, unless they were just asked. Returns whether they do."""

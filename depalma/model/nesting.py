@@ -20,6 +20,8 @@ JOB_USER = "DEPALMA_JOB_USER"
 AGENT_SOCKET = "DEPALMA_AGENT_SOCKET"
 #: The variables that name a cluster.
 CLUSTER_VARIABLES = ("DEPALMA_MASTERS", "DEPALMA_CONTEXT")
+#: How the line of `explain` begins that says why a nested job can never start; `job N ` follows.
+DEADLOCK = "deadlock: "
 _OF_THE_TASK = ("DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_FENCE")
 
 

@@ -6,7 +6,7 @@ import pickle
 from collections.abc import Callable
 from typing import Any
 
-from depalma.shipping import loading
+from depalma.shipping import loading, script_classes
 
 Function = Callable[..., Any]
 #: Says whether globals or closure of a function have changed since it was loaded.
@@ -31,6 +31,20 @@ def function_of(source: bytes | str, job: object) -> Function:
     if isinstance(source, str):
         with open(source, "rb") as file:
             source = file.read()
-    loaded: Function = pickle.loads(source)
-    kept[key] = loaded, watch(loaded) if watch is not None else None
+    arrays = loading.writable = []
+    try:
+        loaded: Function = pickle.loads(source)
+    finally:
+        loading.writable = None
+    script_classes.note()
+    kept[key] = loaded, _or_written(watch(loaded), arrays) if watch is not None else None
     return loaded
+
+
+def _or_written(has_changed: HasChanged, arrays: list[memoryview]) -> HasChanged:
+    if not arrays:
+        return has_changed
+    from depalma.shipping.mapped_files import WriteWatch
+
+    writes = WriteWatch(arrays)
+    return lambda: has_changed() or writes.was_written()

@@ -38,7 +38,7 @@ LEFT_OUT = {
     "starts a program that imports its executor from concurrent.futures; see tests/system/test_client_lifetime.py": (
         "test_interpreter_shutdown", "test_submit_after_interpreter_shutdown", "test_hang_gh83386",
     ),
-    "initializer and max_tasks_per_child are refused: workers belong to the cluster": (
+    "counts processes, or wants a failing initializer to break the pool; see tests/system/test_executor_state.py": (
         "test_max_tasks_per_child", "test_max_tasks_per_child_defaults_to_spawn_context",
         "test_max_tasks_early_shutdown", "test_initializer",
     ),

@@ -21,6 +21,7 @@ from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.object_snapshot import ObjectSnapshot
 from depalma.agent.workers.process_settings import ProcessSettings
 from depalma.agent.workers.random_state import GlobalGenerators
+from depalma.shipping import script_classes
 
 #: Libraries keep some files open from their first use on; more than so many are a leak.
 _SPARE_DESCRIPTORS = 64
@@ -61,6 +62,7 @@ class Baseline:
             self._environment.put_back()
             self._generators.renew()
             self._own.clear_caches()
+            script_classes.put_back()
             if not was_short and _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
                 return "the number of open files"
             return setting or children or self._spoiled or self._threads_left() or self._module_state(was_short)

@@ -37,7 +37,7 @@ from depalma.agent.workers.process_settings import watch_setters
 from depalma.agent.workers.random_state import reseed_after_fork
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
-from depalma.shipping import loaded_functions, loading, results
+from depalma.shipping import loaded_functions, loading, results, script_classes
 
 if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
@@ -255,10 +255,9 @@ class Worker:
         self._enter_task(task, job)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
-        if not argument:
-            return job.function()()
-        own, args, kwargs = pickle.loads(argument)
+        own, args, kwargs = pickle.loads(argument) if argument else (None, (), {})
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
+        script_classes.note()
         return function(*args, **kwargs)
 
     def _enter(self, job: WorkerJob) -> str:

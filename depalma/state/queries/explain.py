@@ -13,6 +13,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
+from depalma.state.queries.deadlocks import deadlock_lines
 from depalma.state.queries.queue_position import limit_reasons, position_lines
 from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, room_of_gang
@@ -27,8 +28,12 @@ _MAX_HOSTS = 100
 
 def explain(state: ClusterState, job: Job, index: int | None = None) -> list[str]:
     """Returns lines for people about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
-    if index is None:
-        return _job_lines(state, job)
+    lines = _job_lines(state, job) if index is None else _task_lines(state, job, index)
+    is_over = job.is_final if index is None else job.state_of(index) in FINAL_STATES
+    return lines if is_over else [*lines, *deadlock_lines(state, job)]
+
+
+def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
     word = job.state_of(index)
     lines = _history_lines(job, index)
     if word in FINAL_STATES:
@@ -48,6 +53,11 @@ def explain(state: ClusterState, job: Job, index: int | None = None) -> list[str
     if line := gang_line(job, index):
         lines.append(line)
     host = state.hosts[attempt.host]
+    lines += [
+        f"has given up its slot while it waits for job {min(task.children.jobs)}"
+        for task in state.nested.waiting(state.jobs, {host.name: host})
+        if task.ref[:2] == (job.id, index)
+    ]
     if host.suspends(restartable=job.spec.restartable):
         lines.append(f"stands still: {host.shown_reason}")
     if job.suspension is not None:
@@ -129,7 +139,7 @@ def _job_lines(state: ClusterState, job: Job) -> list[str]:
     badly = "".join(f", {number} {word}" for word, number in ended if number)
     lines = [f"{job.state()}: {counts.running} tasks on hosts, {counts.queued} queued{badly}"]
     if alone:
-        return [*lines, *explain(state, job, job.first)]
+        return [*lines, *_task_lines(state, job, job.first)]
     if job.cancelled:
         lines.append(_cancel_line(job))
     elif job.queued or job.open or job.suspension is not None:
@@ -157,7 +167,7 @@ def _waiting_lines(state: ClusterState, job: Job) -> list[str]:
     if not state.hosts:
         lines.append("there are no hosts")
     hosts = sorted(state.hosts.values(), key=lambda host: (-host.priority, host.name))
-    lines += [f"{host.name}: {_fit(job, host)}" for host in hosts[:_MAX_HOSTS]]
+    lines += [f"{host.name}: {_fit(state, job, host)}" for host in hosts[:_MAX_HOSTS]]
     if len(hosts) > _MAX_HOSTS:
         fitting = sum(any(not misfit(each, host, host.slots) for each in job.request.variants) for host in hosts)
         lines.append(f"… {len(hosts)} hosts in all, {fitting} of them fit")
@@ -177,20 +187,21 @@ def _gang_room(state: ClusterState, job: Job) -> str:
     return f"{needs}: there is room for it"
 
 
-def _fit(job: Job, host: Host) -> str:
+def _fit(state: ClusterState, job: Job, host: Host) -> str:
     """Returns what stands between the job and the host, for each of its alternatives."""
+    lent = state.nested.lent_slots(state.jobs, host)
     if not job.request.alternatives:
-        return fit_of(job.request, host)
-    first, *others = (fit_of(each, host) for each in job.request.variants)
+        return fit_of(job.request, host, lent)
+    first, *others = (fit_of(each, host, lent) for each in job.request.variants)
     return "; ".join([first, *(f"alternative {number}: {words}" for number, words in enumerate(others, 1))])
 
 
-def fit_of(request: ResourceRequest, host: Host) -> str:
-    """Returns what stands between a task with this request and the host."""
+def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
+    """Returns what stands between a task with this request and the host, where waiting tasks have `lent` slots."""
     problem = misfit(request, host, host.slots)
     if problem:
         return problem
-    free = host.slots - host.used
+    free = host.slots - host.used + lent
     weight = request.slots
     for name, number in request.needs:
         taken, has = host.taken.get(name, 0), host.capacity(name)
@@ -201,7 +212,7 @@ def fit_of(request: ResourceRequest, host: Host) -> str:
     if free >= weight:
         return f"fits, {free:g} of {host.slots} slots are free"
     needed = f", a task needs {weight:g}" if weight != 1 else ""
-    return f"fits, but {min(host.used, host.slots):g} of {host.slots} slots are taken{needed}"
+    return f"fits, but {min(host.used - lent, host.slots):g} of {host.slots} slots are taken{needed}"
 
 
 def _history_lines(job: Job, index: int) -> list[str]:

@@ -55,17 +55,19 @@ def obstacles(
     named: dict[str, list[HostObstacle]] = {name: [] for name in OBSTACLES}
     for host in list(state.hosts.values()):
         slots = reduced.get(host.name, host.slots)
-        name, way = min(((_first(way, host, slots), way) for way in request.variants), key=lambda one: _RANKS[one[0]])
+        lent = state.nested.lent_slots(state.jobs, host)
+        firsts = ((_first(way, host, slots + lent), way) for way in request.variants)
+        name, way = min(firsts, key=lambda one: _RANKS[one[0]])
         counts[name] += 1
         if counts[name] <= _NAMED:
             others = f"; other programs leave room for {slots}" if name == "busy" and slots < host.slots else ""
-            detail = _BEHIND if host.lag is not None and host.lag.kicked else fit_of(way, host)
+            detail = _BEHIND if host.lag is not None and host.lag.kicked else fit_of(way, host, lent)
             named[name].append(HostObstacle(host.name, detail + others))
         yield
     return [Obstacle(name, text, counts[name], named[name]) for name, text in OBSTACLES.items() if counts[name]]
 
 
-def _first(request: ResourceRequest, host: Host, slots: int) -> str:
+def _first(request: ResourceRequest, host: Host, slots: float) -> str:
     if not misfit(request, host, host.slots):
         if not host.has_room(request.needs, host.taken):
             return "taken"

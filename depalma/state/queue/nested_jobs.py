@@ -70,6 +70,10 @@ class NestedJobs:
                     found.append(WaitingTask(ref, job, host.name, job.request_of(attempt).slots, children))
         return sorted(found)
 
+    def lent_slots(self, jobs: Mapping[int, Job], host: Host) -> float:
+        """Returns the slots of the tasks that wait on one host."""
+        return sum(task.slots for task in self.waiting(jobs, {host.name: host}))
+
 
 def lineage(job: Job, jobs: Mapping[int, Job]) -> Iterator[Job]:
     """Yields a job, the job of its parent, and so on."""

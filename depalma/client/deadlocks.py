@@ -1,0 +1,50 @@
+"""In a task: ends the wait for a nested job that needs what waiting tasks hold (`state/queries/deadlocks.py`).
+
+The job is left in the queue: a task that has submitted its successor, and does not wait for it, notices nothing.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Container
+
+from depalma.client.api_call import ApiCall
+from depalma.client.transport import Request
+from depalma.errors import DepalmaError
+from depalma.model import JobSpec
+from depalma.model.nesting import DEADLOCK, PARENT
+
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.5, 60.0
+#: The latest jobs of this process to which that can happen.
+at_risk: deque[int] = deque(maxlen=1000)
+
+
+def note(job: int, spec: JobSpec) -> None:
+    """Takes a job that was just submitted."""
+    if PARENT in spec.env and (spec.memory_bytes or spec.gpus or spec.resources or spec.alternatives):
+        at_risk.append(job)
+
+
+class DeadlockWatch:
+    """Asks the leader during one wait, ever more rarely."""
+
+    def __init__(self) -> None:
+        self._pause_s = _FIRST_PAUSE_S
+        self._asked_s = time.monotonic()
+
+    def look(self, awaited: Container[int]) -> ApiCall[dict[int, DepalmaError]]:
+        """Returns the errors for those of these jobs that are deadlocked; none if it is too early to ask."""
+        errors: dict[int, DepalmaError] = {}
+        if time.monotonic() < self._asked_s + self._pause_s:
+            return errors
+        self._asked_s = time.monotonic()
+        for job in [job for job in at_risk.copy() if job in awaited]:
+            self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
+            answer = yield Request("GET", f"/v1/jobs/{job}/explain", raw=True)
+            lines = answer.json()["lines"] if answer.status == 200 else ()
+            line = next((line for line in lines if line.startswith(f"{DEADLOCK}job {job} ")), None)
+            if line is None:
+                break  # a task is not stuck while one of its jobs can go on
+            errors[job] = DepalmaError(f"{line}. Job {job} stays queued")
+        return errors

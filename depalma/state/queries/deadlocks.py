@@ -1,0 +1,79 @@
+"""Finds nested jobs that need the memory, GPUs or resources of tasks that wait for them. [pure]
+
+The leader does nothing about it: it cannot tell a task that waits from one that has submitted its successor and works
+on. The client in the task can (`client/deadlocks.py`).
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from functools import cache
+
+from depalma.model import AttemptRef
+from depalma.model.nesting import DEADLOCK
+from depalma.state.cluster_state import ClusterState
+from depalma.state.hosts import Host
+from depalma.state.jobs import Job
+from depalma.state.queue.label_constraints import broken
+from depalma.state.queue.nested_jobs import WaitingTask, lineage
+from depalma.state.queue.resource_requests import ResourceRequest, held, needs_of_host
+
+
+def deadlock_lines(state: ClusterState, job: Job) -> list[str]:
+    """Returns a line if the job, or one below it, cannot start before a task ends that waits; else none."""
+    if not any(each.needs for each in job.request.variants):
+        return []
+    stuck = _stuck(state)
+    holders = {task.job.id: task.ref for task in stuck if _request(task).needs}
+    children = [child for task in stuck for child in task.children.ready.values()]
+    for child in sorted(children, key=lambda child: child is not job):
+        family = [each.id for each in lineage(child, state.jobs)]
+        holder = next((holders[each] for each in family[1:] if each in holders), None)
+        if holder is not None and job.id in family:
+            return [
+                f"{DEADLOCK}job {child.id} ({needs_of_host(child.request)}) cannot start before task "
+                f"{holder[0]}.{holder[1]} or another task ends that waits for its own tasks: these keep their memory, "
+                "GPUs and resources. Ask for less in the outer job, or run fewer of its tasks at once"
+            ]
+    return []
+
+
+def _stuck(state: ClusterState) -> list[WaitingTask]:
+    """Returns the waiting tasks none of whose children could go on, even if all other tasks ended."""
+    stuck = state.nested.waiting(state.jobs, state.hosts)
+    while len(fewer := _blocked_by_each_other(state, stuck)) < len(stuck):
+        stuck = fewer
+    return stuck
+
+
+def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> list[WaitingTask]:
+    refs: set[AttemptRef] = {task.ref for task in tasks}
+    taken: dict[str, Counter[str | int]] = defaultdict(Counter)
+    for task in tasks:
+        taken[task.host].update(dict(held(_request(task).needs, task.job.running[task.ref[1]].gpus)))
+
+    @cache
+    def lacks_room(request: ResourceRequest) -> bool:
+        places = [(each, host) for each in request.variants for host in state.hosts.values() if _suits(each, host)]
+        return bool(places) and not any(host.has_room(each.needs, taken[host.name]) for each, host in places)
+
+    def is_blocked(job: Job) -> bool:
+        running = ((job.id, index, attempt.number) for index, attempt in job.running.items())
+        return refs.issuperset(running) and (not job.queued or lacks_room(job.request))
+
+    return [task for task in tasks if all(is_blocked(state.jobs[job]) for job in task.children.jobs)]
+
+
+def _request(task: WaitingTask) -> ResourceRequest:
+    return task.job.request_of(task.job.running[task.ref[1]])
+
+
+def _suits(request: ResourceRequest, host: Host) -> bool:
+    """Also a host that is away or in its owner's use: it may come back."""
+    return (
+        request.on_host in ("", host.name)
+        and (not request.group or request.group in host.groups)
+        and not broken(request.labels, host.labels)
+        and host.slots >= request.slots
+        and not host.lacks(request.needs)
+    )
