@@ -19,7 +19,7 @@ from test.test_concurrent_futures import util
 from depalma import Executor, LocalCluster
 from tests.system.calm import CALM, START_S
 
-#: Why → the tests.
+#: Why → the tests, or their class.
 LEFT_OUT = {
     "looks at the processes, threads or pipes of the pool, through private attributes": (
         "test_killed_child", "test_saturation", "test_idle_process_reuse_one", "test_idle_process_reuse_multiple",
@@ -40,7 +40,7 @@ LEFT_OUT = {
     ),
     "counts processes, or wants a failing initializer to break the pool; see tests/system/test_executor_state.py": (
         "test_max_tasks_per_child", "test_max_tasks_per_child_defaults_to_spawn_context",
-        "test_max_tasks_early_shutdown", "test_initializer",
+        "test_max_tasks_early_shutdown", "ProcessPoolSpawnFailingInitializerTest",
     ),
     "wants running calls to finish; here cancel_futures stops them too": ("test_cancel_futures",),
     "wants a private class as the cause; here it is JobFailed, and the traceback is a note": ("test_traceback",),
@@ -60,7 +60,7 @@ def _tests() -> Iterator[object]:
         for case in vars(import_module(f"{package.__name__}.{module.name}")).values():
             if isinstance(case, type) and {unittest.TestCase, util.ProcessPoolSpawnMixin} <= set(case.__mro__):
                 for name in unittest.defaultTestLoader.getTestCaseNames(case):
-                    if name not in left_out:
+                    if left_out.isdisjoint((name, case.__name__)):
                         yield pytest.param(case, name, id=f"{module.name}.{name}")
 
 
