@@ -14,12 +14,13 @@ from msgspec import Struct
 
 from depalma import yaml_files
 from depalma.errors import ConfigError
-from depalma.model import MasterAddress, saved_text
+from depalma.model import MasterAddress, mail, saved_text
 from depalma.model.hosts import host_and_port
 from depalma.model.lease import LeaseTimes, lease_times
 from depalma.model.names import with_normalised_names
 from depalma.model.owner_policy import BadOwnerPolicy, OwnerPolicy, check
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_WANTS_TLS, member_file
+from depalma.security.pem_files import read_pem
 
 _NAME = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
 #: Values of `api_tls`: the port accepts plain HTTP unless it is `on`, and TLS unless it is `off`.
@@ -91,6 +92,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     api_tls: str | bool = "auto"  #: auto, off, allow, prefer, on: whether the masters' API uses TLS
     run_as: str = "agent"  #: agent or person: under whose account tasks run
     shared_folders: tuple[str, ...] = ()  #: in the home folder of the agent's account, and not hidden from tasks
+    smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
+    mail_from: str = ""  #: the sender; its domain is also that of recipients without one
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""
@@ -172,15 +175,14 @@ def resolved(config: ClusterConfig, path: Path) -> ClusterConfig:
     """Replaces `api_tls: auto` by its meaning for a cluster file at this path, which its authority determines."""
     if config.settings.api_tls != "auto":
         return config
-    wants_tls = AUTHORITY_WANTS_TLS in _start_of(secrets_folder(path, config) / AUTHORITY_FILE)
+    wants_tls = AUTHORITY_WANTS_TLS in _pem_of(secrets_folder(path, config) / AUTHORITY_FILE)
     settings = msgspec.structs.replace(config.settings, api_tls="on" if wants_tls else "allow")
     return msgspec.structs.replace(config, settings=settings)
 
 
-def _start_of(file: Path) -> bytes:
+def _pem_of(file: Path) -> bytes:
     try:
-        with file.open("rb") as stream:
-            return stream.read(4096)
+        return read_pem(file).encode()
     except OSError:
         return b""
 
@@ -305,6 +307,10 @@ def _settings_problem(settings: Settings) -> str:
         return f"settings.api_tls: {settings.api_tls!r} given; allowed: {', '.join(API_TLS)}"
     if settings.run_as not in ("agent", "person"):
         return f"settings.run_as: {settings.run_as!r} given; allowed: agent, person"
+    if settings.smtp and mail.server_of(settings.smtp) is None:
+        return f"settings.smtp: {settings.smtp!r} given; allowed: HOST or HOST:PORT"
+    if settings.mail_from and not ("@" in settings.mail_from and mail.ADDRESS.fullmatch(settings.mail_from)):
+        return f"settings.mail_from: {settings.mail_from!r} given; allowed: an address such as cluster@example.org"
     for folder in settings.shared_folders:
         if not folder.startswith(("/", "~/")) or not folder.isprintable():
             return f"settings.shared_folders: {folder!r} given; allowed: paths that begin with / or ~/"

@@ -226,7 +226,8 @@ class Monitor:
             self._discard_group(process)
             self.slot_folders.finish(process)  # its inputs may be there already
             now = time.time()
-            self._tell_exit(ProcessExit(request.key, error.exit_code << 8, now, now, str(error)))
+            end = ProcessExit(request.key, error.exit_code << 8, now, now, str(error))
+            self._tell_exit(end._replace(left_files=process.left_files, in_submit_dir=process.in_submit_dir))
             return
         finally:
             if fd >= 0:
@@ -484,8 +485,9 @@ class Monitor:
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or LimitExceeded(code, problem or output_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
-        times = process.started_at, process.ended_at
-        self._tell_exit(ProcessExit(process.key, status, *times, error, cause.code, process.wrote, process.usage))
+        began, ended = process.started_at, process.ended_at
+        traces = process.wrote, process.usage, process.left_files, process.in_submit_dir
+        self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces))
         if process.slot >= 0:
             self._start_next(process.slot)
         else:

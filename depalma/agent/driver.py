@@ -166,7 +166,7 @@ class Agent:
             await self._learn_limits()
             await self._owner_watch.look()  # a pause holds from the start
             certificate = await keeping(self._trust, http, self._finder, name)
-            self._spawn(self._output_retention.watch())
+            self._spawn(self._output_retention.watch(lambda: self._staging.kept_bytes))
             works = (
                 self._task_access.serve(),
                 self._tick_forever(),
@@ -175,6 +175,7 @@ class Agent:
                 session.run(),
                 self._code_reconciler.watch(),
                 self._owner_watch.watch(),
+                self._runner.scratch_meter.watch(),
             )
             for work in (*certificate, *works):
                 self._spawn(work)
@@ -272,7 +273,7 @@ class Agent:
         """Tells the monitor what it needs to tell the masters if this process dies."""
         who = {"host": self._host.name, "incarnation": self._core.incarnation, "token": self._token}
         if self._trust is not None:
-            who["authority"] = str(self._trust.authority)
+            who["authority"] = self._trust.pem
         self._link.send(
             ("identity", {**who, "masters": self._finder.ordered(), "reports": str(self._root / "reports")})
         )
@@ -492,10 +493,14 @@ class Agent:
 
     async def _clean_up_forever(self) -> None:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""
+        told_pem = ""
         while True:
             await asyncio.sleep(_UPKEEP_S)
             self._runner.folders.sweep(self._core.attempts.values(), self._link.has_sandbox)
             await asyncio.to_thread(empty_folder, self._root / "trash")
             if self._trust is not None:
                 await asyncio.to_thread(self._trust.refresh)
+                if self._trust.pem != told_pem:
+                    told_pem = self._trust.pem
+                    self._link.send(("identity", {"authority": told_pem}))
             await asyncio.to_thread(self._staging.sweep, self._core.attempts)

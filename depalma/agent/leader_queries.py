@@ -11,11 +11,13 @@ from pathlib import Path
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.files import left_files
 from depalma.agent.files.agent_folder import read_slice
 from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
+from depalma.agent.supervisor.output_limit import beginning_bytes
 from depalma.installed_modules import installed_among
 from depalma.model import output_lines
 from depalma.model.protocol import (
@@ -30,6 +32,7 @@ from depalma.model.protocol import (
     Processes,
     Question,
 )
+from depalma.model.work_folder import LEFT_BYTES, LEFT_INDEX
 
 _OUTPUT_BYTES = 1024 * 1024
 #: A search reads pieces that fit the processor's cache, and tells after this time how far it came.
@@ -73,6 +76,10 @@ class LeaderQueries:
             loop, environments = asyncio.get_running_loop(), self._runner.root / "code" / "envs"
             looking = loop.run_in_executor(self._thread, installed_among, frame.modules, environments)
             looking.add_done_callback(lambda done: self._send(Installed(frame.request, done.result())))
+        elif frame.stream in (LEFT_INDEX, LEFT_BYTES):
+            root = self._runner.output.root
+            reading = asyncio.get_running_loop().run_in_executor(self._thread, _read_left_files, frame, root)
+            reading.add_done_callback(lambda done: self._send(done.result()))
         else:
             self._answer_output(frame)
 
@@ -120,7 +127,11 @@ class LeaderQueries:
 
     def _send_if(self, still_runs: bool, ask: AskOutput, answer: Output) -> None:
         if still_runs:
-            self._send(answer)
+            stop = beginning_bytes(self._runner.output_limit_bytes)  # what follows may have to make way for the end
+            data, hits = answer.data[: max(0, stop - ask.offset)], answer.hits
+            hits = hits and tuple(hit for hit in hits if hit[0] < stop)
+            size_bytes, searched_to = min(stop, answer.size_bytes), min(stop, answer.searched_to)
+            self._send(Output(ask.request, data, size_bytes, answer.ended, answer.error, hits, searched_to))
         else:
             self._send_kept(ask)
 
@@ -158,3 +169,15 @@ def _read_output(ask: AskOutput, path: Path, ended: bool) -> Output:
                 return Output(ask.request, b"", size, ended, hits=tuple(hits), searched_to=offset)
     except OSError as error:
         return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")
+
+
+def _read_left_files(ask: AskOutput, output: Path) -> Output:
+    folder = left_files.folder_of(output, (ask.job, ask.task, ask.attempt))
+    try:
+        piece = left_files.read(folder, ask.stream, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
+        return Output(ask.request, *piece, ended=True)
+    except FileNotFoundError:
+        problem = "none are kept (any more): see output_keep_days and output_keep_bytes, and the room on its disk"
+    except (OSError, ValueError) as error:
+        problem = f"they cannot be read: {getattr(error, 'strerror', error)}"
+    return Output(ask.request, b"", 0, ended=True, error=problem)

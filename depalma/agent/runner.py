@@ -27,7 +27,8 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.worker_key import WorkerKey, environment_of
-from depalma.agent.files.agent_folder import OutputFiles, empty_folder
+from depalma.agent.files.agent_folder import OutputFiles, cut, empty_folder
+from depalma.agent.files.scratch_meter import Folders, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor_link import MonitorLink
@@ -51,6 +52,7 @@ from depalma.agent.workers.worker_handle import (
 )
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.jobs import JOB_SLOT
+from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER
 
 log = logging.getLogger(__name__)
@@ -104,6 +106,7 @@ class Runner:
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
         self.folders = TaskFolders(root, people_only=people_only)
+        self.scratch_meter = ScratchMeter(self._scratch_folders)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
         self.commands: dict[AttemptRef, RunningCommand] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
@@ -149,9 +152,9 @@ class Runner:
                 self.link.send(("environment", old, None))
 
     def staging_paths(self, attempt: LocalAttempt, place: TaskFolder) -> tuple[str, str]:
-        """Returns the folder of an attempt's inputs, and where its scratch folder goes for its outputs; "" = none."""
+        """Returns the folder of an attempt's inputs, if any, and where its scratch folder goes unless it is empty."""
         spec, folder = attempt.job.spec, f"{place.path}/staged/{name_of_attempt(attempt.ref)}"
-        return folder if spec.inputs is not None else "", f"{folder}.done" if spec.outputs else ""
+        return folder if spec.inputs is not None else "", f"{folder}.done"
 
     def code_dir(self, index: int) -> str:
         """Returns the folder of the tree at a code index."""
@@ -211,6 +214,8 @@ class Runner:
 
     def _command_environment(self, job: LocalJob) -> dict[str, str]:
         variables = self.job_environment(job)
+        for name in (MAIL_TYPE, MAIL_USER):  # or the jobs that it submits with its environment would send mail too
+            variables.pop(name, None)
         if job.code_index > 0:
             before = variables.get("PYTHONPATH") or os.environ.get("PYTHONPATH", "")
             variables["PYTHONPATH"] = os.pathsep.join(filter(None, [self.code_dir(job.code_index), before]))
@@ -250,14 +255,17 @@ class Runner:
         if command is None:
             return None
         self.queues[command.slot].refs.pop(ref, None)
-        self.folders.of(command.attempt.job.template.person).collect(ref, "", wrote=end.wrote)
+        self.folders.of(command.attempt.job.template.person).collect(
+            ref, "", wrote=end.wrote, left_files=end.left_files
+        )
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else f"exit code {code}")
         exit_code, number = (None, -code) if code < 0 else (code, None)
         report = self._report(command.attempt, outcome, exit_code, number, error, end.started_at, end.ended_at)
-        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage)
+        folder = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
+        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage, folder=folder)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now = time.time()
@@ -437,9 +445,12 @@ class Runner:
                 else:
                     ref = report.job, report.task, report.attempt
                     self._drop_argument(ref)
+                    left = report.folder is not None
+                    if ref in self.scratch_meter.peaks:
+                        report = msgspec.structs.replace(report, folder=self.scratch_meter.report(ref, left_files=left))
                     if person := handle.worker_key.person:
                         digest = report.result.digest if report.result is not None else ""
-                        self.folders.of(person).collect(ref, digest, wrote=report.tail is not None)
+                        self.folders.of(person).collect(ref, digest, wrote=report.tail is not None, left_files=left)
                     reports.append(self._with_tail(report) if report.tail is not None else report)
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
@@ -466,12 +477,19 @@ class Runner:
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")
         ref = next(iter(handle.sent), None)
+        folder = None
         if ref is not None:
             self._drop_argument(ref)
+            for stream in ("stdout", "stderr"):
+                cut(self.output.live(f"w{handle.number}", stream), self.output_limit_bytes, running=False)
+            self.output.clear_scratch(f"w{handle.number}", self.root / f"staged/{name_of_attempt(ref)}.done")
+            folder = self.scratch_meter.report(ref, left_files=True)
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
         exit_code, number = (None, -code) if code < 0 else (code, None)
-        self.emit(WorkerEnded(handle.number, unread, reason, exit_code, number, end.ended_at, wrote, end.error_code))
+        self.emit(
+            WorkerEnded(handle.number, unread, reason, exit_code, number, end.ended_at, wrote, end.error_code, folder)
+        )
 
     def _forget_handle(self, handle: WorkerHandle) -> None:
         asyncio.get_running_loop().remove_reader(handle.near)
@@ -536,10 +554,18 @@ class Runner:
         return found
 
     def cut_output(self) -> None:
-        """Truncates the output of running attempts that is over the limit."""
+        """Shortens the output of running attempts that is over the limit."""
         running = [(next(iter(queue.refs)), self.spool_of(slot)) for slot, queue in self.queues.items() if queue.refs]
         running += [(next(iter(handle.sent)), self.spool_of(handle)) for handle in self.workers.values() if handle.sent]
         self.output.cut(running, self.output_limit_bytes)
+
+    def _scratch_folders(self) -> Folders:
+        heads = [self.commands[next(iter(queue.refs))] for queue in self.queues.values() if queue.refs]
+        running = [(one.attempt.ref, one.attempt.job.template.person, str(one.slot)) for one in heads]
+        busy = [handle for handle in self.workers.values() if handle.sent]
+        running += [(next(iter(one.sent)), one.worker_key.person, f"w{one.number}") for one in busy]
+        of = self.folders.of
+        return {ref: (f"{of(who).scratch}/{slot}", f"{of(who).path}/scratch/{slot}") for ref, who, slot in running}
 
     def spool_of(self, running: int | WorkerHandle) -> Path:
         """Returns the path of the spool files of a worker, or of the command on a slot, without their ending."""

@@ -66,7 +66,7 @@ class TaskAccessServer:
             with contextlib.suppress(BlockingIOError):
                 while len(peers) < _AT_ONCE:
                     peers.append(stack.enter_context(listener.accept()[0]))
-            authority = await asyncio.to_thread(self._trust.authority.read_text) if self._trust is not None else ""
+            authority = self._trust.pem if self._trust is not None else ""
             inherited = {name: os.environ[name] for name in CLUSTER_VARIABLES if name in os.environ}
             jobs = await self._jobs_by_process()
             for peer in peers:

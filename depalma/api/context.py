@@ -18,6 +18,7 @@ from depalma.api.permissions import logins_of, permitted
 from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import query_integer, query_wait_s, read_body
+from depalma.api.stored_names import as_stored
 from depalma.leader.change_notifier import ANY, LEADER, Key
 from depalma.leader.known_masters import known_masters, urls
 from depalma.model import MasterAddress
@@ -125,6 +126,7 @@ class Api:
 
         Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
         """
+        command = as_stored(command, self.state)
         lock = self._locks.get(type(command))
         if lock is None:
             return await self.services.execute(self.permitted(command), self.origin(command))

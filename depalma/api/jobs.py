@@ -12,6 +12,7 @@ from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
+from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import prepare_items, prepare_spec
 from depalma.leader.dry_run import trial
 from depalma.leader.task_failures import with_failures
@@ -75,6 +76,7 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
     await services.barrier()
+    spec = spec_as_stored(spec, api.state)
     if wrong := bad_jobs_after(api.state, spec):
         raise Problem(wrong.code, wrong.message)
     return api.reply(request, trial(api.state, services.free_capacity(), services.rates.mean_s, spec, now()))

@@ -31,6 +31,7 @@ from depalma.security.joining import (
     hash_of,
     host_token,
 )
+from depalma.security.pem_files import read_pem
 from depalma.security.tls_tunnel import MESSAGE_BYTES, TlsTunnel, TunnelFailed
 from depalma.state.commands import InviteHost, JoinHost
 from depalma.state.commands.origin import Origin
@@ -79,7 +80,7 @@ async def _authority(api: Api) -> bytes:
     """Returns the present contents of the authority file, which may be replaced while masters run."""
     file = api.services.secrets.folder / AUTHORITY_FILE
     try:
-        return await asyncio.to_thread(file.read_bytes)
+        return (await asyncio.to_thread(read_pem, file)).encode()
     except OSError as error:
         raise Problem("no_authority", f"this master cannot read its {AUTHORITY_FILE}: {error.strerror}") from error
 

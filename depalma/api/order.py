@@ -9,7 +9,6 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty, LimitToSet, OrderChange, QuotaToSet, ShareToSet
-from depalma.model.names import normalised
 from depalma.model.order_views import LimitView, OrderView, QuotaView, ShareView
 from depalma.state.commands import SetLimit, SetOrder, SetQuota, SetShare
 from depalma.state.queue.concurrency_limits import KINDS
@@ -76,8 +75,6 @@ async def _limit(api: Api, request: web.Request, limit: int | None) -> web.Strea
     kind, name = request.match_info["kind"], request.match_info["name"]
     if kind not in KINDS:
         raise bad_field("kind", kind, ", ".join(KINDS))
-    if limit is not None or name not in api.state.limits.of_kind(kind):  # earlier releases stored names as they came
-        name = normalised(name)
     applied = await api.execute(SetLimit(idempotency_key(request), kind, name, limit, now()))
     return api.reply(request, Empty(), version=applied.version)
 
@@ -97,8 +94,6 @@ async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) 
     kind, name = request.match_info["kind"], request.match_info["name"]
     if kind not in KINDS:
         raise bad_field("kind", kind, ", ".join(KINDS))
-    if most is not None or (kind, name) not in api.state.quotas.most:
-        name = normalised(name)
     applied = await api.execute(SetQuota(idempotency_key(request), kind, name, most, now()))
     return api.reply(request, Empty(), version=applied.version)
 
@@ -106,7 +101,7 @@ async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) 
 async def set_share(api: Api, request: web.Request) -> web.StreamResponse:
     """Sets the weight of a user."""
     wanted: ShareToSet = _SHARE.decode(request, await api.body(request))
-    user = normalised(request.match_info["user"])
+    user = request.match_info["user"]
     applied = await api.execute(SetShare(idempotency_key(request), user, wanted.weight, now()))
     return api.reply(request, Empty(), version=applied.version)
 

@@ -98,7 +98,7 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
     if user == caller.name or caller.claims_names or user in caller.submits_for:
         return spec
     # Clients fill in their login name. Only of one that says which that is can it be told that another was asked for.
-    if user and (logins := logins_of(request)) and user not in logins:
+    if user and (logins := logins_of(request)) and normalised(user) not in logins:
         names = ", ".join((caller.name, *caller.submits_for))
         raise refusal(f"user: {user[:80]!a} given; this token submits only as {names}: leave the user out")
     return replace(spec, user=caller.name)

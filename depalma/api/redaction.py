@@ -85,6 +85,7 @@ class Redaction:
             return view
         attempts = tuple(replace(each, reason=_hidden(each.reason)) for each in view.attempts)
         reason = _without_quotes(view.reason)
+        view = replace(view, folder=_hidden(view.folder), left_files=None)
         return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None, failure=None)
 
     def _lines(self, view: Lines) -> Lines:

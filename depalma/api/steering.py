@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TypeVar
 
 from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
+from depalma.api.master_status import require_known
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Right, Route
-from depalma.state.commands import AnyCommand, HoldJobs, ReleaseJobs, ResumeJobs, RetryJobs, SetJobs, SuspendJobs
+from depalma.state.commands import (
+    AnyCommand,
+    HoldJobs,
+    ReleaseJobs,
+    ResumeJobs,
+    RetryJobs,
+    RetryWithDependents,
+    SetJobs,
+    SuspendJobs,
+)
+from depalma.state.handlers.dependents import cancelled_waiters
 
 #: Jobs of one request.
 MAX_JOBS = 10_000
@@ -76,7 +88,19 @@ async def resume(api: Api, request: web.Request) -> web.StreamResponse:
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     """Queues failed tasks again."""
     wanted = checked(_STEER.decode(request, await api.body(request)))
-    return await _done(api, request, RetryJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
+    kind = await retry_kind(api, wanted.jobs)
+    return await _done(api, request, kind(idempotency_key(request), wanted.jobs, now(), wanted.by))
+
+
+async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
+    """Returns the newer command only where it may make a difference, and no master would stop at it."""
+    if not any(job in api.state.dependents for job in jobs) and cancelled_waiters(api.state).keys().isdisjoint(jobs):
+        return RetryJobs
+    try:
+        await require_known(api, RetryWithDependents)
+    except Problem:
+        return RetryJobs
+    return RetryWithDependents
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:

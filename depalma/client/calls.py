@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import sys
 import time
 import warnings
 from collections.abc import Mapping, Sequence
@@ -201,14 +202,14 @@ def job_as_known(job_id: int) -> ApiCall[JobView]:
 
 
 def jobs(params: Mapping[str, object]) -> ApiCall[list[JobView]]:
-    """Returns jobs, newest first; `limit` of them at most, 100 unless it is said."""
+    """Returns jobs, newest first; all, unless `limit` is given."""
 
     class _Page(Struct):
         jobs: list[JobView]
         next: int | None = None
 
     found: list[JobView] = Rows()
-    limit = int(str(params.get("limit") or 100))
+    limit = int(str(params.get("limit") or sys.maxsize))
     while True:
         size = min(PAGE, limit - len(found))
         page = yield from typed("/v1/jobs", _Page, {**params, "limit": size})
@@ -297,7 +298,8 @@ def output_files(task: str) -> ApiCall[bytes]:
     """Returns the archive of a task's output files. Errors: Rejected (unknown_task, no_outputs)."""
     view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
     if view.outputs is None:
-        raise Rejected(f"task {task} has no output files", code="no_outputs")
+        hint = f"; for those that it left on its host: depalmactl result {task} --output DIR" if view.left_files else ""
+        raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
     return (yield from blob(view.outputs))
 
 

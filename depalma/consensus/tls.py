@@ -90,7 +90,7 @@ def _context(protocol: int, files: CertificateFiles) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     context.set_alpn_protocols([ALPN])
-    context.load_verify_locations(cafile=files.authority)
+    context.load_verify_locations(cadata=files.authority_pem())
     context.load_cert_chain(files.member)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # a resumed session would skip the check of the certificate

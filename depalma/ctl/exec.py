@@ -74,19 +74,24 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
     its host or the leader was lost.
     """
     failures.passes_job_code = True
-    at_terminal = os.isatty(_STDIN) and find_spec("termios") is not None  # Windows sends whole lines
-    on_tty = at_terminal and not words if wants_tty is None else wants_tty
     name, task = target
+    wants_tty = False if wants_tty is None and words else wants_tty
     words = words[1:] if words[:1] == ("--",) else words
+    sys.exit(run_in_task(session, ids.job_id(session, name), task, words, wants_tty=wants_tty))
+
+
+def run_in_task(session: CliSession, job: int, task: int | None, words: tuple[str, ...], wants_tty: bool | None) -> int:
+    """Returns the exit code of a command that has our input and output. Exits if the user leaves."""
+    at_terminal = os.isatty(_STDIN) and find_spec("termios") is not None  # Windows sends whole lines
+    on_tty = at_terminal if wants_tty is None else wants_tty
     exec_terminal = _ExecTerminal(session, on_tty=on_tty, raw=on_tty and at_terminal)
     try:
-        code = exec_terminal.run(ids.job_id(session, name), task, words)
+        return exec_terminal.run(job, task, words)
     except BrokenPipeError:
-        code = _BROKEN_PIPE
+        return _BROKEN_PIPE
     except UserLeft as left:
         sys.stderr.flush()
         os._exit(left.exit_code)  # a thread may be blocked for ever in writing output
-    sys.exit(code)
 
 
 class _ExecTerminal:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -20,6 +21,8 @@ _UNREACHABLE_S = 5.0
 #: And so long if it was lost with it: where only the agent had died, the next one has what was written.
 _LOST_S = 2.0
 _RETRY_S = 0.3
+#: What a host writes in the place of output beyond its limit.
+_CUT = re.compile(rb"\[depalma: (\d{1,20}) bytes are missing here")
 
 
 class OutputChunk(NamedTuple):
@@ -92,6 +95,8 @@ def tell_missing(answer: Response, warn: Callable[[str], None]) -> None:
     """Warns of output that is not kept any more, where the answer says so."""
     if "depalma-note" in answer.headers:
         warn(clean(answer.headers["depalma-note"]))
+    if cut := _CUT.search(answer.body):
+        warn(f"{int(cut[1]):,} bytes in the middle of the output are missing; --stdout FILE has no limit")
 
 
 def follow_attempt(

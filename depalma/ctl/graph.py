@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from depalma.client import submit_folder
 from depalma.client.calls import stored
 from depalma.client.graphs import GraphError, GraphFile, specs_of
 from depalma.client.specs import PreparedJob
@@ -28,6 +29,9 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
     prepared_jobs = _read(ctx, Path(path))
     names = list(prepared_jobs)
     specs = [msgspec.to_builtins(session.run(stored(prepared))) for prepared in prepared_jobs.values()]
+    for spec in specs:
+        if not spec.keys() & {"cwd", "inputs", "outputs"} and submit_folder.is_program_here(spec["argv"]):
+            spec["env"] = spec.get("env", {}) | submit_folder.variables()
     warn_of_unknown_places(session, specs)
     ids: list[int] = session.post("/v1/graphs", {"jobs": specs})["ids"]
     if not (wait and session.structured):

@@ -15,7 +15,8 @@ from typing import Any, TypeVar
 import click
 
 from depalma import items
-from depalma.ctl import dependency_options
+from depalma.client import submit_folder
+from depalma.ctl import dependency_options, mail_options
 from depalma.ctl.alternative_options import parse_alternatives
 from depalma.ctl.option_values import (
     ALL,
@@ -157,7 +158,13 @@ _COMMON = (
         metavar="K=V",
         help="Set an environment variable; K alone copies yours. May be repeated.",
     ),
-    click.option("--cwd", metavar="DIR", help="Folder to run in, on the host (default: a scratch folder)."),
+    click.option(
+        "--cwd",
+        metavar="DIR",
+        help="Folder to run in, on the host (a scratch folder; for a script or ./program this one, if shared).",
+    ),
+    click.option("--in-scratch", is_flag=True, help="Run a script in a scratch folder even if this one is shared."),
+    *mail_options.OPTIONS,
     click.option("--user", metavar="USER", help="Owner of the job (your login name)."),
     click.option(
         "--not-restartable", is_flag=True, help="Do not run a task again if its host is lost; it ends as lost."
@@ -198,7 +205,9 @@ def spec_options(
     return decorate
 
 
-def build_spec(argv: Sequence[str], options: dict[str, Any], *, default_name: str) -> dict[str, Any]:
+def build_spec(
+    argv: Sequence[str], options: dict[str, Any], *, default_name: str, script: bool = False
+) -> dict[str, Any]:
     """Returns the specification of a command job as the API takes it, with the given options only.
 
     Errors: click.UsageError.
@@ -209,6 +218,12 @@ def build_spec(argv: Sequence[str], options: dict[str, Any], *, default_name: st
         raise click.BadParameter(str(error), param_hint="'--env'") from error
     array: TaskRange | None = options.get("array")
     cwd = options.get("cwd")
+    if cwd and options.get("in_scratch"):
+        raise click.UsageError("--cwd or --in-scratch, not both")
+    has_folder = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
+    if not has_folder and (script or submit_folder.is_program_here(argv)):
+        env |= submit_folder.variables()
+    env |= mail_options.mail_variables(options)
     spec = {
         "kind": "command",
         "argv": list(argv),

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from depalma.ctl import ids
+from depalma.ctl import folders, ids
 from depalma.ctl.command import command
 from depalma.ctl.failed_tasks import failure_details, failure_line, failure_report, with_failure_groups
 from depalma.ctl.option_values import Parsed, Whole
@@ -28,6 +28,7 @@ STATES = (
 #: `jobs -w` looks at most so often, however much happens in the cluster.
 _WATCH_PAUSE_S = 0.25
 _PAGE = 1000
+_USED = (("CPU time", "cpu_s", duration), ("Peak memory", "peak_memory_bytes", size), ("Disk", "disk_bytes", size))
 Row = Mapping[str, Any]
 
 
@@ -212,8 +213,10 @@ def show(session: CliSession, target: ids.Target, state: str | None, limit: int 
     limit = limit or (20 if state is None or _is_read_by_person(session) else view["tasks"]["total"])
     tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
     if not session.structured:
-        show_value(session, view, _job_lines(view), key="id")
-        if report := failure_report(session, view):
+        where = folders.folders_of(session, view["id"])
+        place = [("Folder", folders.place(where["cwd"], where["submit_dir"]))] if where else []
+        show_value(session, view, [*_job_lines(view), *place, *_most_used(session, view)], key="id")
+        if report := [*failure_report(session, view), *folders.notes(view, where)]:
             click.echo("\n".join(["", *report]))
         if not tasks:
             return
@@ -250,6 +253,13 @@ def _job_lines(job: Row) -> list[tuple[str, object]]:
     return [line for line in lines if line[1] not in (None, "", "-")]
 
 
+def _most_used(session: CliSession, job: Row) -> list[tuple[str, object]]:
+    answer = session.ask(f"/v1/jobs/{job['id']}/usage", raw=True)  # older masters do not know it
+    found = answer.json() if answer.status == 200 else {}
+    of = "" if job["tasks"]["total"] == 1 else " at most, in task {max_task}"
+    return [(title, text(one["max"]) + of.format(**one)) for title, name, text in _USED if (one := found.get(name))]
+
+
 def _show_task(session: CliSession, task: dict[str, Any]) -> None:
     lines = [
         ("Task", task["id"]),
@@ -266,6 +276,9 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ("Started", moment(task["started_at"])),
         ("Finished", moment(task["finished_at"])),
         ("Time", running_time(task)),
+        *((title, text(task.get(name))) for title, name, text in _USED),
+        ("Folder", task["folder"] or folders.SCRATCH if "folder" in task and _how(task) else None),
+        ("Left files", _left_files(task)),
     ]
     show_value(session, task, [line for line in lines if line[1] not in (None, "", "-")], key="id")
     if session.structured or session.output == "name":
@@ -288,6 +301,12 @@ def _outputs(task: Row) -> str | None:
     if not task.get("outputs"):
         return None
     return f"{size(task['outputs']['size_bytes'])} packed; get them with: depalmactl result {task['id']} --output DIR"
+
+
+def _left_files(task: Row) -> str | None:
+    if not task.get("left_files"):
+        return None
+    return f"{folders.files_text(task['left_files'])}; get them with: depalmactl result {task['id']} --all --output DIR"
 
 
 def _how(task: Row) -> str | None:

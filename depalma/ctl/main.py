@@ -51,6 +51,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Look at the cluster": {
         "accounting": ("depalma.ctl.accounting:accounting", "Export what jobs used, by job, user, tag, host or day"),
+        "usage": ("depalma.ctl.usage:usage", "Say what to ask for, from what past jobs of a name used"),
         "top": ("depalma.ctl.top:top", "Live view of the whole cluster"),
         "ui": ("depalma.ctl.ui:ui", "Open the cluster's web page"),
         "history": ("depalma.ctl.history:history", "List what happened to hosts, masters and the code"),

@@ -62,12 +62,13 @@ def failures(session: CliSession, job: str) -> None:
 @_JOB
 @click.pass_obj
 def usage(session: CliSession, job: str) -> None:
-    """Show the run time, processor time and peak memory of the finished tasks."""
+    """Show the run time, processor time, peak memory and disk of the finished tasks."""
     found = session.get(f"/v1/jobs/{job}/usage")
     figures: list[tuple[str, Row | None, Callable[[float | None], str], float]] = [
         ("run time", found["run_s"], duration, found["timeout_s"]),
         ("processor time", found["cpu_s"], duration, 0),
         ("peak memory", found["peak_memory_bytes"], size, found["memory_bytes"]),
+        ("disk", found["disk_bytes"], size, found["scratch_bytes"]),
     ]
     rows = [
         {**one, "figure": name, "mean": shown(one["mean"]), "max": shown(one["max"]), "limit": shown(limit or None)}

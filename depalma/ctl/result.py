@@ -11,9 +11,11 @@ from typing import Any
 
 import click
 
-from depalma.ctl import failures, ids
+from depalma.ctl import failures, ids, left_files
 from depalma.ctl.command import command
+from depalma.ctl.folders import tell_folders
 from depalma.ctl.job_options import checked_output
+from depalma.ctl.option_values import Whole
 from depalma.ctl.output import Column, print_document, print_json, show_rows
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean, moment
@@ -33,13 +35,17 @@ from depalma.errors import Rejected
 )
 @click.option("--raw", is_flag=True, help="Write the result's bytes (a pickle) as they are; one task only.")
 @click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this new folder.")
+@click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
+@click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
-def result(session: CliSession, target: ids.Target, raw: bool, folder: str | None) -> None:
+def result(
+    session: CliSession, target: ids.Target, raw: bool, folder: str | None, everything: bool, attempt: int | None
+) -> None:
     """Print what a function returned, one line a task (its repr; for programs, JSON where it can be JSON).
 
-    With --output, the files that the job was asked to keep: those of one task into DIR, those of several into
-    DIR/INDEX. Nothing is unpickled then.
+    With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch folders:
+    those of one task into DIR, those of several into DIR/INDEX. Nothing is unpickled then.
 
     Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
     in the current folder too.
@@ -47,12 +53,15 @@ def result(session: CliSession, target: ids.Target, raw: bool, folder: str | Non
     job, index = target
     number = ids.job_id(session, job)
     if folder is not None:
-        _get_files(session, number, index, Path(checked_output(folder)))
+        _get_files(session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt)
         return
+    if everything or attempt:
+        raise click.UsageError("--all and --attempt are about files: add --output DIR")
     if raw:
         sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
         sys.stdout.buffer.flush()
         return
+    tell_folders(session, {"id": number})
     sys.path.insert(0, os.getcwd())
     values = []
     bad = 0
@@ -69,7 +78,9 @@ def result(session: CliSession, target: ids.Target, raw: bool, folder: str | Non
         sys.exit(failures.FAILED)
 
 
-def _get_files(session: CliSession, job: int, index: int | None, folder: Path) -> None:
+def _get_files(
+    session: CliSession, job: int, index: int | None, folder: Path, *, everything: bool, attempt: int | None
+) -> None:
     """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
     from depalma import task_files
     from depalma.archive import ArchiveError
@@ -79,22 +90,38 @@ def _get_files(session: CliSession, job: int, index: int | None, folder: Path) -
         why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
-    rows = []
+    rows, is_complete = [], True
     for task in ids.tasks(session, job, index):
-        if not task.get("outputs"):
+        is_earlier = attempt not in (None, task["attempt"])
+        outputs = None if is_earlier else task.get("outputs")
+        wants_left = is_earlier or (task.get("left_files") and (everything or not outputs))
+        if not (outputs or wants_left):
             continue
         target = folder if alone else folder / str(task["index"])
-        data = session.ask(f"/v1/blobs/{task['outputs']['digest']}").body
         try:
-            task_files.unpack(data, target)
+            if outputs:
+                task_files.unpack(session.ask(f"/v1/blobs/{outputs['digest']}").body, target)
+            if wants_left:
+                left_files.fetch(session, task["id"], attempt or task["attempt"], target)
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
+        except Rejected as error:
+            if alone or error.code != "log_unavailable":
+                raise
+            session.warn(clean(str(error)))  # the hosts of other tasks may be there
+            is_complete = False
+            continue
+        if task["state"] != "succeeded":
+            session.warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
         rows.append({"task": task["id"], "folder": str(target)})
-    if not rows:
+    if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
-        raise failures.Failure(f"{where} has no output files (submit --output names them)", code="no_outputs")
+        why = "it has left none in a scratch folder" if view["state"] in FINAL else f"the job is {view['state']}"
+        raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
     columns = (Column("TASK", lambda row: row["task"]), Column("FOLDER", lambda row: row["folder"]))
     show_rows(session, rows, columns, key="task")
+    if not is_complete:
+        sys.exit(failures.FAILED)
 
 
 def _only_task(session: CliSession, job: int, index: int | None) -> str:

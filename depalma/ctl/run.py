@@ -15,7 +15,9 @@ import click
 from depalma.ctl import failures
 from depalma.ctl.command import command
 from depalma.ctl.dependency_options import put_after
+from depalma.ctl.folders import tell_folders
 from depalma.ctl.follow_output import follow_task
+from depalma.ctl.interactive import run_interactive, wants_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
@@ -35,14 +37,18 @@ _SLICE_S = 1.0
     examples=(
         "depalmactl run -- echo hello",
         "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test; echo $?",
+        "depalmactl run --gpus 1 -- bash",
         "depalmactl run --on-host h1 -- hostname",
         "depalmactl run 'ls | wc -l' > count.txt",
     ),
 )
 @spec_options()
+@click.option(
+    "-t/-T", "--tty/--no-tty", default=None, help="Run it on this terminal (as a bare shell is); -T, --no-tty: do not."
+)
 @click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG…", type=click.UNPROCESSED)
 @click.pass_obj
-def run(session: CliSession, /, words: tuple[str, ...], **options: Any) -> None:
+def run(session: CliSession, /, words: tuple[str, ...], tty: bool | None, **options: Any) -> None:
     """Submit a command, stream its output, and exit with its exit code.
 
     Ctrl-C cancels the job; if the terminal closes, it goes on. The output continues across retries and leader changes.
@@ -52,8 +58,12 @@ def run(session: CliSession, /, words: tuple[str, ...], **options: Any) -> None:
     spec = build_spec(words, options, default_name=Path(words[0]).name)
     if len(words) == 1 and _is_shell_line(words[0]):
         spec |= {"argv": ["/bin/sh", "-c", words[0]], "name": options["name"] or Path(words[0].split()[0]).name[:200]}
+    if tty and (options["stdin"] or session.structured):
+        raise click.UsageError("with --tty, input and output are the terminal's: leave out --stdin and -o")
     put_after(session, spec, options)
     stage_files(session, options, spec)
+    if tty or (tty is None and wants_terminal(words) and not (options["stdin"] or session.structured)):
+        sys.exit(run_interactive(session, spec))
     job = post_job(session, spec)
     with attending(session, job):
         sys.exit(_attend(session, job))
@@ -88,6 +98,7 @@ def _attend(session: CliSession, job: int) -> int:
             raise pump.error
         if pump.error is not None:
             session.warn(f"{pump.stream} is incomplete: {clean(str(pump.error))}")
+    tell_folders(session, view)
     if session.structured:
         texts = [sink.getvalue().decode("utf-8", "replace") for sink in sinks if isinstance(sink, io.BytesIO)]
         show_value(session, {**view, "stdout": texts[0], "stderr": texts[1]}, [], key="id")

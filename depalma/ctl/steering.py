@@ -58,7 +58,7 @@ def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 @_JOBS
 @click.pass_obj
 def retry(session: CliSession, jobs: tuple[list[str], ...]) -> None:
-    """Run the tasks again that failed, timed out or were lost, and no others.
+    """Run the tasks again that failed, timed out or were lost; what was cancelled because of them waits again.
 
     The job keeps its id; each task gets its next attempt and all of its retries. A cancelled job is refused.
     """
@@ -112,6 +112,8 @@ def _steer(
         return
     for number in changed:
         click.echo(number)
+    if back := sorted(set(changed) - set(numbers)):
+        session.narrate(f"cancelled because of the failure, and waiting again: {listed(back, limit=20)}")
     if changed:
         session.narrate(f"{count(len(changed), 'job')} {done}")
     if rest:

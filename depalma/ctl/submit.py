@@ -11,6 +11,7 @@ import click
 from depalma.ctl import failures
 from depalma.ctl.command import ARGUMENTS, command
 from depalma.ctl.dependency_options import put_after
+from depalma.ctl.folders import place
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
 from depalma.ctl.script import ScriptError, directives, script_argv
@@ -18,6 +19,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count
 from depalma.ctl.unknown_places import warn_of_unknown_places
 from depalma.model import saved_text
+from depalma.model.work_folder import SUBMIT_DIR, SUBMIT_DIR_ID
 
 PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
 #: Options whose values add up instead of replacing each other.
@@ -71,7 +73,7 @@ def submit(
     else:
         argv, options = _read_script(ctx, script, words[1:], options)
         name = script.name
-    spec = build_spec(argv, options, default_name=name)
+    spec = build_spec(argv, options, default_name=name, script=script is not None)
     put_after(session, spec, options)
     if dry_run:
         from depalma.ctl.dry_run import show_trial
@@ -92,6 +94,8 @@ def post_job(session: CliSession, spec: dict[str, Any]) -> int:
     warn_of_unknown_places(session, [spec])
     job = int(session.post("/v1/jobs", spec)["id"])
     session.be_patient()
+    if SUBMIT_DIR_ID in spec.get("env", ()) and not session.structured:
+        session.narrate(f"job {job} runs in {place('', spec['env'][SUBMIT_DIR])}")
     return job
 
 

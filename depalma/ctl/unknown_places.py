@@ -1,4 +1,4 @@
-"""Warns of groups and hosts that a job asks for and the cluster lacks. It is no refusal: they may be added later."""
+"""Warns of groups, hosts and mail that a job asks for and the cluster lacks. No refusal: they may be added later."""
 
 from __future__ import annotations
 
@@ -6,12 +6,16 @@ from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
+from depalma.ctl.mail_options import warn_if_no_mail
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean, listed
+from depalma.model.mail import MAIL_TYPE
 
 
 def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any]]) -> None:
     """Names each unknown one once. Asks the cluster only if a job names any."""
+    if any(MAIL_TYPE in spec.get("env", ()) for spec in specs):
+        warn_if_no_mail(session)
     wanted = {
         (kind, spec[field])
         for spec in specs

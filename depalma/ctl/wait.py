@@ -15,6 +15,7 @@ from depalma.ctl import failures, ids
 from depalma.ctl.command import command
 from depalma.ctl.eta import EtaLines
 from depalma.ctl.failed_tasks import failure_report, with_failure_groups
+from depalma.ctl.folders import tell_folders
 from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.output import print_document, print_json
@@ -141,6 +142,8 @@ def ending(view: Mapping[str, Any]) -> str:
 
 def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
     """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
+    for view in views:
+        tell_folders(session, view)
     if session.structured:
         views = [with_failure_groups(session, view) for view in views]
     if session.output == "jsonl":

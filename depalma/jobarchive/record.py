@@ -18,6 +18,7 @@ from depalma.accounting import HostUse, JobUse
 from depalma.jobarchive.usage import asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.jobs import Alternative
+from depalma.model.work_folder import SUBMIT_DIR, FolderReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import CompletionsRecord, SharedOutcome
 from depalma.state.jobs import NOTHING_DONE, Job
@@ -136,7 +137,8 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.cpus, spec.memory_bytes, spec.gpus, hosts, spec.alternatives, job.submitted_by,
     )  # fmt: skip
     stored = job_record(job, done, histories, [])
-    stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, env={})
+    env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}
+    stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, env=env)
     stored.masks, stored.requeued = b"", []
     return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored)
 
@@ -181,7 +183,8 @@ def _shortened(table: list[SharedOutcome]) -> list[SharedOutcome]:
         if len(error) > LINE_CHARACTERS:
             long += 1
             error = error[-ERROR_CHARACTERS:] if long <= LONG_ERRORS else error.strip()[-LINE_CHARACTERS:]
-        made.append(replace(note, error=error, outputs=None))
+        folder = note.folder and FolderReport(note.folder.in_submit_dir, note.folder.disk_bytes)
+        made.append(replace(note, error=error, outputs=None, folder=folder))
     return made
 
 

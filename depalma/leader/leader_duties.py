@@ -71,6 +71,10 @@ class LeaderDuties:
             asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),
             asyncio.create_task(self._record_masters(), name="masters"),
         ]
+        if self._context.config.settings.smtp:
+            from depalma.leader.mail import keep_mail_going
+
+            self._tasks.append(asyncio.create_task(keep_mail_going(self._context), name="mail"))
         for task in self._tasks:
             task.add_done_callback(self._ended)
         self._webhook_deliveries.begin()

@@ -24,6 +24,7 @@ from depalma.leader.dns_resolver import DnsResolver
 from depalma.leader.task_failures import with_failures
 from depalma.leader.webhook_requests import body_of, headers_of, missing_before, pause_s, plain, retry_after_s
 from depalma.model import EventView
+from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.commands import DeliverWebhooks
 from depalma.state.event_secrets import without_paths
 from depalma.state.outbox import Webhook
@@ -174,6 +175,10 @@ class WebhookDelivery:
         self, http: aiohttp.ClientSession, webhook: Webhook, number: int, event: EventView
     ) -> tuple[str, float]:
         """Returns the error, empty if the event was delivered, and the receiver's Retry-After in seconds."""
+        if self._name == MAIL_WEBHOOK:
+            from depalma.leader import mail
+
+            return await mail.send(self._context, number, event), 0.0
         (event,) = await with_failures(self._context.state, self._context.blobs, [event])
         state, now = self._context.state, self._context.wall()
         job = state.jobs.get(event.job) if event.job is not None else None

@@ -13,6 +13,7 @@ from msgspec.structs import force_setattr, replace
 
 from depalma.model.gpu_fractions import normal
 from depalma.model.output_tail import OutputTail
+from depalma.model.work_folder import FolderReport
 
 #: Payloads and results up to this size travel in the log; larger ones go beside it, as blobs.
 INLINE_LIMIT_BYTES = 4096
@@ -173,6 +174,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     outputs: Payload | None = None  #: an archive of the files that it was asked for
     tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
     usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
+    folder: FolderReport | None = None
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files could not be had.

@@ -12,6 +12,7 @@ from msgspec import Struct, field
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import JobSpec, Payload, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.work_folder import LeftFiles
 
 
 class TaskCounts(Struct, frozen=True, gc=False):
@@ -95,6 +96,9 @@ class TaskView(Struct, frozen=True, kw_only=True):
     cpu_s: float | None = None  #: processor time of its final attempt; None = not measured
     peak_memory_bytes: int | None = None
     failure: TaskFailure | None = None
+    disk_bytes: int | None = None  #: the most that was seen in its scratch folder
+    folder: str = ""  #: where it ran, once it has ended; empty = in its scratch folder
+    left_files: LeftFiles | None = None
 
 
 class HostView(Struct, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote
 from msgspec import Struct
 
 from depalma.errors import ConfigError
+from depalma.security.pem_files import read_pem
 from depalma.security.trust import uri_hosts
 
 if TYPE_CHECKING:
@@ -56,6 +57,10 @@ class CertificateFiles(Struct, frozen=True, kw_only=True):
             member=folder / member_file(member_id),
             hosts=folder / HOSTS_FILE,
         )
+
+    def authority_pem(self) -> str:
+        """Returns the text of the authority's file. Errors: OSError."""
+        return read_pem(self.authority)
 
 
 def member_file(member_id: str) -> str:
@@ -221,7 +226,9 @@ def load_certificates(file: Path) -> list[x509.Certificate]:
     from cryptography import x509
 
     try:
-        return x509.load_pem_x509_certificates(_read(file))
+        return x509.load_pem_x509_certificates(read_pem(file).encode())
+    except OSError as error:
+        raise ConfigError(f"{file}: cannot be read: {error.strerror}") from error
     except ValueError as error:
         raise ConfigError(f"{file}: holds no certificate: {error}") from error
 

@@ -28,6 +28,7 @@ from depalma.security.certificates import (
     Authority,
     member_file,
 )
+from depalma.security.pem_files import read_pem
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -129,7 +130,7 @@ def _prepare_token(file: Path) -> FileChange:
 
 def _mark(folder: Path) -> bytes:
     """Returns the line in the authority's file that says whether the API uses TLS: a new authority keeps it."""
-    return AUTHORITY_WANTS_TLS if AUTHORITY_WANTS_TLS in (folder / AUTHORITY_FILE).read_bytes() else b""
+    return AUTHORITY_WANTS_TLS if AUTHORITY_WANTS_TLS in read_pem(folder / AUTHORITY_FILE).encode() else b""
 
 
 def _prepare_authority(folder: Path, cluster: str, *, api_tls: bool) -> list[FileChange]:

@@ -1,7 +1,7 @@
 """TLS contexts for clients of the API, which accept only certificates of masters from the cluster's own authority.
 
-Standard library only, as an agent's monitor uses it too. A certificate names its owner in one URI,
-`depalma://CLUSTER/ROLE/NAME` (docs/adr/0007, 0011).
+`context_from` needs the standard library only, as an agent's monitor uses it too.
+A certificate names its owner in one URI, `depalma://CLUSTER/ROLE/NAME` (docs/adr/0007, 0011).
 """
 
 from __future__ import annotations
@@ -87,23 +87,36 @@ class MastersOnly(ssl.SSLContext):
     sslobject_class = _Object
 
 
+def context_from(pem: str) -> ssl.SSLContext:
+    """Returns a context that trusts only these authorities. Errors: ssl.SSLError."""
+    context = MastersOnly(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # masters are identified by their id in the URI, not by their address
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    context.load_verify_locations(cadata=pem)
+    return context
+
+
 def context_of(authority: Path, *, own: Path | None = None) -> ssl.SSLContext:
     """Returns a context that trusts only the authorities of a file, and sends our own certificate if there is one.
 
     Errors: BadAuthority.
     """
-    context = MastersOnly(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # masters are identified by their id in the URI, not by their address
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    return _loaded(authority, own)[0]
+
+
+def _loaded(authority: Path, own: Path | None) -> tuple[ssl.SSLContext, str]:
+    from depalma.security.pem_files import read_pem
+
     try:
-        context.load_verify_locations(cafile=authority)
+        pem = read_pem(authority)
+        context = context_from(pem)
         if own is not None:
             context.load_cert_chain(own)
     except OSError as error:  # ssl.SSLError is one
         what = error.strerror if not isinstance(error, ssl.SSLError) else (error.reason or "it holds no certificate")
         raise BadAuthority(f"{authority}: the cluster's authority cannot be used: {what}") from error
-    return context
+    return context, pem
 
 
 class Trust:
@@ -114,7 +127,7 @@ class Trust:
         self.own = Path(own).expanduser() if own else None
         self.show_own = True  #: whether to send the own certificate; takes effect at the next `refresh`
         self._seen = self._look()
-        self.context = self._read()  #: for new connections
+        self.context, self.pem = self._read()  #: for new connections
 
     def refresh(self) -> None:
         """Reloads changed files (blocking). Files that cannot be used are logged and ignored."""
@@ -122,16 +135,16 @@ class Trust:
         if seen != self._seen:
             self._seen = seen
             try:
-                self.context = self._read()
+                self.context, self.pem = self._read()
             except BadAuthority as error:
                 log.error("%s; the previous one stays in use", error)
 
     def _look(self) -> object:
         return fingerprint(self.authority), fingerprint(self.own), self.show_own
 
-    def _read(self) -> ssl.SSLContext:
+    def _read(self) -> tuple[ssl.SSLContext, str]:
         own = self.own if self.own is not None and self.show_own and self.own.exists() else None
-        return context_of(self.authority, own=own)
+        return _loaded(self.authority, own)
 
 
 def verifying(trust: Trust | None) -> ssl.SSLContext | bool:

@@ -12,13 +12,14 @@ from array import array
 from collections.abc import Callable, Iterator, Sequence
 from itertools import compress
 from sys import intern
-from typing import overload
+from typing import Any, overload
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from depalma.model import Payload, TaskState
 from depalma.model.output_tail import OutputTail
+from depalma.model.work_folder import FolderReport
 
 
 class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
@@ -35,10 +36,11 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     error_code: str = ""
     outputs: Payload | None = None
     alternative: int = 0
+    folder: FolderReport | None = None
 
 
 #: The fields of a SharedOutcome, in order.
-OutcomeKey = tuple[int, str, int | None, int | None, str, int, str, str, str, Payload | None, int]
+OutcomeKey = tuple[int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, FolderReport | None]
 
 
 class FinishedTask(Struct, frozen=True, gc=False):
@@ -60,6 +62,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     outputs: Payload | None = None
     tail: OutputTail | None = None
     alternative: int = 0
+    folder: FolderReport | None = None
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -102,6 +105,7 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
+        "has_folders",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -122,6 +126,7 @@ class Completions(Sequence[int]):
         self.bulk_first = 0
         self.bulk_count = 0
         self.bulk_time = 0.0
+        self.has_folders = False  #: some outcome says something about its folder
 
     def __len__(self) -> int:
         return len(self._tasks) + self.bulk_count
@@ -243,6 +248,7 @@ class Completions(Sequence[int]):
             outcome.outputs,
             self._tails[place] if self._tails else None,
             outcome.alternative,
+            outcome.folder,
         )
 
     def withdraw(self, index: int) -> None:
@@ -250,6 +256,22 @@ class Completions(Sequence[int]):
         cursors there. Not for the range of cancelled tasks."""
         self._ordinals[index - self._first] = 0
         self._withdrawn += 1
+
+    def withdraw_range(self) -> range:
+        """Does that for the range of cancelled tasks, which must be last in the order. Returns their indices."""
+        tasks, count = range(self.bulk_first, self.bulk_first + self.bulk_count), self.bulk_count
+        if count:
+            assert self.bulk_at == len(self._tasks)
+            self.add(tasks[0], (0, "", None, None, "", 0, "", "", "", None, 0, None), None, self.bulk_time, None)
+            self._tasks.extend(tasks[1:])
+            columns: tuple[Any, ...] = self._started, self._finished, self._outcomes, self._results, self._tails
+            for column in columns:
+                column.extend(column[-1:] * (count - 1))
+            for index in (tasks[0], tasks[-1]):
+                self._set_ordinal(index - self._first, 0)
+            self._withdrawn += count
+            self.bulk_at, self.bulk_first, self.bulk_count, self.bulk_time = -1, 0, 0, 0.0
+        return tasks
 
     def counts_at(self, place: int) -> bool:
         """Returns whether the record that was added at this place of the order still counts."""
@@ -272,6 +294,10 @@ class Completions(Sequence[int]):
             return Columns(tasks, *figures)
         counts = [self._ordinals[index - self._first] == row for row, index in enumerate(tasks, start + 1)]
         return Columns(list(compress(tasks, counts)), *(list(compress(column, counts)) for column in figures))
+
+    def outcomes_in(self, start: int, stop: int) -> list[SharedOutcome]:
+        """Returns the different outcomes of these rows, whether they count or not."""
+        return [self._table[number] for number in sorted(set(self._outcomes[start:stop]))]
 
     def attempts(self, start: int, stop: int) -> Iterator[tuple[int, SharedOutcome, float, float]]:
         """Yields task, outcome, begin (NaN if unknown) and end of the final attempts in these rows that count."""
@@ -368,6 +394,7 @@ class Completions(Sequence[int]):
         if _is_of_many(outcome):
             self._outcome_ids[key] = len(self._table)
         self._table.append(outcome)
+        self.has_folders |= outcome.folder is not None
         return len(self._table) - 1
 
     def _padded_usage(self, rows: int) -> array[float]:

@@ -367,6 +367,31 @@ class Job:
         if each and self.states:
             self.block((1 << each) - 1)
 
+    def wait_again(self, positions: list[int], at: float) -> int:
+        """Takes back the cancellation of these tasks, and that of the whole job; returns how many tasks wait again."""
+        after, queued = self.spec.after, self.queued
+        self.unmet = tuple(one for one in after if one.each or self.cancelled or one in self.unmet)
+        mask = (1 << sum(one.each for one in after)) - 1
+        if self.is_final and self.done is not NOTHING_DONE:
+            self.done.unseal()
+        if mask and not self.masks:
+            self.masks = bytearray(self.total)
+        if count := len(self.done.withdraw_range()):
+            self.states[-count:] = bytes([BLOCKED if mask else QUEUED]) * count
+            self.tally[CANCELLED] -= count
+            if mask:
+                self.masks[-count:], self.blocked = bytes([mask]) * count, count
+            else:
+                self.cursor = self.total - count
+        for position in positions:
+            self.reopen_task(position, wait=bool(mask))
+            if mask:
+                self.masks[position] = mask
+        if self.cancelled:
+            self.cancelled, self.cancel_reason, self.asleep = False, "", self.spec.start_at > at
+        self.finished_at = None
+        return self.queued - queued
+
     def met(self, dependency: Dependency) -> None:
         """Records that the job waits for this no more."""
         self.unmet = tuple(other for other in self.unmet if other is not dependency)
@@ -440,6 +465,7 @@ class Job:
             report.error_code,
             report.outputs,
             attempt.alternative,
+            report.folder,
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)
@@ -587,7 +613,8 @@ class Job:
         self.tally[CANCELLED] += 1
         history = self.histories.get(position)
         number = history.last if history else 0
-        self.done.add(self.first + position, (number, "", None, None, reason, 0, "", "", "", None, 0), None, at, None)
+        outcome = (number, "", None, None, reason, 0, "", "", "", None, 0, None)
+        self.done.add(self.first + position, outcome, None, at, None)
 
     def _has_ended(self) -> None:
         if self.done is NOTHING_DONE:

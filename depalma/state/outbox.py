@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING, TypeVar
 from msgspec import Struct
 
 from depalma.model import EventView
+from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.event_log import EventRecord, from_place
 from depalma.state.jobs import Job
+from depalma.state.mail import collect_mail
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -46,6 +48,8 @@ class Webhook(Struct, array_like=True, gc=False):
     delivered: int = 0  #: id of the last one that was delivered; the next one comes after it
     error: str = ""  #: why the next one could not be delivered
     failing_since: float | None = None
+    #: only for mail (`mail.py`): job → task → the last percentage of its time limit that was told
+    begun: dict[int, dict[int, int]] = {}
 
     def wants(self, job: Job) -> bool:
         """Returns whether it is told of this job, if of any."""
@@ -220,6 +224,8 @@ def collect(state: ClusterState) -> None:
         return
     state.events.fresh = []
     for record in fresh:
+        if MAIL_WEBHOOK in state.webhooks.by_name:
+            collect_mail(state, record)
         routes = state.webhooks.routes(record.kind)
         for name in routes.unfiltered:
             _put(state, name, record)

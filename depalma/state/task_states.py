@@ -57,6 +57,7 @@ _RETRIED = "RetryJobs"
 _RETRIED_HELD = "RetryJobs, in a job that is held"
 _RETRIED_GANG = "RetryJobs, as another one of its gang failed"
 _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
+_BROUGHT_BACK = "RetryWithDependents of what it waited for"
 _SUSPENDED = "SuspendJobs"
 _RESUMED = "ResumeJobs"
 
@@ -89,8 +90,10 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("succeeded", "blocked"): f"{_GANG}, after a back-off",
     ("succeeded", "queued"): f"{_GANG}; or RetryJobs",
     ("succeeded", "held"): "as to queued, in a job that is held",
+    ("cancelled", "blocked"): _BROUGHT_BACK,
+    ("cancelled", "suspended"): f"{_BROUGHT_BACK}, in a job that is suspended",
     ("cancelled", "queued"): _RETRIED_GANG,
-    ("cancelled", "held"): f"{_RETRIED_GANG}, in a job that is held",
+    ("cancelled", "held"): f"{_RETRIED_GANG}, or RetryWithDependents, in a job that is held",
     ("assigned", "held"): _AGAIN_HELD,
     ("running", "held"): _AGAIN_HELD,
     ("failed", "queued"): _RETRIED,

@@ -520,14 +520,14 @@ class AgentCore:
             return
         self._take_back(worker, event.unread)
         self.executors.remove_worker(worker.id)
-        tail = event.tail
+        tail, folder = event.tail, event.folder
         for attempt in worker.queue:
             if attempt.forced_outcome == "forget":
                 self._drop(attempt)
             else:
                 report = self._died_with_worker(attempt, event, now - worker.head_since_s)
-                self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail))
-            tail = None  # only the first one can have written
+                self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, folder=folder))
+            tail = folder = None  # only the first one can have written
         if not worker.ready and not worker.queue and (worker.start_timed_out or not worker.stopping):
             self._count_start_failure(worker, event.reason)
         self._finish_event(now)
@@ -654,16 +654,18 @@ class AgentCore:
         outputs = attempt.job.spec.outputs if report.outcome == "succeeded" else ()
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
-        if not (result.digest or outputs or due):
+        folder = report.folder if report.folder is not None and report.folder.is_due else None
+        if not (result.digest or outputs or due or folder):
             self._drop(attempt)
             self.ready_reports.append(report)
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
-        self._actions.append(ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due))
+        self._actions.append(ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, folder))
         if not (result.digest or outputs):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
-            provisional = self.provisional[attempt.ref] = msgspec.structs.replace(report, tail=_OUTPUT_LOST)
+            tail = _OUTPUT_LOST if due else report.tail
+            provisional = self.provisional[attempt.ref] = msgspec.structs.replace(report, tail=tail)
             self._actions.append(ev.KeepReports((provisional,), send=False))
 
     def _on_uploaded(self, event: ev.Uploaded, now: float) -> None:
@@ -679,6 +681,8 @@ class AgentCore:
                 report = msgspec.structs.replace(report, outputs=event.outputs)
             if event.tail is not None:
                 report = msgspec.structs.replace(report, tail=event.tail)
+            if event.folder is not None:
+                report = msgspec.structs.replace(report, folder=event.folder)
             self.ready_reports.append(report)
             self._drop(attempt)
             self._finish_event(now)

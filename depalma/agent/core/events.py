@@ -28,6 +28,7 @@ from depalma.model.protocol import (
     Waiting,
     Welcome,
 )
+from depalma.model.work_folder import FolderReport
 
 
 class Event(Struct, frozen=True, gc=False):
@@ -63,6 +64,7 @@ class Uploaded(Event, frozen=True):
     outputs: Payload | None = None
     error_code: str = ""
     tail: OutputTail | None = None  #: where the end of its output is, or why it is lost
+    folder: FolderReport | None = None
 
 
 class Recalled(Event, frozen=True):
@@ -88,6 +90,7 @@ class WorkerEnded(Event, frozen=True):
     at: float  #: wall clock
     tail: OutputTail | None = None  #: the end of the output of the task that it ran
     error_code: str = ""  #: see `ProcessExit`
+    folder: FolderReport | None = None
 
 
 class Prepared(Event, frozen=True):
@@ -359,6 +362,7 @@ class Upload(Action, frozen=True):
     size_bytes: int
     outputs: tuple[str, ...] = ()
     tail: bool = False
+    folder: FolderReport | None = None  #: if the files of its scratch folder are to be kept
 
 
 class KeepReports(Action, frozen=True):

@@ -4,6 +4,7 @@
 lock           held by the agent and by its monitor; the next agent waits until both are gone
 reports        reports that are not known to be committed, appended
 output/JOB/TASK.ATTEMPT.out|err     what attempts wrote
+output/JOB/TASK.ATTEMPT.files/      see left_files.py
 output/JOB/tags output/gone         see retention.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/supervisor/spawner.py)
 blobs/cache/ blobs/out/             fetched arguments and functions; results to be uploaded
@@ -26,7 +27,7 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.agent.supervisor import mounts
+from depalma.agent.supervisor import mounts, output_limit
 from depalma.errors import DepalmaError
 from depalma.model import AttemptRef, Report
 from depalma.model.output_tail import INLINE_TAIL_BYTES, TAIL_BYTES, AttemptTail, OutputTail, pack
@@ -149,6 +150,7 @@ class OutputFiles:
     def __init__(self, root: Path) -> None:
         self.root = root / "output"
         self.spool = root / "spool"
+        self._cut: set[tuple[AttemptRef, str]] = set()
         self.gone: dict[int, str] = {}  #: jobs of which output was removed, and why (see retention.py)
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
@@ -184,11 +186,14 @@ class OutputFiles:
         return ""
 
     def cut(self, live: Iterable[tuple[AttemptRef, str | Path]], limit_bytes: int) -> None:
-        """Truncates output over the limit. `live`: attempts, each with its slot."""
+        """Shortens output over the limit. `live`: attempts, each with its slot."""
+        logged, self._cut = self._cut, set()
         for ref, slot in live:
             for stream in ("stdout", "stderr"):
                 if cut(self.live(slot, stream), limit_bytes):
-                    log.info("task %d.%d: %s is cut at %d bytes", ref[0], ref[1], stream, limit_bytes)
+                    self._cut.add((ref, stream))
+        for ref, stream in self._cut - logged:
+            log.info("task %d.%d: %s is cut at %d bytes", ref[0], ref[1], stream, limit_bytes)
 
     def salvage(self, slot: str, ref: AttemptRef | None, trash: Path) -> OutputTail | None:
         """Keeps the output of an attempt whose worker has died. Returns the end of it."""
@@ -208,15 +213,15 @@ class OutputFiles:
         self.clear_scratch(slot, trash)
         return self.short_tail(ref) if ref is not None and wrote else None
 
-    def clear_scratch(self, slot: str, trash: Path) -> None:
-        """Moves the scratch folder of a worker that is gone to the trash."""
+    def clear_scratch(self, slot: str, target: Path) -> None:
+        """Moves the scratch folder of a worker that is gone away."""
         scratch = self.root.parent / "scratch" / slot
         try:
             if not os.path.lexists(scratch):
                 return
             with contextlib.suppress(OSError):
                 scratch.chmod(0o700)  # a folder that must not be written cannot be moved either
-            scratch.rename(trash)
+            scratch.rename(target)
         except OSError as error:
             log.warning("the scratch folder of a worker that died cannot be moved: %s", error)
 
@@ -242,14 +247,12 @@ def read_slice(path: Path, offset: int, limit_bytes: int) -> tuple[bytes, int]:
         os.close(fd)
 
 
-def cut(path: Path, limit_bytes: int) -> bool:
-    """Truncates a file that is over the limit. Returns whether it was. Its writer appends, so it grows again from
-    there, to be truncated again."""
+def cut(path: Path, limit_bytes: int, *, running: bool = True) -> bool:
+    """Drops the middle of a file that is over the limit. Returns whether it was."""
     try:
         if path.stat().st_size <= limit_bytes:
             return False
-        with open(os.open(path, os.O_WRONLY | UNTRUSTED), "wb", buffering=0) as file:
-            file.truncate(limit_bytes)
+        output_limit.shorten(str(path), limit_bytes, running=running)
     except OSError:
         return False
     return True

@@ -1,4 +1,4 @@
-"""Removes old output from this host, by age, size and tag.
+"""Removes old output and left files from this host, by age, size and tag.
 
 ```
 output/JOB/tags     the tags of a job, if any of them has a retention time
@@ -12,15 +12,17 @@ import asyncio
 import contextlib
 import logging
 import os
+import shutil
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files.agent_folder import OutputFiles
+from depalma.agent.files import left_files
+from depalma.agent.files.agent_folder import OutputFiles, remove_tree
 from depalma.agent.supervisor.task_limits import human
 
 log = logging.getLogger(__name__)
@@ -33,6 +35,8 @@ _SWEEP_SHARE = 0.01
 _IDLE_S = 3600.0
 #: After so many files there is a pause, which lets the event loop of the agent run.
 _AT_ONCE, _PAUSE_S = 200, 0.002
+#: Left files make way when the disk has less room than this, or than a twentieth of a small one.
+_SPARE_BYTES = 1024**3
 #: Jobs that are remembered after their output was removed.
 _REMEMBERED = 10_000
 _gone = msgspec.json.Decoder(dict[int, str])
@@ -62,15 +66,19 @@ class OutputRetention:
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             output.gone.update(_gone.decode(self._file.read_bytes()))
 
-    async def watch(self) -> None:
-        """Sweeps, for ever."""
+    async def watch(self, kept_bytes: Callable[[], int]) -> None:
+        """Sweeps, for ever; earlier when `kept_bytes`, the sum of the files that tasks have left, grows fast."""
         while True:
-            begin_s = time.monotonic()
+            begin_s, due_bytes = time.monotonic(), kept_bytes() + min(_SPARE_BYTES, self._keep_bytes) // 4
             try:
                 await asyncio.to_thread(self.sweep)
             except OSError as error:
                 log.warning("old output cannot be removed: %s", error)
-            await asyncio.sleep(max(_SWEEP_S, (time.monotonic() - begin_s) / _SWEEP_SHARE))
+            due_s = begin_s + max(_SWEEP_S, (time.monotonic() - begin_s) / _SWEEP_SHARE)
+            while True:
+                await asyncio.sleep(1)
+                if time.monotonic() >= due_s or kept_bytes() > due_bytes:
+                    break
 
     def noted(self, attempts: tuple[LocalAttempt, ...]) -> tuple[LocalAttempt, ...]:
         """Keeps those tags of the jobs that have a retention time. Returns the attempts."""
@@ -99,13 +107,19 @@ class OutputRetention:
         removed = 0
         folders: list[_Folder] = []
         gone: dict[int, str] = {}
+        left_folders: list[_Folder] = []
         for path in self._output.root.iterdir():
             if not path.name.isdigit():
                 continue
             days, why = self._keeps(path)
             newest, size_bytes, left, old = 0.0, 0, 0, []
+            has_files = False
             for entry, status in _files(path):
-                if status.st_mtime < now - days * _DAY_S:
+                if entry.endswith(left_files.ENDING):
+                    until = status.st_mtime + days * _DAY_S
+                    left_folders.append(_Folder(until, Path(entry), left_files.disk_bytes_of(entry, entry)))
+                    has_files = True
+                elif status.st_mtime < now - days * _DAY_S:
                     old.append(entry)
                 else:
                     newest, size_bytes, left = max(newest, status.st_mtime), size_bytes + status.st_size, left + 1
@@ -114,11 +128,22 @@ class OutputRetention:
                 gone[int(path.name)] = why
             if left:
                 folders.append(_Folder(newest + days * _DAY_S, path, size_bytes))
-            elif not old:
+            elif not (old or has_files):
                 _drop_idle(path, now)
+        self._thin_out(left_folders, self._keep_bytes - sum(folder.size_bytes for folder in folders), now)
         removed += self._make_room(folders, gone)
         self._remember(gone)
         return removed
+
+    def _thin_out(self, folders: list[_Folder], room_bytes: int, now: float) -> None:
+        """Removes left files that are too old or too many. They have the room that output leaves, and displace none."""
+        disk = shutil.disk_usage(self._output.root)
+        lacking = min(_SPARE_BYTES, disk.total // 20) - disk.free
+        too_much = max(lacking, sum(folder.size_bytes for folder in folders) - room_bytes)
+        for folder in sorted(folders, key=lambda one: (one.size_bytes <= room_bytes, one.until)):
+            if folder.until < now or too_much > 0:
+                too_much -= folder.size_bytes
+                remove_tree(folder.path)
 
     def _keeps(self, path: Path) -> tuple[float, str]:
         """Returns for how many days the output of a job is kept, and the reason that is given when it is removed."""
@@ -166,14 +191,14 @@ def _files(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
         for place, entry in enumerate(entries, 1):
             if place % _AT_ONCE == 0:
                 time.sleep(_PAUSE_S)
-            if entry.name.endswith((".out", ".err")):
+            if entry.name.endswith((".out", ".err", left_files.ENDING)):
                 with contextlib.suppress(FileNotFoundError):
                     yield entry.path, entry.stat(follow_symlinks=False)
 
 
 def _remove(paths: list[str]) -> int:
     for path in paths:
-        with contextlib.suppress(FileNotFoundError):
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError):
             os.unlink(path)
     return len(paths)
 

@@ -2,19 +2,25 @@
 
 ```
 staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch folder
-staged/JOB.TASK.ATTEMPT.done    its scratch folder after it has ended, if it has output files
+staged/JOB.TASK.ATTEMPT.done    its scratch folder after it has ended, unless it is empty
 ```
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
+import time
 from collections.abc import Container
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from depalma import task_files
+from depalma.agent.files import left_files
 from depalma.agent.files.agent_folder import remove_tree
 from depalma.model import AttemptRef, Payload
+from depalma.model.work_folder import FolderReport
 
 
 class StagingFolder:
@@ -22,7 +28,10 @@ class StagingFolder:
 
     def __init__(self, root: Path, limit_bytes: int) -> None:
         self._root = root / "staged"
-        self._trash = root / "trash"
+        self._output = root / "output"
+        self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
+        self._rests: dict[AttemptRef, FolderReport] = {}  #: what `collect` has found besides the outputs
+        self.kept_bytes = 0  #: of all files that attempts have left
         self._out = root / "blobs" / "out"
         self._limit_bytes = limit_bytes
         remove_tree(self._root)
@@ -34,6 +43,10 @@ class StagingFolder:
         remove_tree(target)
         task_files.unpack(archive, target)
         target.chmod(0o700)
+        inputs, before = self._elsewhere.setdefault(ref, set()), time.time() - 1
+        for entry in left_files.entries(str(target), str(target)):
+            os.utime(entry.path, (before, before))  # or a change within the same tick of the clock would not show
+            inputs.add(_version(entry.name, os.lstat(entry.path)))
 
     def collect(self, ref: AttemptRef, globs: tuple[str, ...]) -> Payload | None:
         """Packs the outputs of an attempt, to be uploaded; None if nothing matches. Errors: ArchiveError, OSError."""
@@ -47,22 +60,50 @@ class StagingFolder:
             with open(part, "wb") as file:
                 digest, size_bytes = task_files.pack(members, file, self._limit_bytes, os.path.realpath(folder))
             os.rename(part, self._out / digest)
+            self._elsewhere.setdefault(ref, set()).update(_version(name, path.lstat()) for name, path in members)
             return Payload(digest=digest, size_bytes=size_bytes)
         finally:
             part.unlink(missing_ok=True)
-            remove_tree(folder)
+            self._rests[ref] = self._clear(ref)
+
+    def keep_rest(self, ref: AttemptRef, known: FolderReport) -> FolderReport:
+        """Keeps the files of an ended attempt that are neither outputs nor unchanged inputs."""
+        found = self._rests.pop(ref, None) or self._clear(ref)
+        return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
+
+    def _clear(self, ref: AttemptRef) -> FolderReport:
+        folder, elsewhere = self._root / f"{name_of(ref)}.done", self._elsewhere.pop(ref, set())
+        target = left_files.folder_of(self._output, ref)
+        found = left_files.keep(str(folder), target, lambda entry: _version(entry.name, entry.status) in elsewhere)
+        self.kept_bytes += found.files_bytes
+        _remove(folder)
+        return found
 
     def sweep(self, live: Container[AttemptRef]) -> None:
         """Removes the files of attempts that are not here any more.
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
+        for ref in [*self._elsewhere, *self._rests]:
+            if ref not in live:
+                self._elsewhere.pop(ref, None)
+                self._rests.pop(ref, None)
         for folder in list(self._root.iterdir()):
             words = folder.name.removesuffix(".done").split(".")
             if len(words) != 3 or not all(word.isdecimal() for word in words):
                 continue
             if (int(words[0]), int(words[1]), int(words[2])) not in live:
-                remove_tree(folder)
+                _remove(folder)
+
+
+def _remove(folder: Path) -> None:
+    remove_tree(folder)
+    with contextlib.suppress(OSError):  # a task has put a file or a link in the place of its folder
+        folder.unlink()
+
+
+def _version(name: str, status: os.stat_result) -> tuple[str, int, int]:
+    return name, status.st_size, status.st_mtime_ns
 
 
 def name_of(ref: AttemptRef) -> str:

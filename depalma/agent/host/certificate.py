@@ -22,6 +22,7 @@ from depalma.agent.leader_finder import LeaderFinder
 from depalma.errors import ConfigError
 from depalma.security.certificates import host_request, load_certificates
 from depalma.security.joining import CertificateAnswer, CertificateRequest
+from depalma.security.pem_files import read_pem
 from depalma.security.trust import Trust, verifying
 
 Work = Coroutine[Any, Any, None]
@@ -93,7 +94,7 @@ class HostCertificate:
     async def _take(self, authority: str) -> None:
         """Those who told it have proven to be masters by an authority that we believed until now."""
         file = self._trust.authority
-        if authority and await asyncio.to_thread(file.read_text) != authority:
+        if authority and await asyncio.to_thread(read_pem, file) != authority:
             await asyncio.to_thread(write, file, authority)
             log.info("the authorities of the masters are others now: %s", file)
 

@@ -42,6 +42,7 @@ class TaskFolder:
         self._root = root
         self.path = str(root)  #: as tasks see it
         self.spool = root / "spool"  #: as the agent reaches it
+        self.scratch = f"{root}/scratch"  #: likewise
         self.given = root / "blobs" / "out"  #: for files that the agent writes and tasks read
 
     def blob(self, digest: str) -> str:
@@ -51,7 +52,7 @@ class TaskFolder:
     def hand_over(self, attempt: LocalAttempt) -> None:
         """Brings here the input files, code and data of an attempt. Errors: OSError."""
 
-    def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool) -> None:
+    def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
         """Moves the result, output and output files of an ended attempt to their places in the agent's folder."""
 
     def collect_slot(self, slot: str) -> None:
@@ -66,7 +67,6 @@ class PersonFolder(TaskFolder):
         self._own = root / "people" / person
         self.path, self.given = f"{self._own}/work", self._own / "given"
         self._blobs: set[str] = set()
-        self._with_outputs: set[AttemptRef] = set()
         self._jobs: set[int] = set()
         work = (f"work/{part}" for part in ("", *_PARTS, "tmp"))
         for name in ("", "home", "jobs", "given", "given/blobs", *work):
@@ -76,7 +76,7 @@ class PersonFolder(TaskFolder):
         with contextlib.ExitStack() as opened:
             self._parts = {part: opened.enter_context(opened_folder(f"{self.path}/{part}")) for part in _PARTS}
             self._opened = opened.pop_all()
-        self.spool = Path(self._parts["spool"])
+        self.spool, self.scratch = Path(self._parts["spool"]), self._parts["scratch"]
 
     def blob(self, digest: str) -> str:
         if digest not in self._blobs:
@@ -91,17 +91,15 @@ class PersonFolder(TaskFolder):
             self._jobs.add(attempt.job.id)
         for digest in (*attempt.argument.own_code, *attempt.argument.attached):
             self.blob(digest)
-        if attempt.job.spec.outputs:
-            self._with_outputs.add(attempt.ref)
         if attempt.job.spec.inputs is not None:
             name = name_of(attempt.ref)
             with contextlib.suppress(FileNotFoundError):  # it was handed over before, and taken back from its slot
                 os.rename(f"{self._root}/staged/{name}", f"{self._parts['staged']}/{name}")
 
-    def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool) -> None:
+    def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
         if result_digest:
             self._take("blobs/out", result_digest, stat.S_ISREG)
-        if ref in self._with_outputs:
+        if left_files:
             self._take("staged", f"{name_of(ref)}.done", stat.S_ISDIR)
         if wrote:
             job, task, attempt = ref
@@ -114,7 +112,7 @@ class PersonFolder(TaskFolder):
     def collect_slot(self, slot: str) -> None:
         self._take("spool", f"{slot}.out", stat.S_ISREG)
         self._take("spool", f"{slot}.err", stat.S_ISREG)
-        self._discard(f"{self._parts['scratch']}/{slot}")
+        self._take("scratch", slot, stat.S_ISDIR)
 
     def _take(self, part: str, name: str, is_wanted: Callable[[int], bool]) -> None:
         self._move_out(f"{self._parts[part]}/{name}", f"{self._root}/{part}/{name}", is_wanted)
@@ -139,7 +137,6 @@ class PersonFolder(TaskFolder):
 
     def sweep(self, live: set[AttemptRef]) -> None:
         """Hands to the agent's trash what none of these attempts needs, and the blobs that were evicted."""
-        self._with_outputs &= live
         for ended in self._jobs - {job for job, _, _ in live}:
             self._jobs.remove(ended)
             with contextlib.suppress(OSError):

@@ -10,7 +10,7 @@ import time
 import urllib.parse
 from typing import Any
 
-from depalma.security.trust import BadAuthority, Trust
+from depalma.security.trust import context_from
 
 #: A fail-over takes less than a second; whoever stops an agent gives it ten seconds before SIGKILL (LocalCluster does).
 TELL_S = 6.0
@@ -82,12 +82,12 @@ def _records(path: str) -> list[bytes]:
 class _Connection(http.client.HTTPConnection):
     """Uses TLS if there is an authority, and then only with masters of the cluster."""
 
-    authority = ""
+    authority = ""  #: PEM
 
     def connect(self) -> None:
         super().connect()
         if self.authority:
-            self.sock = Trust(self.authority).context.wrap_socket(self.sock)
+            self.sock = context_from(self.authority).wrap_socket(self.sock)
 
 
 def _post(url: str, authority: str, body: bytes, headers: dict[str, str]) -> tuple[int, str]:
@@ -95,13 +95,13 @@ def _post(url: str, authority: str, body: bytes, headers: dict[str, str]) -> tup
     parts = urllib.parse.urlsplit(url)
     connection = _Connection(parts.hostname or "", parts.port or 80, timeout=_ONE_TRY_S)
     if parts.scheme == "https":
-        connection.authority = authority or "/no/authority"  # never send the token in plain text instead
+        connection.authority = authority or "no authority"  # never send the token in plain text instead
     try:
         connection.request("POST", "/v1/agent/gone", body=body, headers=headers)
         answer = connection.getresponse()
         answer.read()
         return answer.status, answer.headers.get("Depalma-Leader", "")
-    except (OSError, http.client.HTTPException, BadAuthority):
+    except (OSError, http.client.HTTPException):
         return 0, ""
     finally:
         connection.close()

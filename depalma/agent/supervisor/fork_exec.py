@@ -86,8 +86,17 @@ class ChildMessages:
     def say(self, text: str, exit_code: int = 0) -> None:
         """Replaces the message; with an exit code it is why the child failed."""
         data = b"%d " % exit_code + text.encode(errors="surrogateescape")[:_MESSAGE_BYTES]
-        os.ftruncate(self._fd, 0)
-        os.pwrite(self._fd, data, 0)
+        os.ftruncate(self._fd, 1)
+        os.pwrite(self._fd, data, 1)
+
+    @property
+    def in_submit_dir(self) -> bool:
+        """Whether the child runs where its job was submitted: the byte before the message."""
+        return os.pread(self._fd, 1, 0) == b"\1"
+
+    @in_submit_dir.setter
+    def in_submit_dir(self, value: bool) -> None:
+        os.pwrite(self._fd, bytes([value]), 0)
 
     def failure(self) -> str:
         """Returns why the program could not be started; empty if it was, or if that is not known yet."""
@@ -99,7 +108,7 @@ class ChildMessages:
         return self._read().partition(" ")[2] if process_tree.name(pid) == NAME else ""
 
     def _read(self) -> str:
-        return os.pread(self._fd, _MESSAGE_BYTES + 100, 0).decode(errors="surrogateescape")
+        return os.pread(self._fd, _MESSAGE_BYTES + 100, 1).decode(errors="surrogateescape")
 
     def keep_only(self, descriptors: list[int]) -> list[int]:
         """Closes all descriptors but these and the standard ones. Returns the new numbers of the given ones.

@@ -53,6 +53,8 @@ class ProcessExit(NamedTuple):
     error_code: str = ""  #: one of model.ERROR_CODES, or one of the codes below
     wrote: bool = False  #: there is output of it
     usage: tuple[float, int] | None = None  #: processor seconds, and the most bytes that a process had (0 = few)
+    left_files: bool = False  #: its scratch folder went to `keep_scratch`
+    in_submit_dir: bool = False
 
 
 #: In place of a path: the terminal comes with the message, as the three standard streams.

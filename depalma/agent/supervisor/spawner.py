@@ -2,7 +2,7 @@
 
 A slot has one pair of spool files and one scratch folder. They are made once and used by task after task as long as
 they stay empty: most short tasks write nothing, and creating files would cost more than running them. A spool with
-something in it is renamed to the output file of the task; a scratch folder with something in it goes to the trash.
+something in it is renamed to the output file of the task; a scratch folder with something in it goes to the agent.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from depalma.agent.supervisor import fork_exec, mounts, process_tree
+from depalma.agent.supervisor import fork_exec, mounts, output_limit, process_tree, submit_folder
 from depalma.agent.supervisor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.supervisor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.supervisor.lifeline import DEADLINE
@@ -59,9 +59,9 @@ class SpawnedProcess:
     """A process that the monitor started, and what is known to belong to it."""
 
     __slots__ = (
-        "cause", "ended_at", "exec_processes", "exec_task", "keep_scratch", "key", "kill_at", "leaf", "lifeline",
-        "limit_watch", "messages", "orphans", "output_paths", "pid", "slot", "spool_shared", "started_at", "status",
-        "stuck", "usage", "wrote",
+        "cause", "ended_at", "exec_processes", "exec_task", "in_submit_dir", "keep_scratch", "key", "kill_at", "leaf",
+        "left_files", "lifeline", "limit_watch", "messages", "orphans", "output_paths", "pid", "slot", "spool_shared",
+        "started_at", "status", "stuck", "usage", "wrote",
     )  # fmt: skip
 
     def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
@@ -79,6 +79,7 @@ class SpawnedProcess:
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
         self.spool_shared = False  #: another process may still have its spool open
         self.wrote = False  #: there is output of it
+        self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
         self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
         self.exec_task: int | None = None  #: the key of the task inside which a user runs it
         self.messages: ChildMessages | None = None  #: if the monitor forked: what it says until it is its program
@@ -128,6 +129,7 @@ class SpawnedProcess:
         if messages is None:
             return ""
         try:
+            self.in_submit_dir |= messages.in_submit_dir
             return messages.failure()
         finally:
             messages.close()
@@ -232,12 +234,13 @@ class SlotFolders:
                     self._keep(slot, pair, sizes_bytes, process.output_paths)
         finally:
             self._renew_scratch(slot, process.keep_scratch)
+            process.left_files = slot not in self._scratch_ready
 
     def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
         try:
-            for fd, name, size_bytes, path in zip(pair, ("out", "err"), sizes_bytes, output_paths, strict=True):
+            for name, size_bytes, path in zip(("out", "err"), sizes_bytes, output_paths, strict=True):
                 if size_bytes > self.output_limit_bytes:
-                    os.ftruncate(fd, self.output_limit_bytes)
+                    output_limit.shorten(f"{self.spool}/{slot}.{name}", self.output_limit_bytes)
                 if size_bytes and path:
                     _rename(f"{self.spool}/{slot}.{name}", path)
         finally:
@@ -334,6 +337,8 @@ class Spawner:
 
     def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int]) -> None:
         try:
+            if submit_folder.SUBMIT_DIR_ID in request.environment:
+                request, process.in_submit_dir = self._with_folder(request, None)
             program = self.resolver.resolve(request, opened, None)
             process.started_at = time.time()
             process.pid = self._posix_spawn(program, request.terminal)
@@ -346,6 +351,11 @@ class Spawner:
             given = [stream for stream in streams if isinstance(stream, int)]
             process.started_at = time.time()
             process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
+
+    def _with_folder(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
+        """Returns the request with its folder, and whether its job was submitted there. Errors: MayHang."""
+        cwd, environment = submit_folder.choose(request.environment, request.cwd, self.resolver.mounts, messages)
+        return request._replace(cwd=cwd, environment=environment), cwd != request.cwd
 
     def _open_if_local(self, stream: int | str, cwd: str, opened: list[int]) -> int | str:
         """Opens a file if that cannot hang, so that the monitor can see how large it gets; else returns its name."""
@@ -360,6 +370,8 @@ class Spawner:
     def _resolve_in_child(self, request: ProgramRequest, messages: ChildMessages, given: list[int]) -> Program:
         """Resolves the program in the process that is to become it, with its descriptors. Errors: SpawnError."""
         self.resolver.mounts.trust()
+        if submit_folder.SUBMIT_DIR_ID in request.environment:
+            request, messages.in_submit_dir = self._with_folder(request, messages)
         numbers = iter(given)
         streams = tuple(next(numbers) if isinstance(stream, int) else stream for stream in request.streams)
         with told():

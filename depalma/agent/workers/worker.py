@@ -120,6 +120,7 @@ class Worker:
         self._spool_inodes = {number: os.fstat(number).st_ino for number in self._streams}
         self._task_variables: dict[str, str] = {}  #: of the last task
         self._trashed = 0
+        self._left_files = False  #: the last task did
         #: a time in the past: while the scratch folder has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._newest = newest_module()
@@ -170,7 +171,7 @@ class Worker:
         self._tell_modules()
         if spoiled:
             self._say("spoiled", task.job, spoiled[:200])
-        self._say(*task[:3], *ending, started, time(), wrote)
+        self._say(*task[:3], *ending, started, time(), wrote, self._left_files)
         if spoiled or problem:
             return False
         if os.access(f"{self.spool}.visited", os.F_OK):
@@ -329,13 +330,15 @@ class Worker:
             with suppress(OSError):
                 size_bytes = os.stat(spool).st_size
                 if size_bytes > self.output_limit_bytes:
-                    os.truncate(spool, self.output_limit_bytes)
+                    from depalma.agent.supervisor.output_limit import shorten
+
+                    shorten(spool, self.output_limit_bytes)
                 if size_bytes:
                     os.makedirs(folder, mode=0o700, exist_ok=True)
                     os.rename(spool, f"{folder}/{task.task}.{task.attempt}.{_STREAM_NAMES[number]}")
                     wrote = True
             self._renew_spool(number)
-        self._renew_scratch(task.keep_scratch)
+        self._left_files = self._renew_scratch(task.keep_scratch)
         return wrote
 
     def _renew_spool(self, number: int) -> None:
@@ -347,15 +350,15 @@ class Worker:
             os.close(fd)
         os.set_inheritable(number, True)
 
-    def _renew_scratch(self, keep: str) -> None:
-        """Gives the next task an empty folder; what is in this one goes to `keep`, or to the trash."""
+    def _renew_scratch(self, keep: str) -> bool:
+        """Gives the next task an empty folder; returns whether this one had to go to `keep`, or to the trash."""
         try:
             found = os.lstat(self.scratch)
             if found.st_mtime_ns == self._empty_at_ns and found.st_mode & 0o700 == 0o700:
-                return
+                return False
             if not os.path.islink(self.scratch) and not os.listdir(self.scratch):
                 os.utime(self.scratch, ns=(self._empty_at_ns, self._empty_at_ns))
-                return
+                return False
         except OSError:
             pass  # the function removed it, or took the permissions away
         self._trashed += 1
@@ -367,6 +370,7 @@ class Worker:
                 os.chmod(self.scratch, 0o700)  # what must not be written cannot be moved either
                 os.rename(self.scratch, target)
         os.mkdir(self.scratch, 0o700)
+        return True
 
 
 def describe(problem: BaseException) -> str:

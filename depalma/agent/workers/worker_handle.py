@@ -16,6 +16,7 @@ from depalma.agent.supervisor.task_limits import TaskLimits
 from depalma.agent.workers.worker import WorkerTask
 from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.output_tail import OutputTail
+from depalma.model.work_folder import FolderReport
 
 _BUFFER_BYTES = 1024 * 1024
 _MESSAGE_BYTES = 262_144
@@ -126,14 +127,15 @@ class WorkerHandle:
         return taken
 
     def _report(self, record: tuple[Any, ...]) -> Report:
-        job, task, attempt, inline, digest, size, error, exit_code, number, code, usage, begin, end, wrote = record
+        job, task, attempt, inline, digest, size, error, status, number, code, usage, begin, end, wrote, left = record
         if digest and len(bytes.fromhex(digest)) != 32:  # it becomes the name of a file
             raise ValueError("that is no SHA-256")
         result = Payload(inline=inline or b"", digest=digest, size_bytes=size) if inline is not None or digest else None
         outcome = "failed" if error else "succeeded"
         return Report(
-            job, task, attempt, outcome, exit_code if error else 0, number, error, result, begin, end,
+            job, task, attempt, outcome, status if error else 0, number, error, result, begin, end,
             self.worker_key.code_index, self.code_digest, code, None, OutputTail() if wrote else None, usage,
+            FolderReport(is_due=True) if left else None,
         )  # fmt: skip
 
     def close(self) -> None:

@@ -41,6 +41,7 @@ from depalma.state.commands.jobs import (
     ReleaseJobs,
     ResumeJobs,
     RetryJobs,
+    RetryWithDependents,
     SetJobs,
     SubmitGraph,
     SubmitJob,
@@ -65,6 +66,7 @@ from depalma.state.commands.tasks import AssignGang, AssignNested, AssignTasks, 
 from depalma.state.commands.webhooks import (
     AddWebhook,
     DeliverWebhooks,
+    QueueMail,
     RemoveWebhook,
     ReplayWebhook,
     SetWebhook,
@@ -114,6 +116,7 @@ __all__ = [
     "NoteTokenUses",
     "PassTime",
     "PauseHost",
+    "QueueMail",
     "ReleaseJobs",
     "RemoveGroup",
     "RemoveHost",
@@ -123,6 +126,7 @@ __all__ = [
     "ReplayWebhook",
     "ResumeJobs",
     "RetryJobs",
+    "RetryWithDependents",
     "RevokeTokens",
     "SetGroup",
     "SetHost",
@@ -157,6 +161,8 @@ AnyCommand = (
     | SuspendJobs
     | ResumeJobs
     | RetryJobs
+    | RetryWithDependents
+    | QueueMail
     | SetJobs
     | CancelJobs
     | CancelTasks

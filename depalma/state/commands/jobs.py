@@ -90,6 +90,11 @@ class RetryJobs(Command, frozen=True, tag="job.retry"):
     by: str = ""
 
 
+class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents"):
+    """Also lets the jobs and tasks wait again that were cancelled because these had failed. It is a kind of its own, so
+    that logs of earlier releases give the state that they gave."""
+
+
 class SetJobs(Command, frozen=True, tag="job.set"):
     """Changes what is given of jobs that live; None leaves as it is. What is on a host stays there. Answers
     Applied(jobs that live)."""

@@ -75,3 +75,9 @@ class DeliverWebhooks(Command, frozen=True, tag="webhook.deliver"):
 
     targets: tuple[tuple[str, int, int, str], ...]
     at: float
+
+
+class QueueMail(Command, frozen=True, tag="mail.queue"):
+    """From now on, the mail that jobs ask for is collected; warnings of time limits that are due by `at` are queued."""
+
+    at: float

@@ -106,8 +106,13 @@ def _steer(
     return Applied(answer, state.version)
 
 
-def retry_jobs(state: ClusterState, command: RetryJobs) -> Applied | CommandRejected:
-    """Queues what failed, timed out or was lost again; of all jobs that are named, or none."""
+def retry_jobs(
+    state: ClusterState, command: RetryJobs, also: Callable[[list[int]], list[int]] = lambda retried: []
+) -> Applied | CommandRejected:
+    """Queues what failed, timed out or was lost again; of all jobs that are named, or none.
+
+    `also` gets the jobs that were retried, and returns others that it has changed.
+    """
     if known := state.dedup.find("retry", command.request):
         return Applied(known.value, state.version)
     if wrong := _bad_jobs(state, command.jobs, command.by):
@@ -124,7 +129,7 @@ def retry_jobs(state: ClusterState, command: RetryJobs) -> Applied | CommandReje
             changed.append(job_id)
             state.events.add("job.retried", command.at, job=job_id, detail={"by": command.by, "tasks": tasks})
             state.settle(job, command.at)
-    answer = tuple(changed)
+    answer = tuple(dict.fromkeys(changed + also(changed)))
     state.dedup.keep("retry", command.request, answer, command.at)
     return Applied(answer, state.version)
 

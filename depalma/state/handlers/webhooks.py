@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     AddWebhook,
@@ -72,6 +73,8 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | CommandRe
     old = state.webhooks.by_name.get(command.name)
     if old is None:
         return _unknown(command.name)
+    if old.name == MAIL_WEBHOOK:
+        return bad_field("name", old.name, "another one; mail is set up by `smtp` in the cluster file")
     fields = ("url", "kinds", "jobs", "tags", "users", "secret", "keep")
     given = {field: getattr(command, field) for field in fields if getattr(command, field) is not None}
     new: Webhook = msgspec.structs.replace(old, **given)

@@ -18,6 +18,7 @@ from depalma.model import (
 )
 from depalma.model.code_tree import CodeEntry
 from depalma.model.jobs import spec_as
+from depalma.model.work_folder import SUBMIT_DIR, left_files
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask
@@ -190,6 +191,9 @@ def _final_view(
         alternative=record.alternative,
         cpu_s=cpu_s,
         peak_memory_bytes=peak_memory_bytes,
+        disk_bytes=record.folder.disk_bytes if record.folder else None if cpu_s is None else 0,
+        folder=job.spec.env.get(SUBMIT_DIR, "") if record.folder and record.folder.in_submit_dir else job.spec.cwd,
+        left_files=left_files(record.folder),
     )
 
 

@@ -25,6 +25,8 @@ _MEETS: Final = {
     "any": frozenset({"succeeded", "failed", "timed_out", "lost", "cancelled"}),
 }
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
+#: How the reasons of cancellations begin. They are stored, and a retry goes by them: they must stay.
+WAITED_FOR_JOB, WAITED_FOR_TASK = "waited for job ", "waited for task "
 #: Jobs that are named one by one when all of them are waited for.
 _NAMED = 3
 
@@ -35,7 +37,7 @@ class Dependents:
     __slots__ = ("each", "seen", "whole")
 
     def __init__(self) -> None:
-        self.whole: dict[int, dict[int, None]] = {}  #: job → jobs that wait for its end, in order of id
+        self.whole: dict[int, dict[int, None]] = {}  #: job → jobs that wait for its end
         self.each: dict[int, dict[int, None]] = {}  #: job → jobs whose tasks wait for its tasks
         self.seen: dict[int, int] = {}  #: job in `each` → how much of its order of completion they have seen
 
@@ -91,10 +93,14 @@ def doomed(state: ClusterState, spec: JobSpec) -> str:
 
 def begin(state: ClusterState, job: Job, at: float) -> None:
     """Lets a new job wait for what its spec names; what has ended already counts at once. Settle it afterwards."""
-    after = job.spec.after
-    if not after:
-        return
-    job.wait_for(after)
+    if job.spec.after:
+        job.wait_for(job.spec.after)
+        watch(state, job, at)
+
+
+def watch(state: ClusterState, job: Job, at: float) -> None:
+    """Notes what a job waits for, and applies what of it has ended already. Settle it afterwards."""
+    after = job.unmet
     state.dependents.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in after if one.each})
     for one in after:
         if job.cancelled:
@@ -126,7 +132,7 @@ def _follow_tasks(state: ClusterState, source: Job, at: float) -> dict[int, None
     if waiters is None or seen == len(source.finished_order):
         return {}
     waiting.seen[source.id] = len(source.finished_order)
-    told = dict(waiters)
+    told = dict.fromkeys(sorted(waiters))  # as a restored replica has them, also after a retry
     for waiter in told:
         job = state.jobs[waiter]
         one = next(one for one in job.unmet if one.each and one.job == source.id)
@@ -138,7 +144,8 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> dict[int, None]:
     """Updates all jobs that wait for the source if it has ended; returns them."""
     if not source.is_final:
         return {}
-    told = state.dependents.each.get(source.id, {}) | state.dependents.whole.get(source.id, {})
+    each, whole = state.dependents.each.get(source.id, ()), state.dependents.whole.get(source.id, ())
+    told = dict.fromkeys(sorted(each) + sorted(whole))
     for waiter in told:
         job = state.jobs[waiter]
         for one in [one for one in job.unmet if one.job == source.id]:
@@ -160,7 +167,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
         if word in _MEETS[one.when]:
             job.met_by_task(position, bit)
         else:
-            reason = f"waited for task {source.id}.{index} to {_EXPECTED[one.when]}; it {_was(word)}"
+            reason = f"{WAITED_FOR_TASK}{source.id}.{index} to {_EXPECTED[one.when]}; it {_was(word)}"
             job.cancel_task(position, at, reason)
             cancelled.append((job.id, index, 0))
     _add_cancelled(state, cancelled, f"waited for tasks of job {source.id} to {_EXPECTED[one.when]}", at)
@@ -174,11 +181,11 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
         for position in range(job.total if job.blocked else 0):  # what is left has no counterpart there
             if _waits(job, position, bit):
                 index = job.first + position
-                job.cancel_task(position, at, f"waited for task {source.id}.{index}; there is none")
+                job.cancel_task(position, at, f"{WAITED_FOR_TASK}{source.id}.{index}; there is none")
                 cancelled.append((job.id, index, 0))
         _add_cancelled(state, cancelled, f"waited for tasks that job {source.id} does not have", at)
     elif source.state() not in _MEETS[one.when]:
-        state.cancel(job, at, reason=f"waited for job {source.id} to {_EXPECTED[one.when]}; it {_was(source.state())}")
+        state.cancel(job, at, reason=f"{WAITED_FOR_JOB}{source.id} to {_EXPECTED[one.when]}; it {_was(source.state())}")
         return
     state.dependents.remove(one, job.id)
     job.met(one)

@@ -14,13 +14,14 @@ from depalma.api.job_listing import STATES
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, plain_key, query_flag
 from depalma.api.route import Mode, Right, Route
+from depalma.api.steering import retry_kind
 from depalma.errors import Rejected
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.matches import ArchivedMatches
 from depalma.model import JobView
 from depalma.model.job_views import BulkAction, BulkOutcome, JobsFound
 from depalma.slices import in_slices
-from depalma.state.commands import AnyCommand, CancelJobs, HoldJobs, ReleaseJobs, ResumeJobs, RetryJobs, SuspendJobs
+from depalma.state.commands import AnyCommand, CancelJobs, HoldJobs, ReleaseJobs, ResumeJobs, SuspendJobs
 from depalma.state.printable_text import moment
 from depalma.state.queries.job_matches import NOT_YET, SORTS, JobSearch, count_by_state, first_jobs
 from depalma.state.queries.views import job_view
@@ -34,7 +35,6 @@ _FIELDS = frozenset({"q", "state", "user", "tag", "group", "host", "since", "unt
 _BULK = BodyDecoder(BulkAction)
 _COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyCommand]] = {
     "cancel": CancelJobs, "hold": HoldJobs, "release": ReleaseJobs, "suspend": SuspendJobs, "resume": ResumeJobs,
-    "retry": RetryJobs,
 }  # fmt: skip
 
 
@@ -127,9 +127,10 @@ def _select(api: Api, wanted: BulkAction) -> Generator[None, None, tuple[dict[in
 
 async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -> int:
     """Returns how many of the jobs were changed."""
+    kind = await retry_kind(api, jobs) if wanted.action == "retry" else _COMMANDS[wanted.action]
     while possible := _possible(api, wanted, jobs):
         try:
-            applied = await api.execute(_COMMANDS[wanted.action](request_id, possible, now(), wanted.by))
+            applied = await api.execute(kind(request_id, possible, now(), wanted.by))
         except Rejected:
             if possible == _possible(api, wanted, jobs):
                 raise

@@ -184,11 +184,12 @@ class JobMakers:
         """Mostly of a job with something to retry, which is held now and then."""
         rng, live = self.rng, self.bench.state.jobs.values()
         bad = [job for job in live if not job.cancelled and (job.counts().failed or job.counts().lost)]
+        retry = rng.choice([c.RetryJobs, c.RetryWithDependents])
         if not bad or rng.random() < 0.2:
-            return c.RetryJobs(self.request(), tuple(self.job_id() for _ in range(2)), self.bench.now, "ann")
+            return retry(self.request(), tuple(self.job_id() for _ in range(2)), self.bench.now, "ann")
         late = [job for job in bad if job.tally[TIMED_OUT]]
         bad = late if late and rng.random() < 0.5 else bad
         job = rng.choice([job for job in bad if job.held or job.suspension] or bad)
         steered = job.is_final or job.held or job.suspension is not None
-        kind = c.RetryJobs if steered or rng.random() < 0.5 else rng.choice([c.HoldJobs, c.SuspendJobs])
+        kind = retry if steered or rng.random() < 0.5 else rng.choice([c.HoldJobs, c.SuspendJobs])
         return kind(self.request(), (job.id,), self.bench.now, "ann")

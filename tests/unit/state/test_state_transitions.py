@@ -141,12 +141,25 @@ def moves_in_a_gang(make_bench) -> set[tuple[str, str]]:
     return found
 
 
+def moves_of_dependents(make_bench) -> set[tuple[str, str]]:
+    """Returns the moves of a task that was cancelled because another one failed, which is then retried."""
+    found = set()
+    for steer in (c.ReleaseJobs, c.HoldJobs, c.SuspendJobs):
+        bench = make_bench()
+        bring(bench, "blocked", False)
+        bench.finish((2, 0, 1), outcome="failed")
+        bench.ok(steer("", (1,), bench.tick()))
+        bench.ok(c.RetryWithDependents("", (2,), bench.tick()))
+        found |= bench.seen
+    return found
+
+
 @pytest.mark.parametrize("word", REACHABLE)
 def test_moves(word, make_bench):
     """What happens from a state, over all commands and kinds of job, is exactly what the table says."""
     legal = {pair for pair in TRANSITIONS if pair[0] == word}
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
-    found = moves_from(make_bench, word)
+    found = moves_from(make_bench, word) | moves_of_dependents(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True)
 
@@ -154,12 +167,12 @@ def test_moves(word, make_bench):
 
 
 def test_the_table_speaks_of_known_states():
-    """And what has ended stays so, unless it, or another one of its gang, failed and is retried."""
+    """And what has ended stays so, unless it, what it waited for, or another one of its gang, failed and is retried."""
     words = set(get_args(TaskState))
     for (start, end), cause in TRANSITIONS.items():
         assert {start, end} <= words
         if start in ("succeeded", "cancelled"):
-            assert "gang" in cause or cause.startswith("as to queued")
+            assert "gang" in cause or cause.startswith(("as to queued", "RetryWithDependents"))
         elif start not in (*LIVE, "suspended"):
             assert start in ("failed", "timed_out", "lost")
             assert cause.startswith("RetryJobs")

@@ -43,6 +43,8 @@ class WebhookMakers:
             case "replay":
                 from_id = rng.randint(0, (known.last if known else 0) + 2)
                 return c.ReplayWebhook(request, name, from_id, rng.random() < 0.3, now)
+            case "test" if name == "bad name":
+                return c.QueueMail(now)
             case "test":
                 return c.TryWebhook(request, name, now, "ann")
         epoch = known.epoch if known and rng.random() < 0.9 else rng.randint(0, 50)

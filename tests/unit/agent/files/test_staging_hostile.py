@@ -24,8 +24,9 @@ def done(tmp_path: Path) -> Path:
 
 
 def collect(done: Path, *globs: str) -> None:
-    stage = StagingFolder.__new__(StagingFolder)
-    stage._root, stage._out, stage._limit_bytes = done.parent, done.parent.parent / "blobs/out", 1 << 20
+    aside = done.rename(done.parent.parent / "aside")
+    stage = StagingFolder(aside.parent, 1 << 20)  # which begins empty
+    aside.rename(done)
     stage.collect((1, 0, 1), globs)
 
 

@@ -1,0 +1,46 @@
+"""Measures the scratch folders of running attempts: many clean up before they end."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from depalma.agent.files.left_files import disk_bytes_of
+from depalma.model import AttemptRef
+from depalma.model.work_folder import FolderReport
+
+_LOOK_S = 1.0
+#: The share of a CPU that it may take at most.
+_SHARE = 0.01
+#: The scratch folder of each attempt: as the agent reaches it, and as the table of mounts would name it.
+Folders = dict[AttemptRef, tuple[str, str]]
+
+
+class ScratchMeter:
+    """Knows the most that was seen in the folder of each attempt."""
+
+    def __init__(self, running: Callable[[], Folders]) -> None:
+        self._running = running
+        self.peaks: dict[AttemptRef, int] = {}
+
+    async def watch(self) -> None:
+        """Measures, for ever."""
+        took_s = 0.0
+        while True:
+            before = self._running()
+            await asyncio.sleep(max(_LOOK_S, took_s / _SHARE))
+            lasting = {ref: paths for ref, paths in self._running().items() if ref in before}
+            sizes, took_s = await asyncio.to_thread(_measure, lasting) if lasting else ({}, 0.0)
+            peaks = {ref: max(sizes.get(ref, 0), self.peaks.get(ref, 0)) for ref in self._running()}
+            self.peaks = {ref: peak for ref, peak in peaks.items() if peak}
+
+    def report(self, ref: AttemptRef, *, left_files: bool, in_submit_dir: bool = False) -> FolderReport | None:
+        """Returns what is known of the folder of an attempt that has just ended."""
+        peak = self.peaks.pop(ref, 0)
+        return FolderReport(in_submit_dir, peak, is_due=left_files) if peak or left_files or in_submit_dir else None
+
+
+def _measure(folders: Folders) -> tuple[dict[AttemptRef, int], float]:
+    begin_s = time.thread_time()
+    return {ref: disk_bytes_of(*paths) for ref, paths in folders.items()}, time.thread_time() - begin_s

@@ -1,0 +1,62 @@
+"""Keeps beginning and end of output that is over its limit. Standard library only.
+
+While the task runs, the middle of its file becomes a hole: nothing races with the writer, and the size still counts all
+that was written. At the end, a note and the last bytes are moved up behind the beginning.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+
+_END_BYTES = 1024 * 1024
+_NOTE = b"\n[depalma: %d bytes are missing here; see output_limit_bytes]\n"
+_NOTED = re.compile(rb"\n\[depalma: (\d+) bytes are missing here.*\n")
+#: A smaller limit leaves no room for the note.
+_LEAST_BYTES = 200
+_PUNCH_HOLE_KEEP_SIZE = 3
+#: A task may have put a link or a FIFO in the place of the file.
+_FLAGS = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+
+
+def beginning_bytes(limit_bytes: int) -> int:
+    """Returns how much of a running task's output stays where it is, whatever follows."""
+    return limit_bytes - min(_END_BYTES, limit_bytes // 2)
+
+
+def shorten(path: str, limit_bytes: int, *, running: bool = False) -> None:
+    """Drops the middle of a file that is over the limit. Errors: OSError."""
+    fd = os.open(path, _FLAGS)
+    try:
+        size_bytes = os.fstat(fd).st_size
+        if size_bytes <= limit_bytes:
+            return
+        if limit_bytes < _LEAST_BYTES:
+            os.ftruncate(fd, limit_bytes)
+        elif not (running and _punch(fd, limit_bytes, size_bytes - _END_BYTES)):
+            _move_up(fd, size_bytes, limit_bytes)
+    finally:
+        os.close(fd)
+
+
+def _punch(fd: int, start: int, stop: int) -> bool:
+    """Frees a part of a file; returns whether its file system can."""
+    if stop <= start:
+        return True
+    libc = ctypes.CDLL(None)
+    fallocate = getattr(libc, "fallocate64", None) or libc.fallocate
+    return not fallocate(fd, _PUNCH_HOLE_KEEP_SIZE, ctypes.c_int64(start), ctypes.c_int64(stop - start))
+
+
+def _move_up(fd: int, size_bytes: int, limit_bytes: int) -> None:
+    start, over_bytes = beginning_bytes(limit_bytes), size_bytes - limit_bytes
+    if earlier := _NOTED.match(os.pread(fd, _LEAST_BYTES, start)):  # without holes this is done again and again
+        over_bytes += int(earlier[1]) - len(earlier[0])
+    note = b""
+    while note != (longer := _NOTE % (over_bytes + len(note))):  # it takes the place of output itself
+        note = longer
+    end_bytes = limit_bytes - start - len(note)
+    end = os.pread(fd, end_bytes, size_bytes - end_bytes)
+    os.ftruncate(fd, limit_bytes)
+    os.pwrite(fd, note + end, start)

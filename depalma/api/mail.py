@@ -1,0 +1,28 @@
+"""/v1/mail: whether jobs that ask for mail get it."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec import Struct
+
+from depalma.api.context import Api
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.model.mail import MAIL_WEBHOOK
+
+
+class MailStatus(Struct, frozen=True):
+    enabled: bool
+    failing: bool
+
+
+async def status(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows what everybody may know; administrators see more at the webhook."""
+    outbox = api.state.webhooks.by_name.get(MAIL_WEBHOOK)
+    enabled = bool(outbox and api.services.config.settings.smtp)
+    return api.reply(request, MailStatus(enabled, bool(outbox and outbox.error)))
+
+
+ROUTES = (
+    Route("GET", "/v1/mail", Right.VIEW, status, Mode.READ, "Show whether mail is sent", query=READ_QUERY,
+          returns=MailStatus),
+)  # fmt: skip

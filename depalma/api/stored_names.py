@@ -1,0 +1,81 @@
+"""Spells the names in a command as the state has them.
+
+The first release stored names as they came, also with decomposed accents, and the state compares them as they are. As
+long as a limit, quota, share, label or webhook has such a name, it stands for the normalised one (`model/names.py`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec.structs import replace
+
+from depalma.model import JobSpec
+from depalma.model.names import normalised
+from depalma.state import commands as c
+from depalma.state.cluster_state import ClusterState
+from depalma.state.queue.label_constraints import rule_of
+
+#: Fields of commands and of specs, and the kind of the names in them.
+_KINDS = {"user": "user", "users": "user", "tags": "tag", "limits": "tag", "labels": "label", "drop_labels": "label"}
+_WITH_NAMES = (c.SetJobs, c.SetShare, c.AddHost, c.SetHost, c.AddWebhook, c.SetWebhook)
+
+
+def as_stored(command: c.AnyCommand, state: ClusterState) -> c.AnyCommand:
+    """Returns the command with the state's spellings."""
+    if isinstance(command, c.SubmitJob | c.AddSchedule):
+        spec = spec_as_stored(command.spec, state)
+        return command if spec is command.spec else replace(command, spec=spec)
+    if isinstance(command, c.SubmitGraph):
+        return replace(command, specs=tuple(spec_as_stored(spec, state) for spec in command.specs))
+    if isinstance(command, c.SetLimit | c.SetQuota):
+        return replace(command, name=_spelt(command.name, command.kind, state))
+    if isinstance(command, _WITH_NAMES):
+        fields = _KINDS.keys() & command.__struct_fields__
+        return replace(command, **{name: _spelt(getattr(command, name), _KINDS[name], state) for name in fields})
+    return command
+
+
+def spec_as_stored(spec: JobSpec, state: ClusterState) -> JobSpec:
+    """Returns the spec with the state's spellings; itself if its names are ASCII."""
+    if "".join((spec.user, *spec.tags, *spec.labels, *spec.prefer, *(spec.limits or ()))).isascii():
+        return spec
+    names = {name: _spelt(getattr(spec, name), _KINDS[name], state) for name in ("user", "tags", "limits")}
+    labels, prefer = (tuple(_rule(text, state) for text in rules) for rules in (spec.labels, spec.prefer))
+    return replace(spec, labels=labels, prefer=prefer, **names)
+
+
+def _rule(text: str, state: ClusterState) -> str:
+    with contextlib.suppress(ValueError):  # the state refuses it
+        rule = rule_of(text)
+        key, values = _spelt((rule.key, rule.values), "label", state)
+        if (key, values) != (rule.key, rule.values):
+            return f"{key} {rule.operator} {','.join(values)}".strip()
+    return text
+
+
+def _spelt(value: Any, kind: str, state: ClusterState) -> Any:
+    if isinstance(value, tuple):
+        return tuple(_spelt(one, kind, state) for one in value)
+    if isinstance(value, dict):
+        return dict(_spelt(tuple(value.items()), kind, state))
+    if not isinstance(value, str) or value.isascii():
+        return value
+    wanted = normalised(value)
+    stored = {name for name in _stored(kind, state) if not name.isascii() and normalised(name) == wanted}
+    return value if value in stored else min(stored, default=wanted)
+
+
+def _stored(kind: str, state: ClusterState) -> Iterator[str]:
+    if kind == "label":
+        for host in state.hosts.values():
+            yield from (*host.labels, *host.labels.values())
+        return
+    yield from state.limits.of_kind(kind)
+    yield from (name for its_kind, name in state.quotas.most if its_kind == kind)
+    for webhook in state.webhooks.by_name.values():
+        yield from {"tag": webhook.tags, "user": webhook.users}.get(kind, ())
+    if kind == "user":
+        yield from (user.name for user in state.shares.by_user.values() if user.weight != 1)

@@ -1,0 +1,87 @@
+"""Decides which mail is due, and puts it into the outbox of a webhook of its own. [pure]
+
+So mail survives a change of the leader as events for webhooks do. `Webhook.begun` has the jobs (with `array_tasks`, the
+tasks) that have begun and not ended: a short task is heard of only at its end, and must not begin twice or never.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from depalma.model.mail import MAIL_TYPE, MAIL_USER, MAIL_WEBHOOK, types_of
+from depalma.state.event_log import Detail, EventRecord
+from depalma.state.jobs import Job
+from depalma.state.queue.dependencies import WAITED_FOR_JOB
+
+if TYPE_CHECKING:
+    from depalma.state.cluster_state import ClusterState
+
+_KINDS = frozenset({"task.started", "task.finished", "task.lost", "task.requeued", "job.retried", "job.finished"})
+#: In place of a task's index.
+WHOLE_JOB = -1
+
+
+def collect_mail(state: ClusterState, record: EventRecord) -> None:
+    """Queues the mail that some events call for."""
+    if record.kind not in _KINDS:
+        return
+    for place, (job_id, index, _) in enumerate(record.refs or ((record.job, WHOLE_JOB, 0),)):
+        job = state.jobs.get(job_id)
+        if job is not None and MAIL_TYPE in job.spec.env:
+            word = str(record.event(place, 0).detail.get("state", "lost"))
+            if word != "returned":
+                _collect(state, record, job, index, word)
+
+
+def _collect(state: ClusterState, record: EventRecord, job: Job, index: int, word: str) -> None:
+    types, begun = types_of(job.spec.env[MAIL_TYPE]), state.webhooks.by_name[MAIL_WEBHOOK].begun
+    about = index if "array_tasks" in types and job.total > 1 else WHOLE_JOB
+    if index != WHOLE_JOB and about not in begun.setdefault(job.id, {}):
+        begun[job.id][about] = 0
+        if "begin" in types:
+            queue(state, job, about, "began", record.at)
+    if record.kind in ("task.requeued", "job.retried"):
+        if about == index or job.total == 1:
+            begun.get(job.id, {}).pop(about, None)
+            if "requeue" in types:
+                queue(state, job, about, "was queued again", record.at)
+    elif record.kind != "task.started" and about == index:
+        if index == WHOLE_JOB:
+            begun.pop(job.id, None)
+        else:
+            del begun[job.id][about]
+        if _wants_end(types, job, word):
+            queue(state, job, about, word.replace("_", " "), record.at)
+
+
+def _wants_end(types: frozenset[str], job: Job, word: str) -> bool:
+    return (
+        "end" in types
+        or ("fail" in types and word != "succeeded")
+        or ("time_limit" in types and word == "timed_out")
+        or ("invalid_depend" in types and job.cancel_reason.startswith(WAITED_FOR_JOB))
+    )
+
+
+def due_warnings(state: ClusterState, at: float) -> Iterator[tuple[Job, int, int]]:
+    """Yields job, task, and the percentage of its time limit that it has reached and is still to be told."""
+    for job_id, told in state.webhooks.by_name[MAIL_WEBHOOK].begun.items():
+        job = state.jobs.get(job_id)
+        if job is None or not job.spec.timeout_s or job.suspension is not None:
+            continue
+        types = types_of(job.spec.env.get(MAIL_TYPE, ""))
+        steps = [step for step in (50, 80, 90) if f"time_limit_{step}" in types]
+        for index, last in told.items() if steps else ():
+            attempts = job.running.values() if index == WHOLE_JOB else [job.running.get(index)]
+            began = min((one.started_at for one in attempts if one and one.started_at is not None), default=at)
+            if reached := [step for step in steps if last < step <= 100 * (at - began) / job.spec.timeout_s]:
+                yield job, index, reached[-1]
+
+
+def queue(state: ClusterState, job: Job, index: int, what: str, at: float) -> None:
+    """Puts one mail into the outbox, with all that it needs even if the job is forgotten by the time it is sent."""
+    to = job.spec.env.get(MAIL_USER) or job.spec.user
+    detail: Detail = {"task": index, "what": what, "name": job.spec.name, "to": to[:3000]}
+    state.webhooks.put(MAIL_WEBHOOK, EventRecord(0, "mail", at, job.id, detail=detail))
+    state.changes.webhooks.add(MAIL_WEBHOOK)
