@@ -8,6 +8,11 @@ from contextlib import suppress
 from functools import lru_cache
 
 _NEVER_SENT = frozenset({"depalma", "__main__", "__mp_main__", *sys.builtin_module_names})
+#: For well-known modules that this machine lacks too: their own name would install something else, or nothing.
+_PACKAGES = {
+    "Bio": "biopython", "PIL": "pillow", "bs4": "beautifulsoup4", "cv2": "opencv-python", "dateutil": "python-dateutil",
+    "skimage": "scikit-image", "sklearn": "scikit-learn",
+}  # fmt: skip
 _STANDARD = os.path.dirname(os.path.realpath(os.__file__)) + os.sep, os.path.join(sys.base_prefix, "DLLs", "")
 
 
@@ -56,14 +61,15 @@ def _recorded_in(folder: str) -> frozenset[str]:
 
 @lru_cache(maxsize=256)
 def requirement_for(module: str) -> str:
-    """Returns the package that has a module here, like `scikit-learn==1.5.0`; empty if none has."""
+    """Returns the package that has a module here, like `scikit-learn==1.5.0`; empty if none is known."""
     from importlib import metadata
 
-    names = metadata.packages_distributions().get(module.partition(".")[0], [])
+    top = module.partition(".")[0]
+    names = metadata.packages_distributions().get(top, [])
     path = module.replace(".", "/")
     if len(set(names)) > 1:  # a namespace
         names = [name for name in names if any(str(file).startswith(path) for file in metadata.files(name) or ())]
-    return f"{names[0]}=={metadata.version(names[0]).partition('+')[0]}" if names else ""
+    return f"{names[0]}=={metadata.version(names[0]).partition('+')[0]}" if names else _PACKAGES.get(top, "")
 
 
 @lru_cache(maxsize=256)
