@@ -139,6 +139,7 @@ class Baseline:
             self.unshareable += own if inputs else []
         if own or self._own.changed():
             self._own = ObjectSnapshot(self._libraries.own)
+            self._libraries.accept()  # pickling may have imported more
         mixed = self._settings.accept_since(settings)
         self._generators.find()
         self._spoiled = self._spoiled or mixed or (f"a module that has read {min(inputs)}" if inputs else "")

@@ -1,12 +1,14 @@
 """Finds out whether a task has changed what a user's modules, or a function that came by value, hold.
 
-It follows built-in containers and the user's own functions, classes and objects; not the objects of libraries.
+It follows built-in containers and the user's own functions, classes and objects. Objects of libraries are compared
+by their pickles, which leave out what they only cache.
 """
 
 from __future__ import annotations
 
 import _thread
 import gc
+import pickle
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -23,8 +25,14 @@ from depalma.agent.workers.library_globals import changed_names, is_own
 #: Items that are compared after each task, at some 10 ns each. Of containers beyond that only the length is.
 _MOST_ITEMS = 20_000
 _BYTES_AN_ITEM = 64
+_ITEMS_A_PICKLE = 200
 _ATOMS = frozenset({str, bytes, int, float, bool, type(None), type(sys), type(len)})
 _CACHED = type(cache(len))
+#: Modules whose objects do not change. And random generators: put back, they would give all tasks the same numbers.
+_NOT_COMPARED = (
+    "builtins.", "__future__.", "_frozen_importlib", "importlib.", "typing.", "re.", "pathlib.", "logging.", "os.",
+    "depalma.", "random.", "numpy.random.",
+)  # fmt: skip
 
 
 class ObjectSnapshot:
@@ -47,7 +55,7 @@ class ObjectSnapshot:
         self._contents = self._read()
 
     def _visit(self, value: Any) -> Iterable[object]:
-        """Notes how changes of a value are seen, and returns what it holds. No code of the value's class runs."""
+        """Notes how changes of a value are seen, and returns what it holds."""
         kind = type(value)
         if issubclass(kind, (dict, list, set, deque, tuple)):
             return self._visit_container(value)
@@ -72,7 +80,15 @@ class ObjectSnapshot:
             fields = [object.__getattribute__(value, "__dict__")] if kind.__dictoffset__ else []
             self._holders.append(value)
             return (*fields, *gc.get_referents(value))
+        elif not f"{kind.__module__}.".startswith(_NOT_COMPARED):
+            self._visit_library_object(value)
         return ()
+
+    def _visit_library_object(self, value: object) -> None:
+        reader = partial(_pickled, value, self._left * _BYTES_AN_ITEM)
+        if (data := reader()) is not None and data == reader():
+            self._left -= min(self._left, _ITEMS_A_PICKLE + len(data) // _BYTES_AN_ITEM)
+            self._readers.append(reader)
 
     def _visit_container(self, value: Any) -> Iterable[object]:
         base: Any = next(base for base in (dict, list, set, deque, tuple) if issubclass(type(value), base))
@@ -116,6 +132,24 @@ class ObjectSnapshot:
                 return f"{copy['__name__']}.{names[0]}" if "__spec__" in copy else "the contents of a global"
         self._copies = [each.copy() for each in self._dicts]
         return ""
+
+
+def _pickled(value: object, most_bytes: int) -> bytearray | None:
+    """Returns the pickle of a value; None if it has none, or a longer one."""
+    data = bytearray()
+
+    def write(part: bytes) -> None:
+        if len(data) + memoryview(part).nbytes > most_bytes:
+            raise OverflowError
+        data.extend(memoryview(part).tobytes("A"))
+
+    pickler = pickle.Pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
+    pickler.fast = True  # without the memo, equal values give equal bytes
+    try:
+        pickler.dump(value)
+    except Exception:  # raised by a library's code
+        return None
+    return data
 
 
 def _parts_of_function(function: FunctionType) -> Iterable[object]:
