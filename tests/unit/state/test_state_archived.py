@@ -15,6 +15,7 @@ from depalma.jobarchive import record as records
 from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
+from depalma.model.work_folder import SUBMIT_DIR, FolderReport
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions
@@ -148,6 +149,16 @@ def test_secrets_arguments_results_and_outputs_are_not_kept(bench):
     assert back.spec.cwd == "/data"
     assert b"very-secret" not in packed
     assert b"the-result" not in packed
+
+
+def test_what_a_task_used_and_where_it_ran_are_kept(bench):
+    bench.now = AT
+    spec = JobSpec(kind="command", argv=("true",), env={SUBMIT_DIR: "/project"})
+    job = finished(bench, spec, usage=(1.5, 2**30), folder=FolderReport(True, 4096, 1, 5, ("model.txt",)))
+    bench.check_snapshot()
+    (task,) = task_views(ClusterState.empty(), records.unpack(archived(job).detail))
+    assert (task.cpu_s, task.peak_memory_bytes, task.disk_bytes) == (1.5, 2**30, 4096)
+    assert (task.folder, task.left_files) == ("/project", None)
 
 
 def test_a_job_that_runs_again_while_it_is_taken_is_not_taken(bench):
