@@ -94,6 +94,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     shared_folders: tuple[str, ...] = ()  #: in the home folder of the agent's account, and not hidden from tasks
     smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
     mail_from: str = ""  #: the sender; its domain is also that of recipients without one
+    slurm: dict[str, str] = {}  #: `partition=gpu` or `qos` → the options of `submit` that this directive means
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""

@@ -177,6 +177,8 @@ def _look(
         entries = list(scanned)
     for entry in entries:
         path = (*above, entry.name)
+        if path == (".depalma",):  # the job's script
+            continue
         hits = [number for number, glob in enumerate(globs) if _matches(path, glob)]
         if hits:
             used.update(hits)

@@ -19,6 +19,8 @@ from depalma.ctl.session import FORMATS, CliSession
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 #: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
 ARGUMENTS = "depalma.arguments"
+#: These have Slurm's options and output, not ours, and are listed under `slurm`.
+SLURM_COMMANDS = ("sbatch", "squeue", "scancel", "sinfo", "sacct", "srun")
 
 
 class CliCommand(click.Command):
@@ -108,6 +110,10 @@ class LazyGroup(SubGroup):
                 assert isinstance(command, click.Command)
                 command.short_help = short_help
                 return command
+        if cmd_name in SLURM_COMMANDS:
+            from depalma.ctl.slurm.commands import SlurmCommand
+
+            return SlurmCommand(cmd_name)
         return None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

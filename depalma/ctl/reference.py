@@ -49,14 +49,14 @@ the epoch. With `-o json` an error is `{"error": {"code", "message", "exit_code"
 
 ## Scripts
 
-`depalmactl submit script.sh` sends the text of the script (at most 4 KiB; larger ones go through `code add`). It runs
-with the interpreter of its first line: a shell, Python, Perl, Ruby or Node. Directives are read from the comments
-before its first command. `#DEPALMA` takes any option of `submit`; of `#SBATCH` these are taken: `--job-name -J`,
-`--time -t`, `--array -a` (`a-b%n`), `--cpus-per-task -c`, `--mem`, `--nice`, `--chdir -D`, `--input -i` (a file
-here), `--output -o` and `--error -e` (with `%j %A %a`), `--nodelist -w`, `--nodes=1 -N`, `--ntasks=1 -n`,
-`--hold -H`, `--requeue`, `--no-requeue`; a shell script with `#SBATCH` lines finds `SLURM_JOB_ID`,
-`SLURM_ARRAY_TASK_ID` and their like set.
-Anything else is an error that names the line. The command line wins over the environment, and that over the script.
+`depalmactl submit script.sh` sends the script along, whatever its size; `-` reads it from stdin, and `<(…)` works too.
+It runs with the interpreter of its first line, else with `/bin/sh`. Functions of bash's `export -f` that it names
+travel with it. Directives are read from the comments before its first command: `#DEPALMA` takes any option of `submit`,
+`#SBATCH` [those of Slurm](slurm.md). The command line wins over the environment, and that over the script.
+
+On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch folder, so later edits do not reach it.
+A script that looks for files beside itself (`dirname "$0"`, `__file__`) runs from its own place instead, if that is in
+the task's working folder and has the same bytes; a Slurm script never does. Python also imports from that folder.
 
 ## Environment
 

@@ -66,7 +66,7 @@ def run(session: CliSession, /, words: tuple[str, ...], tty: bool | None, **opti
         sys.exit(run_interactive(session, spec))
     job = post_job(session, spec)
     with attending(session, job):
-        sys.exit(_attend(session, job))
+        sys.exit(attend(session, job))
 
 
 def _is_shell_line(word: str) -> bool:
@@ -77,7 +77,7 @@ def _is_shell_line(word: str) -> bool:
     return bool(re.search(r"[|;<>]|&&", word)) or (len(parts) > 1 and ("/" not in parts[0] or os.path.isfile(parts[0])))
 
 
-def _attend(session: CliSession, job: int) -> int:
+def attend(session: CliSession, job: int) -> int:
     """Streams until the job is over; returns its exit code. For programs, one value at the end has it all."""
     sinks: list[BinaryIO] = [sys.stdout.buffer, sys.stderr.buffer]
     if session.structured:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -9,12 +10,12 @@ from typing import Any
 import click
 
 from depalma.ctl import failures
+from depalma.ctl.bash_functions import with_functions
 from depalma.ctl.command import ARGUMENTS, command
 from depalma.ctl.dependency_options import put_after
 from depalma.ctl.folders import place
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
-from depalma.ctl.script import ScriptError, directives, script_argv
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count
 from depalma.ctl.unknown_places import warn_of_unknown_places
@@ -22,11 +23,6 @@ from depalma.model import saved_text
 from depalma.model.work_folder import SUBMIT_DIR, SUBMIT_DIR_ID
 
 PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
-#: Options whose values add up instead of replacing each other.
-_REPEATED = (
-    "tags", "env", "inputs", "outputs", "labels", "prefer", "after", "after_each", "retry_exit_codes", "resources",
-    "alternatives", "limits",
-)  # fmt: skip
 
 
 @command(
@@ -53,9 +49,9 @@ def submit(
 ) -> None:
     """Submit a job and print its id.
 
-    After `--`, or with more than a file's name, CMD runs as given (no shell). A single existing file is a script: its
-    text is sent, its `#DEPALMA --option` lines count as options, and a subset of `#SBATCH` is read too. Options on the
-    command line take precedence over those of the script. With `-f` it is a YAML file of jobs that wait for each other.
+    After `--`, or with more than a file's name, CMD runs as given (no shell). A file, `-` (stdin) or `<(…)` is a
+    script: it is sent along, and its `#DEPALMA --option` and `#SBATCH` lines count as options. Options on the command
+    line take precedence over those of the script. With `-f` it is a YAML file of jobs that wait for each other.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -67,22 +63,21 @@ def submit(
         return
     if not words:
         raise click.UsageError("Missing argument '-- CMD ARG… | SCRIPT ARG…'.", ctx)
-    script = _script_of(ctx, words)
-    if script is None:
-        argv, name = list(words), Path(words[0]).name
+    if _is_script(ctx, words):
+        spec, wait, dry_run = _script_job(ctx, session, words)
+        failures.passes_job_code = wait
     else:
-        argv, options = _read_script(ctx, script, words[1:], options)
-        name = script.name
-    spec = build_spec(argv, options, default_name=name, script=script is not None)
-    put_after(session, spec, options)
+        spec = build_spec(words, options, default_name=Path(words[0]).name)
+        put_after(session, spec, options)
+        if not dry_run:
+            stage_files(session, options, spec)
     if dry_run:
         from depalma.ctl.dry_run import show_trial
 
         show_trial(session, spec)
         return
-    stage_files(session, options, spec)
     job = post_job(session, spec)
-    announce(session, job, options["array"].tasks if options.get("array") else 1, waits=wait)
+    announce(session, job, spec.get("count", 1), waits=wait)
     if wait:
         from depalma.ctl.wait import wait_and_exit
 
@@ -92,7 +87,7 @@ def submit(
 def post_job(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits and returns the id."""
     warn_of_unknown_places(session, [spec])
-    job = int(session.post("/v1/jobs", spec)["id"])
+    job = int(session.post("/v1/jobs", with_functions(spec, os.environ))["id"])
     session.be_patient()
     if SUBMIT_DIR_ID in spec.get("env", ()) and not session.structured:
         session.narrate(f"job {job} runs in {place('', spec['env'][SUBMIT_DIR])}")
@@ -112,62 +107,32 @@ def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False) 
 # ---------------------------------------------------------------- scripts
 
 
-def _script_of(ctx: click.Context, words: tuple[str, ...]) -> Path | None:
-    """Returns the script that is meant, or None for a command. Errors: click.UsageError."""
+def _is_script(ctx: click.Context, words: tuple[str, ...]) -> bool:
+    """Returns whether a script is meant, not a command. Errors: click.UsageError."""
     arguments: list[str] = ctx.meta[ARGUMENTS]
     if len(arguments) > len(words) and arguments[-len(words) - 1] == "--":
-        return None
+        return False
     path = Path(words[0])
-    if path.is_file():
-        return path
+    if words[0] in ("-", "/dev/stdin") or path.is_file() or path.is_fifo():
+        return True
     if path.suffix or "/" in words[0]:
         raise click.UsageError(f"no such script: {words[0]} (a command that is on the hosts goes after --)", ctx)
     raise click.UsageError(f"put -- before a command: depalmactl submit -- {' '.join(words)}", ctx)
 
 
-def _read_script(
-    ctx: click.Context, path: Path, arguments: Sequence[str], options: dict[str, Any]
-) -> tuple[list[str], dict[str, Any]]:
+def _script_job(ctx: click.Context, session: CliSession, words: Sequence[str]) -> tuple[dict[str, Any], bool, bool]:
+    """Returns the job, whether to wait for it, and whether it is a dry run. Errors: click.UsageError."""
+    from depalma.ctl.script import Script, ScriptError
+    from depalma.ctl.script_job import script_spec
+
     try:
-        text = saved_text.decode(path.read_bytes(), path)
-        argv = script_argv(text, path.name, arguments)
-        return argv, _merged(ctx, path, text, options)
+        if words[0] == ctx.params["stdin"] == "-":
+            raise ScriptError("stdin is the script; give --stdin a file")
+        script = Script.read(words[0])
+        dry_run = ctx.params["dry_run"] or "test-only" in script.sbatch
+        spec = script_spec(ctx, session, script, words[1:], upload=not dry_run)
     except saved_text.BadText as error:
         raise click.UsageError(f"{error} (programs go after --)", ctx) from error
     except ScriptError as error:
-        raise click.UsageError(f"{path}: {error}", ctx) from error
-
-
-def _merged(ctx: click.Context, path: Path, text: str, options: dict[str, Any]) -> dict[str, Any]:
-    """Options of the script's directives, under those of the command line and the environment (as in Slurm).
-
-    Of the directives the later one wins. What adds up does so in this order, too: the last of several values counts.
-    """
-    script: dict[str, Any] = {}
-    for directive in directives(text):
-        try:
-            inner = submit.make_context("submit", [*directive.arguments, "--", "-"], parent=ctx.parent)
-        except click.UsageError as error:
-            message = error.format_message().rstrip(".")
-            raise click.UsageError(f"{path}: line {directive.line}: {message}", ctx) from error
-        params = inner.params
-        if params["words"] != ("-",) or params["wait"] or params["dry_run"] or params["graph"]:
-            raise click.UsageError(f"{path}: line {directive.line}: only options that describe the job", ctx)
-        for name, value in inner.params.items():
-            if name in options and inner.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
-                script[name] = _added(name, script[name], value) if name in script else value
-    return options | {
-        name: _added(name, value, options[name]) if _given(ctx, name) else value for name, value in script.items()
-    }
-
-
-def _added(name: str, first: Any, then: Any) -> Any:
-    """Returns what two of the same option mean: the later one, or both of those that may be repeated."""
-    if name not in _REPEATED:
-        return then
-    return {**first, **then} if isinstance(first, dict) else (*first, *then)
-
-
-def _given(ctx: click.Context, name: str) -> bool:
-    source = ctx.get_parameter_source(name)
-    return source in (click.core.ParameterSource.COMMANDLINE, click.core.ParameterSource.ENVIRONMENT)
+        raise click.UsageError(f"{words[0]}: {error}", ctx) from error
+    return spec, ctx.params["wait"] or "wait" in script.sbatch, dry_run

@@ -16,6 +16,7 @@ from depalma import items
 from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.blobs.store import BadBlob
 from depalma.model.exit_words import cause_of
+from depalma.model.jobs import shown_argv
 from depalma.model.output_tail import OutputTail, unpack
 from depalma.model.views import EventView, JobView, TaskFailure, TaskView
 from depalma.state.cluster_state import ClusterState
@@ -80,7 +81,7 @@ class FailureReader:
             exit_code=record.exit_code,
             signal=record.signal,
             host=record.host,
-            command=(shlex.join(spec.argv) or command_of(spec))[:_TEXT_BYTES],
+            command=(shlex.join(shown_argv(spec)) or command_of(spec))[:_TEXT_BYTES],
             argument=None if argument is None else argument.decode(errors="backslashreplace"),
             stderr=await self.stderr(record.tail),
             stderr_file=spec.stderr,

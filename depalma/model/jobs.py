@@ -23,6 +23,8 @@ MAX_TASKS = 10_000_000
 MAX_ALTERNATIVES = 8
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
+#: How the `argv` of a script begins (ctl/script_job.py); its name and its arguments follow.
+SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
 TaskState = Literal[
     "held", "blocked", "queued", "assigned", "running", "suspended",
     "succeeded", "failed", "cancelled", "timed_out", "lost",
@@ -132,6 +134,11 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
             force_setattr(self, "gpus", normal(self.gpus))
+
+
+def shown_argv(spec: JobSpec) -> tuple[str, ...]:
+    """Returns the command as its user wrote it."""
+    return spec.argv[len(SCRIPT_START) :] if spec.argv[: len(SCRIPT_START)] == SCRIPT_START else spec.argv
 
 
 def spec_as(spec: JobSpec, number: int) -> JobSpec:

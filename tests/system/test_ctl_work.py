@@ -152,7 +152,7 @@ def test_submit_wait_exits_with_the_jobs_code(script: str, code: int, ctl: Ctl, 
 def test_a_slurm_script_runs(ctl: Ctl, tmp_path: Path) -> None:
     (tmp_path / "job.sh").write_text(
         "#!/bin/bash\n#SBATCH --job-name=slurm --array=1-3\n#SBATCH -o out-%A-%a.txt\n#DEPALMA --tag mixed\n"
-        'echo "$SLURM_ARRAY_TASK_ID of $SLURM_JOB_ID with $1"\n'
+        'echo "$SLURM_ARRAY_TASK_ID of $SLURM_ARRAY_JOB_ID with $1"\n'
     )
     job = ctl("submit", "--wait", "--tag", "more", "job.sh", "an argument").stdout.strip()
     for index in (1, 2, 3):

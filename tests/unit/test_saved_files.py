@@ -15,10 +15,11 @@ from depalma import archive, config, task_files, yaml_files
 from depalma.client import contexts
 from depalma.client.cluster_methods import packed_code
 from depalma.client.graphs import GraphFile, specs_of
-from depalma.ctl.submit import _read_script, submit
+from depalma.ctl.script import Script
 from depalma.errors import ConfigError
 from depalma.model import saved_text
 from depalma.security.joining import JoinString
+from tests.unit.ctl.test_ctl_script import lab
 
 ROOT = Path(__file__).parents[2]
 GUIDE = (ROOT / "docs" / "guide.md").read_text()
@@ -41,8 +42,8 @@ WAYS = {
 
 
 def script(path):
-    context = submit.make_context("submit", [str(path)])
-    return _read_script(context, path, [], dict(context.params))
+    read = Script.read(str(path))
+    return read.text, read.directives(lab())
 
 
 def packed_folder(path):

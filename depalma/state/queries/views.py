@@ -17,7 +17,7 @@ from depalma.model import (
     TaskView,
 )
 from depalma.model.code_tree import CodeEntry
-from depalma.model.jobs import spec_as
+from depalma.model.jobs import shown_argv, spec_as
 from depalma.model.work_folder import SUBMIT_DIR, left_files
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
@@ -61,7 +61,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
 def command_of(spec: JobSpec) -> str:
     """Returns the command line or the function's name, for people."""
     if spec.kind == "command":
-        return " ".join(spec.argv)
+        return " ".join(shown_argv(spec))
     return spec.function or spec.name or "function"
 
 

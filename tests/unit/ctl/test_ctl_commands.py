@@ -129,6 +129,7 @@ ALONE = {
     "master recover",
     "snapshot inspect",
     "snapshot restore",
+    "slurm install",
     "completion",
     "version",
 }
@@ -336,8 +337,8 @@ def test_script_directive_error_names_its_line(tmp_path: Path) -> None:
     assert result.exit_code == 2
     assert f"{script}: line 3: " in result.stderr
     assert "--bogus" in result.stderr
-    script.write_text("#!/bin/sh\n#SBATCH --partition=x\n")
-    assert "line 2: #SBATCH --partition=x: not supported" in ctl("submit", str(script)).stderr
+    script.write_text("#!/bin/sh\n#SBATCH --nosuch=x\n")
+    assert "line 2: #SBATCH --nosuch: no such option" in ctl("submit", str(script)).stderr
 
 
 # ---------------------------------------------------------------- no cluster

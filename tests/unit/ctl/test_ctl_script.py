@@ -2,15 +2,41 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import random
+import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
-from depalma.ctl.script import ScriptError, directives, script_argv
-from depalma.ctl.submit import _merged, submit
-from depalma.model import INLINE_LIMIT_BYTES
+from depalma.ctl.script import Directive, Script, ScriptError
+from depalma.ctl.script_job import interpreter_of, merged, write_files
+from depalma.ctl.session import CliSession
+from depalma.ctl.slurm import notation
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.options import SBATCH
+from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue
+from depalma.ctl.submit import submit
+from depalma.model.jobs import SCRIPT_START
+
+
+def lab() -> Lab:
+    """Returns one that has asked its cluster already."""
+    made = Lab(CliSession())
+    made.settings = {"cluster": "lab", "translations": {"qos=low": "--priority -5", "reservation": "--group {}"}}
+    host = {"slots": 8, "memory_bytes": 1 << 36, "gpus": 2, "resources": {"matlab": 2}}
+    made.hosts = [
+        host | {"name": "n01", "groups": ["debug"], "labels": {"gpu": "a100", "avx": "yes", "cpu": "amd"}},
+        host | {"name": "n02", "groups": [], "labels": {"cpu": "intel"}},
+    ]
+    return made
+
+
+def directives(text: str) -> list[Directive]:
+    return Script(text).directives(lab())
 
 
 def arguments_of(text: str) -> list[str]:
@@ -44,7 +70,20 @@ def test_directives_are_read_from_the_leading_comments_only() -> None:
         ("--nice=100", ["--priority", "-100"]),
         ("--nodes=1 --ntasks=1", []),
         ("-N 1 -n1 --no-requeue -H", ["--not-restartable", "--hold"]),
-        ("-i in.txt", ["--stdin", "in.txt"]),
+        ("--nice -N 1-1 --job=x", ["--priority", "-100", "--name", "x"]),
+        ("-t UNLIMITED", ["--timeout", "0"]),
+        ("-a 5", ["--array", "5-5", "--tag=slurm-array:5"]),
+        ("-a 1-10:2%2", ["--array", "0-4%2", "--tag=slurm-array:1-9:2"]),
+        ("-N 2 --ntasks-per-node=2 -c 2 --mem-per-cpu=512", ["--memory", "4G", "--cpus", "8"]),
+        ("-G 2 --cpus-per-gpu=3 --mem=1 --mem-per-gpu=1G", ["--gpus", "2", "--memory", "2G", "--cpus", "6"]),
+        ("--gpus=0.5 -c 0.5", ["--gpus", "0.5", "--cpus", "0.5"]),
+        ("--gres=gpu:a100:2 -L matlab@db", ["--resource", "matlab=1", "--gpus", "2", "--label", "gpu=a100"]),
+        ("-p debug --exclusive", ["--tag", "partition:debug", "--group", "debug", "--cpus", "8"]),
+        ("-C 'avx&(amd|intel)'", ["--label", "avx", "--label", "cpu in amd,intel"]),
+        ("-x n[02-09]", ["--on-host", "n01"]),
+        ("-d afterok:1:2,afternotok:3", ["--after", "1:ok", "--after", "2:ok", "--after", "3:fail"]),
+        ("-q low --reservation=course", ["--priority", "-5", "--group", "course", "--tag", "qos:low"]),
+        ("--mail-type=END,FAIL --mail-user a@b", ["--mail-type", "END,FAIL", "--mail-user", "a@b"]),
         ("--chdir=/data   # a comment", ["--cwd", "/data"]),
     ],
 )
@@ -55,8 +94,8 @@ def test_slurm_options(line: str, expected: list[str]) -> None:
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("--partition=debug", "#SBATCH --partition=debug: not supported"),
-        ("--ntasks=4", "#SBATCH --ntasks: only 1 is possible"),
+        ("--partiton=debug", "did you mean --partition?"),
+        ("--ntasks=0", "--ntasks=0: not a whole number above 0"),
         ("--time=soon", "not a time of Slurm"),
         ("--job-name", "a value is missing"),
         ("--nice=a", "--nice"),
@@ -70,42 +109,82 @@ def test_bad_directive_names_its_line(line: str, words: str) -> None:
     assert words in str(caught.value)
 
 
-def run(argv: list[str], **env: str) -> str:
+def test_all_that_differs_is_in_one_list_and_so_is_all_that_is_wrong() -> None:
+    script = Script("#SBATCH -p gpu\n  # a remark\n#SBATCH -c 99\n #SBATCH -H\n#SBATCH --reboot\nls\n#SBATCH -t 1\n")
+    script.directives(lab())
+    assert sorted(line for line, _ in script.notes) == [1, 3, 4, 5, 7]
+    with pytest.raises(ScriptError, match=r"line 1: --mem=x.*\n  line 2: --array=3-1.*\n  line 3: --dependency"):
+        directives("#SBATCH --mem=x\n#SBATCH -a 3-1\n#SBATCH -d afterok:\n")
+
+
+def test_any_value_of_any_option_is_taken_or_refused() -> None:
+    chance, options = random.Random(1), str(SBATCH).split(", ")
+    taken = 0
+    for _ in range(3000):
+        values = ["".join(chance.choices([*"0123,-:%[]@|.²", "gpu", "G"], k=chance.randrange(4))) for _ in range(2)]
+        with contextlib.suppress(ScriptError):
+            taken += bool(directives("".join(f"#SBATCH {chance.choice(options)}={value}\n" for value in values)))
+    assert taken > 100
+
+
+def test_the_tags_of_an_array_keep_its_indices() -> None:
+    chance = random.Random(2)
+    for count in (1, 2, 3, 50, 2000):
+        indices = chance.sample(range(5000), count)
+        _, _, *tags = notation.parse_array(",".join(map(str, indices))).arguments()
+        assert max(map(len, tags)) <= 200
+        assert list(notation.tagged_indices([tag.removeprefix("--tag=") for tag in tags], count)) == sorted(indices)
+
+
+def test_export() -> None:
+    mine = {"A": "1", "B": "2", "DEPALMA_TOKEN": "secret", "SLURM_NTASKS": "3"}
+    assert exported({"export": "ALL,B='x,y'"}, mine) == {"A": "1", "B": "x,y"}
+    assert exported({"export": "B,C=,D"}, mine) == {"B": "2", "C": ""}
+    assert exported({"export": "NONE"}, mine) == {}
+
+
+def run(scratch: Path, script: Script, before: Sequence[str] = (), **env: str) -> str:
     """Runs what a host would run, and returns what it prints."""
-    done = subprocess.run(argv, env={**os.environ, **env}, capture_output=True, text=True, timeout=30, check=True)
-    return done.stdout
+    shutil.copytree(ON_HOST, scratch / ".depalma" / "slurm")
+    write_files(scratch / ".depalma", script, before)
+    env = {**os.environ, **env, "DEPALMA_SCRATCH": str(scratch)}
+    return subprocess.check_output([*SCRIPT_START, script.name, "a b", "c"], env=env, text=True, timeout=30)
 
 
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ('echo "$0 $# $1"', "job.sh 2 a b\n"),
-        ('#!/bin/bash -eu\necho "$0 $# $1"', "job.sh 2 a b\n"),
-        ('#!/usr/bin/env -S bash -e\necho "$0 $# $1"', "job.sh 2 a b\n"),
+        ('test -f "$0" && echo "${0##*/} $# $1"', "job.sh 2 a b\n"),
+        ('#!/bin/bash -eu\necho "${0##*/} $# $1"', "job.sh 2 a b\n"),
+        ('#!/usr/bin/env -S bash -e\necho "${0##*/} $# $1"', "job.sh 2 a b\n"),
         ("#!/usr/bin/env python3\nimport sys\nprint(len(sys.argv) - 1, sys.argv[1])", "2 a b\n"),
+        ("#!/usr/bin/env python3\n# coding: latin-1\nprint(len('ü'))", "1\n"),
+        ("#!/usr/bin/awk -f\nBEGIN { print ARGV[1] }", "a b\n"),
     ],
 )
-def test_a_script_runs_with_its_arguments(text: str, expected: str) -> None:
-    assert run(script_argv(text, "job.sh", ["a b", "c"])) == expected
+def test_a_script_runs_with_its_arguments(text: str, expected: str, tmp_path: Path) -> None:
+    assert run(tmp_path, Script(text, name="job.sh")) == expected
 
 
-def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers() -> None:
-    text = '#!/bin/bash\n#SBATCH --array=0-3\necho "$SLURM_JOB_ID $SLURM_ARRAY_TASK_ID $LINENO"\n'
-    argv = script_argv(text, "job.sh", [])
-    assert run(argv, DEPALMA_JOB_ID="42", DEPALMA_TASK_INDEX="3") == "42 3 3\n"
+def test_a_script_finds_its_neighbours_unless_it_was_edited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("job.sh").write_text('dirname "$0"')
+    script = Script.read("job.sh")
+    assert run(tmp_path / "one", script) == f"{tmp_path}\n"
+    Path("job.sh").write_text("edited")
+    assert run(tmp_path / "two", script) == f"{tmp_path}/two/.depalma/script\n"
 
 
-@pytest.mark.parametrize(
-    ("text", "words"),
-    [
-        ("#!/usr/bin/tclsh\nputs hi", "scripts for tclsh cannot be sent"),
-        ("#!\necho", "no interpreter"),
-        ("#!/bin/sh\n" + "x" * INLINE_LIMIT_BYTES, f"a script may have {INLINE_LIMIT_BYTES:,}"),
-    ],
-)
-def test_a_script_that_cannot_be_sent(text: str, words: str) -> None:
-    with pytest.raises(ScriptError, match=words):
-        script_argv(text, "job", [])
+def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
+    script = Script('#!/bin/bash\n#SBATCH --array=0-3\necho "$SLURM_ARRAY_JOB_ID $SLURM_ARRAY_TASK_ID $LINENO"\n')
+    script.directives(lab())
+    before = list(prologue(script.slurm, {"first_index": 0, "count": 4}))
+    assert run(tmp_path, script, before, DEPALMA_JOB_ID="42", DEPALMA_TASK_INDEX="3", DEPALMA_ATTEMPT="1") == "42 3 3\n"
+
+
+def test_a_script_that_cannot_be_sent() -> None:
+    with pytest.raises(ScriptError, match="no interpreter"):
+        interpreter_of("#!\necho")
 
 
 def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> None:
@@ -119,7 +198,7 @@ def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> N
     path.write_text(text)
     words = ["--resource", "tape=3", "--limit", "b=3", "--tag", "cli", "--retries", "3", str(path)]
     context = submit.make_context("submit", words)
-    options = _merged(context, path, text, dict(context.params))
+    options = merged(context, directives(text))
     assert options["resources"] == {"lic": 1, "tape": 3}
     assert options["limits"] == {"a": 5, "b": 3}
     assert options["tags"] == ("s", "t", "cli")
@@ -127,6 +206,6 @@ def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> N
     assert (options["retries"], options["name"]) == (3, "first")
 
     context = submit.make_context("submit", [str(path)])
-    options = _merged(context, path, text, dict(context.params))
+    options = merged(context, directives(text))
     assert options["resources"] == {"lic": 1, "tape": 2}
     assert (options["retries"], options["tags"]) == (2, ("s", "t"))

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from depalma.ctl.dependency_options import AFTER
-from depalma.ctl.script import directives
+from depalma.ctl.slurm.notation import parse_time_s
 from depalma.ctl.text_format import duration
 from depalma.model.id_lists import parse_ids
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
@@ -85,7 +85,7 @@ def test_what_is_printed_can_be_typed():
 
 def test_slurms_time_is_the_same_duration():
     for text, seconds in (("1-12:30", "131400"), ("90min", "5400"), ("90", "5400"), ("UNLIMITED", "0")):
-        assert directives(f"  # a remark\n#SBATCH --time={text}\n")[0].arguments == ["--timeout", seconds]
+        assert parse_time_s(text) == int(seconds)
 
 
 def test_a_job_waits_for_a_list():

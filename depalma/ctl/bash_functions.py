@@ -1,0 +1,40 @@
+"""Lets the functions of bash's `export -f` travel with the work that names them. [pure]"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from depalma.model.jobs import SCRIPT_START
+
+#: What the function `module` of Lmod and Environment Modules cannot do without.
+_OF_MODULES = ("LMOD_", "MODULEPATH", "MODULESHOME", "MODULES_CMD")
+
+
+def exported_functions(text: str, environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables of the functions that a text names, and of those that they name."""
+    left = {name: body for name, body in environ.items() if name.startswith("BASH_FUNC_")}
+    found, texts = {}, [text]
+    while texts and left:
+        words = set(re.findall(r"[\w:.-]+", texts.pop()))
+        for name in [name for name in left if name.removeprefix("BASH_FUNC_").rstrip("%()") in words]:
+            found[name] = left.pop(name)
+            texts.append(found[name])
+    if "BASH_FUNC_module%%" in found:
+        found |= {name: value for name, value in environ.items() if name.startswith(_OF_MODULES)}
+    return found
+
+
+def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
+    """Returns a job whose command can call the functions that it names: bash runs it then."""
+    argv = list(spec.get("argv", ()))
+    functions = exported_functions(" ".join(argv), environ)
+    if not functions or tuple(argv[: len(SCRIPT_START)]) == SCRIPT_START:
+        return spec
+    if f"BASH_FUNC_{argv[0]}%%" in functions:
+        argv = ["bash", "-c", '"$@"', "bash", *argv]
+    elif argv[:2] == ["/bin/sh", "-c"] and len(argv) > 2:
+        # `map` puts an `exec` before several words, which would look for a program.
+        argv = ["bash", "-c", re.sub(r'^(eval "\$1"; )exec (?![0-9<>])', r"\1", argv[2]), *argv[3:]]
+    return spec | {"argv": argv, "env": functions | spec.get("env", {})}

@@ -1,0 +1,1 @@
+"""Slurm's scripts and commands, on ordinary command jobs (docs/slurm.md)."""

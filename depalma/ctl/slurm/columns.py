@@ -1,0 +1,70 @@
+"""The formats of `squeue` and `sinfo`: `-o '%.18i %j'`, `-O jobid:10,name`, `-S -t,i`. [pure]"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Generic, NamedTuple, TypeVar
+
+from depalma.ctl.text_format import clean
+
+T = TypeVar("T")
+_PLACE = re.compile(r"%(\.?)([-#]?[0-9]{0,4})(.?)")
+
+
+class Column(NamedTuple, Generic[T]):
+    name: str  #: for -O
+    title: str
+    value: Callable[[T], object]
+
+
+def from_names(text: str, columns: Mapping[str, Column[T]]) -> str:
+    """Returns the format of -o that means the same as that of -O. Errors: ValueError."""
+    letters = {column.name: letter for letter, column in columns.items()}
+    parts = []
+    for entry in filter(None, text.split(",")):
+        name, colon, rest = entry.partition(":")
+        if name.lower() not in letters:
+            raise ValueError(f"Invalid format specification: {name}; there are: {', '.join(sorted(letters))}")
+        suffix = rest.lstrip(".0123456789")
+        parts.append(f"%{rest.removesuffix(suffix) if colon else 20}{letters[name.lower()]}{suffix}")
+    return "".join(parts)
+
+
+def letters_of(form: str, columns: Mapping[str, Column[T]]) -> list[str]:
+    """Returns the letters of a format. Errors: ValueError."""
+    letters = [match[3] for match in _PLACE.finditer(form)]
+    for letter in letters:
+        if letter not in columns:
+            raise ValueError(f"Invalid format specification: %{letter}; there are: %{' %'.join(sorted(columns))}")
+    return letters
+
+
+def sort(rows: list[T], keys: str, columns: Mapping[str, Column[T]]) -> None:
+    """Sorts by letters; `-` before one reverses it. Numbers within texts count as numbers. Errors: ValueError."""
+    for key in reversed(keys.split(",")):
+        value = columns[letters_of(f"%{key.lstrip('+-')}", columns)[0]].value
+        rows.sort(key=lambda row: _sortable(value(row)), reverse=key.startswith("-"))
+
+
+def _sortable(value: object) -> tuple[int, str]:
+    if isinstance(value, int) and value < 0:
+        return value, ""
+    return str(value).count(":"), re.sub("[0-9]+", lambda digits: digits[0].zfill(20), str(value))
+
+
+def lines(rows: Sequence[T], form: str, columns: Mapping[str, Column[T]], *, header: bool) -> Iterator[str]:
+    """Yields the lines of a table. Values are cut to their widths; `#` is the width of the longest."""
+    chosen = [columns[letter] for letter in letters_of(form, columns)]
+    table = [[column.title for column in chosen]] * header
+    table += [[clean(str(column.value(row))) for column in chosen] for row in rows]
+    lead, *parts = _PLACE.split(form)
+    widths = [
+        max((len(cells[place]) for cells in table), default=0) if "#" in width else int(width.lstrip("-") or 0)
+        for place, width in enumerate(parts[1::4])
+    ]
+    for cells in table:
+        yield lead + "".join(
+            (cell.rjust if right else cell.ljust)(width)[: width or None] + after
+            for cell, right, width, after in zip(cells, parts[::4], widths, parts[3::4], strict=True)
+        )

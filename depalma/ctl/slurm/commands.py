@@ -1,0 +1,97 @@
+"""`depalmactl sbatch` and its like, and `slurm install`, which makes them programs of their own."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+import textwrap
+from importlib import import_module
+from pathlib import Path
+
+import click
+
+from depalma import __version__
+from depalma.ctl.command import ARGUMENTS, SLURM_COMMANDS, SubGroup
+from depalma.ctl.failures import Failure
+from depalma.ctl.output import show_value
+from depalma.ctl.session import CliSession
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.options import UnknownOption
+from depalma.errors import DepalmaError
+
+#: The release whose manual the commands follow; tools read it from --version.
+_LIKE = "22.05.8"
+_HEAD = "#!/bin/sh\n# Made by `depalmactl slurm install`.\n"
+#: In a job whose script has put this folder first in its PATH, srun still starts a step.
+_STEP = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/srun" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/srun" "$@"\n'
+
+
+class SlurmCommand(click.Command):
+    """Runs `main` of the module of its name. It reads options and fails as Slurm's commands do."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.meta[ARGUMENTS] = args
+        return []
+
+    def invoke(self, ctx: click.Context) -> int:
+        module = import_module(f"depalma.ctl.slurm.{self.name}")
+        try:
+            options, words = module.OPTIONS.parse(ctx.meta[ARGUMENTS], anywhere=self.name == "scancel")
+            if options.keys() & {"help", "usage"}:
+                click.echo(f"Usage: {self.name} [OPTIONS] ...\n\n{module.main.__doc__}\n")
+                click.echo(textwrap.fill(f"Options, as in Slurm: {module.OPTIONS}", 100, break_on_hyphens=False))
+            elif "version" in options:
+                click.echo(f"slurm {_LIKE} (depalma {__version__})")
+            else:
+                return int(module.main(Lab(ctx.obj), options, words))
+        except BrokenPipeError:
+            raise
+        except (ValueError, OSError, DepalmaError, click.UsageError) as error:
+            hint = f"; see: {self.name} --help" if isinstance(error, UnknownOption) else ""
+            click.echo(f"{self.name}: error: {error}{hint}", err=True)
+            return 1
+        return 0
+
+
+@click.group("slurm", cls=SubGroup, examples=("depalmactl slurm install",))
+def slurm() -> None:
+    """Slurm's commands: sbatch, squeue, scancel, sinfo, sacct, srun.
+
+    Without being installed they work as `depalmactl sbatch` and so on. See docs/slurm.md.
+    """
+
+
+@slurm.command("install", examples=("depalmactl slurm install", "depalmactl slurm install --shadow ~/depalma/bin"))
+@click.option("--shadow", is_flag=True, help="Install them although another Slurm is in your PATH.")
+@click.argument("folder", default="~/.local/bin")
+@click.pass_obj
+def install(session: CliSession, folder: str, shadow: bool) -> None:
+    """Put the six commands into FOLDER (~/.local/bin).
+
+    Other programs of these names are never replaced. To remove the commands, delete their files.
+    """
+    target = Path(folder).expanduser().absolute()
+    paths = [target / name for name in SLURM_COMMANDS]
+    for path in paths:
+        if os.path.lexists(path) and not _is_ours(path):
+            raise Failure(f"{path} is another program; name another folder")
+        if not shadow and (other := shutil.which(path.name)) and not _is_ours(Path(other)):
+            raise Failure(f"there is a {other} already; use `depalmactl {path.name}`, or hide it with --shadow")
+    target.mkdir(parents=True, exist_ok=True)
+    for path in paths:
+        start = f'exec {shlex.quote(sys.executable)} -P -m depalma.ctl {path.name} "$@"\n'
+        path.write_bytes(os.fsencode(_HEAD + (_STEP if path.name == "srun" else "") + start))
+        path.chmod(0o755)
+    if session.structured:
+        show_value(session, {"installed": list(map(str, paths))}, [], key="installed")
+    hint = "" if shutil.which(paths[0].name) == str(paths[0]) else "; put that folder first in your PATH"
+    session.narrate(f"installed {', '.join(SLURM_COMMANDS)} in {target}{hint}")
+
+
+def _is_ours(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(_HEAD)) == _HEAD.encode()

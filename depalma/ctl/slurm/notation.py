@@ -1,0 +1,149 @@
+"""Slurm's notation of arrays, job ids, lists of hosts, times and sizes. [pure]"""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from depalma.model import MAX_TASKS
+from depalma.model.quantities import Ambiguous, parse_duration, parse_size
+
+#: A task of an array has a job id of its own: that of the array times this, plus its index.
+TASK_ID_FACTOR = 1_000_000_000
+_ARRAY_TAG = "slurm-array:"
+_MAX_HOSTS = 100_000
+
+
+class Array(NamedTuple):
+    """The indices of an array, ascending. With gaps, the job's tasks count from 0 and its tags keep the indices."""
+
+    indices: Sequence[int]
+    max_running: int = 0
+
+    @property
+    def has_gaps(self) -> bool:
+        return self.indices[-1] - self.indices[0] >= len(self.indices)
+
+    @property
+    def step(self) -> int:
+        """The distance of its indices; 1 if there are several."""
+        return self.indices.step if isinstance(self.indices, range) else 1
+
+    def arguments(self) -> list[str]:
+        """Returns the arguments of `submit`."""
+        first, last = self.indices[0], self.indices[-1]
+        limit = f"%{self.max_running}" if self.max_running else ""
+        if not self.has_gaps:  # one task alone would look like a job that is no array
+            return ["--array", f"{first}-{last}{limit}", *([f"--tag={_ARRAY_TAG}{first}"] if first == last else [])]
+        text = f"{first}-{last}:{self.step}" if self.step > 1 else ranges(self.indices)
+        parts = textwrap.wrap(text.replace(",", " "), 180, break_on_hyphens=False)
+        if len(parts) > 90:
+            raise ValueError("the list is too long: submit it as several arrays")
+        tags = [f"--tag={_ARRAY_TAG}{part.replace(' ', ',')}" for part in parts]
+        return ["--array", f"0-{len(self.indices) - 1}{limit}", *tags]
+
+
+def parse_array(text: str) -> Array:
+    """Returns the array of `5`, `1,3,5`, `0-15:4` or `1-9,20%2`. Errors: ValueError."""
+    listed, percent, limit = text.replace("[", "").replace("]", "").partition("%")
+    spans = []
+    for part in listed.split(","):
+        match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9})(?::([1-9][0-9]{0,8}))?)?", part.strip())
+        if not match or int(match[2] or match[1]) < int(match[1]) or (percent and not limit.isdecimal()):
+            raise ValueError("not an array (such as 0-15, 1,3,5, 0-15:4 or 0-99%10)")
+        spans.append(range(int(match[1]), int(match[2] or match[1]) + 1, int(match[3] or 1)))
+    if sum(map(len, spans)) > MAX_TASKS:
+        raise ValueError(f"an array has at most {MAX_TASKS} tasks")
+    indices = spans[0] if len(spans) == 1 else sorted({index for span in spans for index in span})
+    even = range(indices[0], indices[-1] + 1, indices[1] - indices[0] if len(indices) > 1 else 1)
+    if len(spans) > 1 and len(even) == len(indices) and list(even) == indices:
+        indices = even
+    return Array(indices, int(limit or 0))
+
+
+def tagged_indices(tags: Iterable[str], count: int) -> Sequence[int]:
+    """Returns the indices that `Array.arguments` has put into the tags of a job with so many tasks, if any."""
+    text = ",".join(tag.removeprefix(_ARRAY_TAG) for tag in tags if tag.startswith(_ARRAY_TAG))
+    try:
+        indices = parse_array(text).indices
+    except ValueError:  # none, or somebody's own tag
+        return ()
+    return indices if len(indices) == count else ()
+
+
+def ranges(numbers: Iterable[int]) -> str:
+    """Returns ascending numbers as `1-3,7`."""
+    spans: list[list[int]] = []
+    for number in numbers:
+        if spans and spans[-1][1] == number - 1:
+            spans[-1][1] = number
+        else:
+            spans.append([number, number])
+    return ",".join(f"{first}-{last}" if last > first else str(first) for first, last in spans)
+
+
+def parse_job_id(text: str) -> tuple[int, Sequence[int] | None]:
+    """Returns job and indices of `42_7`, `42_[1-3]` or a task's own id; None for all of `42`. Errors: ValueError."""
+    match = re.fullmatch(r"([1-9][0-9]{0,17})(?:_\*|_(.+))?", text)
+    if not match:
+        raise ValueError(f"Invalid job id {text!r} (such as 42, 42_7 or 42_[1-3])")
+    job, index = divmod(int(match[1]), TASK_ID_FACTOR)
+    return (job, [index]) if job else (index, parse_array(match[2]).indices if match[2] else None)
+
+
+def entries(text: str) -> list[str]:
+    """Splits at commas and blanks outside of brackets."""
+    return re.findall(r"(?:\[[^\[\]]*\]|[^,\s])+", text)
+
+
+def parse_hosts(text: str) -> list[str]:
+    """Returns the names of `a,node[01-03,7]`. Errors: ValueError."""
+    found = []
+    for entry in entries(text):
+        names = [""]
+        for place, part in enumerate(re.split(r"\[([0-9,-]+)\]", entry)):
+            endings = [part]
+            if place % 2:
+                spans = [(parse_array(span).indices, len(span.partition("-")[0])) for span in part.split(",")]
+                if len(names) * sum(len(numbers) for numbers, _ in spans) > _MAX_HOSTS:
+                    raise ValueError(f"more than {_MAX_HOSTS} hosts")
+                endings = [f"{number:0{width}}" for numbers, width in spans for number in numbers]
+            names = [name + ending for name in names for ending in endings]
+        found += names
+    return found
+
+
+def parse_time_s(text: str) -> float:
+    """Returns a time limit, where a bare number counts minutes; 0 for none. Errors: ValueError."""
+    if text.lower() in ("unlimited", "infinite", "-1"):
+        return 0
+    try:
+        return parse_duration(text, unit_s=60)
+    except Ambiguous:
+        raise
+    except ValueError:
+        raise ValueError("not a time of Slurm (such as 30, 01:30:00 or 1-12)") from None
+
+
+def parse_memory(text: str) -> int:
+    """Returns bytes; a bare number counts M. Errors: ValueError."""
+    return parse_size(f"{text}M" if text.replace(".", "", 1).isdecimal() else text)
+
+
+def size_text(size_bytes: int, units: str = "TGMK") -> str:
+    """Returns a size in the first of the units that divides it; else in the last, rounded up."""
+    factors = {unit: 1024 << 10 * "KMGTP".index(unit) for unit in units}
+    unit = next((unit for unit in units if size_bytes % factors[unit] == 0), units[-1])
+    return f"{-(-size_bytes // factors[unit])}{unit}" if size_bytes else "0"
+
+
+def clock_text(seconds: float, *, short: bool = False) -> str:
+    """Returns `1-02:03:04` or `00:03:04`; `short`: `3:04`."""
+    minutes, second = divmod(max(0, int(seconds)), 60)
+    hours, minute = divmod(minutes, 60)
+    days, hour = divmod(hours, 24)
+    if days or not short:
+        return f"{f'{days}-' if days else ''}{hour:02}:{minute:02}:{second:02}"
+    return f"{hour}:{minute:02}:{second:02}" if hour else f"{minute}:{second:02}"

@@ -1,0 +1,87 @@
+# Functions for the start of a Slurm script and for its srun. POSIX sh has no local variables: ours begin with _d_.
+
+# pick_index INDEX...: takes the one of this task.
+pick_index() {
+    shift "$DEPALMA_TASK_INDEX"
+    SLURM_ARRAY_TASK_ID=$1
+}
+
+# begin_job LIMIT_S: sets the variables that only the host knows.
+begin_job() {
+    _d_bin=$DEPALMA_SCRATCH/.depalma/slurm
+    [ -x "$_d_bin/srun" ] || chmod +x "$_d_bin"/* # sent from Windows
+    [ -d "$SLURM_SUBMIT_DIR" ] || SLURM_SUBMIT_DIR=$PWD
+    export PATH="$_d_bin:$PATH" SLURM_JOB_ID SLURM_JOBID="$SLURM_JOB_ID" SLURM_JOB_USER="${DEPALMA_JOB_USER:-$USER}" \
+        SLURMD_NODENAME="$DEPALMA_HOST" SLURM_NODELIST="$DEPALMA_HOST" SLURM_JOB_NODELIST="$DEPALMA_HOST" \
+        SLURM_NNODES=1 SLURM_JOB_NUM_NODES=1 SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
+        SLURM_TASK_PID=$$ SLURM_TMPDIR="$DEPALMA_SCRATCH" SLURM_JOB_START_TIME="$(date +%s)"
+    [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
+    [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS"
+    [ "$DEPALMA_ATTEMPT" -le 1 ] || export SLURM_RESTART_COUNT=$((DEPALMA_ATTEMPT - 1))
+}
+
+# file_name FOLDER PATTERN: sets _d_name.
+file_name() {
+    _d_name='' _d_rest=$2
+    case $2 in
+        '') return ;;
+        none) _d_rest=/dev/null ;;
+        *\\*) _d_name=$(printf %s "$2" | tr -d '\\') _d_rest='' ;;
+    esac
+    while [ "${_d_rest#*%}" != "$_d_rest" ]; do
+        _d_name=$_d_name${_d_rest%%\%*} _d_rest=${_d_rest#*%}
+        _d_width=${_d_rest%%[!0-9]*}
+        _d_rest=${_d_rest#"$_d_width"}
+        case $_d_rest in
+            %*) _d_value=% ;;
+            A*) _d_value=$DEPALMA_JOB_ID ;;
+            a*) _d_value=${SLURM_ARRAY_TASK_ID:-4294967294} ;;
+            b*) _d_value=$((${SLURM_ARRAY_TASK_ID:-4294967294} % 10)) ;;
+            j*) _d_value=$SLURM_JOB_ID ;;
+            J*) _d_value=$SLURM_JOB_ID${SLURM_STEP_ID:+.$SLURM_STEP_ID} ;;
+            N*) _d_value=$DEPALMA_HOST _d_width='' ;;
+            n*) _d_value=0 ;;
+            r*) _d_value=${SLURM_RESTART_COUNT:-0} ;;
+            s*) _d_value=${SLURM_STEP_ID:-batch} ;;
+            t*) _d_value=$SLURM_PROCID ;;
+            u*) _d_value=$SLURM_JOB_USER _d_width='' ;;
+            x*) _d_value=$SLURM_JOB_NAME _d_width='' ;;
+            *) _d_name=$_d_name%$_d_width; continue ;;
+        esac
+        case $_d_value in *[!0-9]*) _d_width='' ;; esac
+        while [ ${#_d_value} -lt "${_d_width:-0}" ] && [ ${#_d_value} -lt 10 ]; do _d_value=0$_d_value; done
+        _d_name=$_d_name$_d_value _d_rest=${_d_rest#?}
+    done
+    _d_name=$_d_name$_d_rest
+    case $_d_name in /*) ;; *) _d_name=$1/$_d_name ;; esac
+}
+
+# make_file FOLDER append|truncate PATTERN: sets _d_name.
+make_file() {
+    file_name "$1" "$3"
+    [ -n "$_d_name" ] || return 0
+    [ -d "${_d_name%/*}/" ] || mkdir -p "${_d_name%/*}" || exit
+    case $2$_d_name in append* | */dev/std???) ;; *) true >"$_d_name" || exit ;; esac
+}
+
+# open_files FOLDER append|truncate INPUT OUTPUT ERROR [tell]: an empty pattern leaves its stream alone.
+open_files() {
+    file_name "$1" "$3"
+    [ -z "$3" ] || exec <"$_d_name" || exit
+    make_file "$1" "$2" "$4"
+    [ -z "$4" ] || exec >>"$_d_name" || exit
+    make_file "$1" "$2" "$5"
+    [ -z "$5" ] || [ -z "${6-}" ] || printf 'stderr goes to %s\n' "$_d_name" >&2
+    [ -z "$5" ] || exec 2>>"$_d_name" || exit
+}
+
+# signal_at SIGNAL TIME PID: the timer is no child of the process, which might wait for it, and does not outlive it long.
+signal_at() {
+    ( (
+        while _d_left=$(($2 - $(date +%s))) && [ $_d_left -gt 0 ]; do
+            sleep $((_d_left < 10 ? _d_left : 10))
+            kill -0 "$3" || exit
+        done
+        kill "-$1" "$3"
+    ) & ) </dev/null >/dev/null 2>&1
+}

@@ -1,0 +1,104 @@
+"""Reads options as Slurm's commands do: `-n4`, `-hu ann`, `--time 5`, `--nice`, and any unique abbreviation. [pure]"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from difflib import get_close_matches
+
+
+class UnknownOption(ValueError):
+    """An option that the command does not have."""
+
+
+class OptionTable:
+    """The options of a command, written as `t:time=` (takes a value), `nice?` (may have one) and `H:hold`."""
+
+    def __init__(self, table: str) -> None:
+        self._kinds: dict[str, str] = {}
+        self._letters: dict[str, str] = {}
+        for entry in table.split():
+            letter, _, word = entry.rpartition(":")
+            name = word.rstrip("=?")
+            self._kinds[name] = word[len(name) :]
+            self._letters[letter] = name
+
+    def __str__(self) -> str:
+        return ", ".join(f"--{name}" for name in sorted(self._kinds))
+
+    def parse(self, words: Sequence[str], *, anywhere: bool = False) -> tuple[dict[str, str], list[str]]:
+        """Returns the values by long name, and the other words. Errors: ValueError.
+
+        The first word that is no option ends the options, unless they may stand `anywhere`.
+        """
+        found: dict[str, str] = {}
+        rest, others = deque(words), []
+        while rest and (word := rest.popleft()) != "--":
+            if word.startswith("--"):
+                given, equals, value = word[2:].partition("=")
+                name = self._long_name(given)
+                if equals and not self._kinds[name]:
+                    raise ValueError(f"--{name} takes no value")
+                found[name] = value if equals else self._next_value(name, rest)
+            elif word.startswith("-") and word != "-":
+                if word[1] not in self._letters:
+                    raise UnknownOption(f"{word[:2]}: no such option")
+                name, value = self._letters[word[1]], word[2:]
+                if value and not self._kinds[name]:
+                    rest.appendleft(f"-{value}")
+                    value = ""
+                found[name] = value or self._next_value(name, rest)
+            else:
+                others.append(word)
+                if not anywhere:
+                    break
+        return found, [*others, *rest]
+
+    def _long_name(self, given: str) -> str:
+        names = [given] if given in self._kinds else [name for name in self._kinds if name.startswith(given)]
+        if len(names) == 1:
+            return names[0]
+        if near := names or get_close_matches(given, self._kinds, 1, 0.75):
+            raise ValueError(f"--{given}: no such option (did you mean --{' or --'.join(near)}?)")
+        raise UnknownOption(f"--{given}: no such option")
+
+    def _next_value(self, name: str, rest: deque[str]) -> str:
+        if self._kinds[name] == "=" and not rest:
+            raise ValueError(f"--{name}: a value is missing")
+        follows = self._kinds[name] == "=" or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())
+        return rest.popleft() if follows else ""
+
+
+#: Options without a counterpart, by what happens instead.
+_INSTEAD = {
+    "processes are not bound to cores, memory or devices": """S:core-spec= cores-per-socket= m:distribution= hint=
+        B:extra-node-info= gpu-bind= gres-flags= mem-bind= ntasks-per-core= ntasks-per-socket= sockets-per-node=
+        thread-spec= threads-per-core= tres-bind= cpu-bind= cpu_bind=""",
+    "the job runs on one host, wherever it is in the network": """contiguous network= segment= spread-job switches=
+        consolidate-segments spread-segments k:no-kill? resv-ports? stepmgr batch=""",
+    "the host is used as it is": "cpu-freq= gpu-freq= power= reboot delay-boot=",
+    "there are no burst buffers; $DEPALMA_SCRATCH is a local folder": "bb= bbf=",
+    "the job goes to the cluster of your context": "M:clusters= cluster-constraint=",
+    "the script runs on the host itself; start the container in it": "container= container-id= container-type=",
+    "peak memory and processor time are measured, nothing else": "acctg-freq= profile=",
+    "the job runs under the account that the host uses for you": "uid= gid= mcs-label=",
+    "no login files are read; begin the script with #!/bin/bash -l": "get-user-env?",
+    "the host's own ulimits apply": "propagate?",
+    "the job has its slots to itself": "s:oversubscribe",
+    "the job gets the whole of --time": "time-min=",
+    "the job waits its turn like any other": "reservation=",
+    "free disk space is not checked": "tmp=",
+    "the whole task ends when it exceeds its memory": "oom-kill-step?",
+    "the job has no display": "x11?",
+    "it has no effect": "extra= resources=",
+}
+INSTEAD = {entry.rpartition(":")[2].rstrip("=?"): text for text, table in _INSTEAD.items() for entry in table.split()}
+_OF_JOBS = """A:account= b:begin= D:chdir= workdir= comment= C:constraint= cpus-per-gpu= c:cpus-per-task= deadline=
+    d:dependency= e:error= x:exclude= exclusive? export= export-file= G:gpus= gpus-per-node= gpus-per-socket=
+    gpus-per-task= gres= H:hold i:input= J:job-name= kill-on-invalid-dep= L:licenses= mail-type= mail-user= mem=
+    mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue F:nodefile= w:nodelist= N:nodes= n:ntasks= ntasks-per-gpu=
+    ntasks-per-node= tasks-per-node= open-mode= o:output= O:overcommit p:partition= prefer= priority= q:qos= Q:quiet
+    requeue? signal= test-only t:time= tres-per-task= use-min-nodes v:verbose wckey= h:help usage V:version
+    """ + " ".join(_INSTEAD.values())
+SBATCH = OptionTable(f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=")
+SRUN = OptionTable(f"{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env")

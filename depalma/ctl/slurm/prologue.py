@@ -1,0 +1,115 @@
+"""What precedes a Slurm script on its host: its variables, its output files, its signal before the time limit."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Iterator, Mapping
+from math import ceil
+from pathlib import Path
+from shlex import quote
+from typing import Any
+
+from depalma.ctl.slurm.lab import DEFAULT_PARTITION
+from depalma.ctl.slurm.notation import TASK_ID_FACTOR, Array, parse_memory
+from depalma.ctl.slurm.translation import Translation
+from depalma.model import saved_text
+
+#: The shell programs that travel with each Slurm script.
+ON_HOST = Path(__file__).with_name("on_host")
+#: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
+_NOT_EXPORTED = re.compile(
+    r"(DEPALMA_|SLURM_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
+    r"|DISPLAY|XAUTHORITY|KRB5CCNAME|CUDA_VISIBLE_DEVICES"
+)
+_OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
+_AS_GIVEN = (
+    "gpus", "gpus-per-node", "gpus-per-task", "gpus-per-socket", "cpus-per-gpu", "ntasks-per-gpu", "ntasks-per-core",
+    "ntasks-per-socket", "threads-per-core", "distribution", "tres-per-task",
+)  # fmt: skip
+
+
+def exported(values: Mapping[str, str], environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that --export and --export-file ask for. Errors: OSError, BadText."""
+    entries = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", values.get("export", ""))
+    entries = [re.sub(r"""(?s)^(\w+=)(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
+    if file := values.get("export-file"):
+        data = Path(f"/dev/fd/{file}" if file.isdecimal() else file).read_bytes()
+        entries += [saved_text.decode(entry, file) for entry in data.split(b"\0") if entry]
+    found = {}
+    if "ALL" in map(str.upper, entries):
+        found = {name: value for name, value in environ.items() if not _NOT_EXPORTED.fullmatch(name)}
+    for entry in entries:
+        name, equals, value = entry.partition("=")
+        if equals or name in environ:
+            found[name] = value if equals else environ[name]
+    return found
+
+
+def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
+    """Returns those of Slurm's variables that all tasks of the job share."""
+    cpus, values = ceil(spec.get("cpus", 1)), slurm.values
+    found = {
+        "job-name": spec["name"],
+        "job-partition": spec.get("group", DEFAULT_PARTITION),
+        "cluster-name": slurm.cluster,
+        "submit-dir": os.getcwd(),
+        "submit-host": socket.gethostname(),
+        "cpus-per-task": slurm.cpus_per_task if slurm.tasks > 1 else cpus,
+        **dict.fromkeys(("ntasks", "nprocs", "tasks-per-node"), slurm.tasks),
+        **dict.fromkeys(("cpus-on-node", "job-cpus-per-node"), cpus),
+        **{f"job-{name}": values[name] for name in _OF_THE_JOB if name in values},
+        **{name: values[name] for name in _AS_GIVEN if name in values},
+        **{name: parse_memory(values[name]) >> 20 for name in ("mem-per-cpu", "mem-per-gpu") if name in values},
+    }
+    if "ntasks-per-node" in values:
+        found["ntasks-per-node"] = slurm.tasks
+    if spec.get("memory_bytes") and not found.keys() & {"mem-per-cpu", "mem-per-gpu"}:
+        found["mem-per-node"] = spec["memory_bytes"] >> 20
+    if spec.get("gpus"):
+        found["gpus-on-node"] = ceil(spec["gpus"])
+    return {f"SLURM_{name.upper().replace('-', '_')}": str(value) for name, value in found.items()}
+
+
+def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
+    """Yields lines for /bin/sh, which use on_host/job.sh."""
+    yield '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
+    if "count" in spec:
+        yield from _array_variables(slurm.array, range(spec["first_index"], spec["first_index"] + spec["count"]))
+    else:
+        yield "SLURM_JOB_ID=$DEPALMA_JOB_ID; unset SLURM_ARRAY_JOB_ID SLURM_ARRAY_TASK_ID"
+    limit_s = int(spec.get("timeout_s", 0))
+    yield f"begin_job {limit_s}"
+    folder = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
+    streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
+    files = ["" if field in spec else slurm.values.get(name, "") for name, field in streams.items()]
+    if "stderr" not in spec:
+        files[2] = files[2] or files[1]
+    files = [os.path.expanduser(file) for file in files]
+    # Tasks that share a file must not erase each other's lines.
+    shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
+    mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
+    yield f"open_files {folder} {mode} {' '.join(map(quote, files))} tell"
+    if slurm.signal and limit_s > slurm.signal[2]:
+        for_script, signal, before_s = slurm.signal
+        when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"
+        yield f"signal_at {when} $$" if for_script else f'export DEPALMA_STEP_SIGNAL="{when}"'
+
+
+def _is_shared(pattern: str) -> bool:
+    return pattern not in ("", "none", "/dev/null") and not re.search("%[0-9]*[ajJ]", pattern)
+
+
+def _array_variables(array: Array | None, tasks: range) -> Iterator[str]:
+    if array is None or not array.has_gaps or tasks != range(len(array.indices)):
+        array = Array(tasks)
+    indices = array.indices
+    if isinstance(indices, range):
+        yield f"SLURM_ARRAY_TASK_ID=$(({indices[0]} + (DEPALMA_TASK_INDEX - {tasks[0]}) * {array.step}))"
+    else:
+        yield f"pick_index {' '.join(map(str, indices))}"
+    yield f"SLURM_JOB_ID=$((DEPALMA_JOB_ID * {TASK_ID_FACTOR} + SLURM_ARRAY_TASK_ID))"
+    yield f'export SLURM_ARRAY_TASK_ID SLURM_ARRAY_JOB_ID="$DEPALMA_JOB_ID" SLURM_ARRAY_TASK_COUNT={len(indices)}'
+    yield f"export SLURM_ARRAY_TASK_MIN={indices[0]} SLURM_ARRAY_TASK_MAX={indices[-1]}"
+    yield f"export SLURM_ARRAY_TASK_STEP={array.step}"

@@ -1,0 +1,185 @@
+"""Jobs as Slurm sees them, with a row for each task of an array, and their fields by Slurm's names."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from math import ceil
+from typing import Any
+
+from depalma.ctl.slurm import notation
+from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
+from depalma.ctl.slurm.notation import clock_text, size_text
+from depalma.errors import Rejected
+
+CODES = {
+    "PENDING": "PD", "RUNNING": "R", "SUSPENDED": "S", "COMPLETED": "CD", "FAILED": "F", "CANCELLED": "CA",
+    "TIMEOUT": "TO", "NODE_FAIL": "NF", "OUT_OF_MEMORY": "OOM",
+    # These never occur, but may be asked for.
+    "COMPLETING": "CG", "CONFIGURING": "CF", "PREEMPTED": "PR", "BOOT_FAIL": "BF", "DEADLINE": "DL", "STOPPED": "ST",
+    "REQUEUED": "RQ", "RESIZING": "RS", "REVOKED": "RV",
+}  # fmt: skip
+ACTIVE = frozenset({"PENDING", "RUNNING", "SUSPENDED"})
+_STATES = {
+    "running": "RUNNING", "suspended": "SUSPENDED", "succeeded": "COMPLETED", "failed": "FAILED",
+    "cancelled": "CANCELLED", "timed_out": "TIMEOUT", "lost": "NODE_FAIL",
+}  # fmt: skip
+_REASONS = {
+    "held": "JobHeldUser", "blocked": "Dependency", "queued": "Resources", "assigned": "Resources",
+    "failed": "NonZeroExitCode", "timed_out": "TimeLimit", "lost": "NodeDown",
+}  # fmt: skip
+#: Of a job with more tasks, the unfinished ones are asked for by state.
+_MANY_TASKS = 1000
+
+
+class Job:
+    """What the rows of a job share."""
+
+    def __init__(self, lab: Lab, view: View) -> None:
+        self.lab, self.view = lab, view
+        self.id: int = view["id"]
+
+    @cached_property
+    def request(self) -> View:
+        """`cpus`, `memory_bytes` and `timeout_s` of a task."""
+        return dict(self.lab.session.get(f"/v1/jobs/{self.id}/usage"))
+
+    def tag(self, name: str) -> str:
+        """Returns the value of an option that is kept as a tag."""
+        return next((tag.partition(":")[2] for tag in self.view["tags"] if tag.startswith(f"{name}:")), "")
+
+    def rows(self, *, unfinished: bool) -> Iterator[Row]:
+        """Yields its rows; `unfinished`: the others may be left out."""
+        total = self.view["tasks"]["total"]
+        indices = notation.tagged_indices(self.view["tags"], total)
+        if total == 1:
+            yield Row(self, self.view, indices[0] if indices else None)
+            return
+        states: Sequence[str | None] = UNFINISHED.split(",") if unfinished and total > _MANY_TASKS else [None]
+        tasks = {task["index"]: task for state in states for task in self.lab.tasks(self.id, state)}
+        for index, task in sorted(tasks.items()):
+            yield Row(self, task, indices[index] if index < len(indices) else index)
+
+
+class Row:
+    """A job, or a task of an array. What lists of jobs do not have is asked for when a field needs it."""
+
+    def __init__(self, job: Job, view: View, index: int | None) -> None:
+        self.job, self.view, self.index = job, view, index
+        self.indices = "" if index is None else str(index)  #: `[3-9]` if it stands for several that wait
+
+    @cached_property
+    def task(self) -> View:
+        return self.view if "index" in self.view else next(self.job.lab.tasks(self.job.id))
+
+    @property
+    def state(self) -> str:
+        if self.view["state"] == "failed" and self.task["error_code"] == "memory_limit":
+            return "OUT_OF_MEMORY"
+        return _STATES.get((self.task if self.view["state"] == "failed" else self.view)["state"], "PENDING")
+
+    @property
+    def host(self) -> str:
+        return "" if self.state == "PENDING" else self.task["host"]
+
+    @property
+    def elapsed_s(self) -> int:
+        started_at = None if self.state == "PENDING" else self.view["started_at"]
+        return max(0, int((self.view["finished_at"] or time.time()) - started_at)) if started_at else 0
+
+    @property
+    def reason(self) -> str:
+        if self.state == "PENDING" and self.job.view["reason"].startswith("starts at "):
+            return "BeginTime"
+        return _REASONS.get(self.view["state"], "None")
+
+    def time_left(self, used_s: float = 0, *, short: bool = False) -> str:
+        """Returns the time limit, less what was used."""
+        limit_s = self.job.request["timeout_s"]
+        return clock_text(limit_s - used_s, short=short) if limit_s else "UNLIMITED"
+
+
+def moment_text(at: float | None, unknown: str = "Unknown") -> str:
+    """Returns a local time as Slurm prints it."""
+    return time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(at)) if at else unknown
+
+
+Field = Callable[[Row], object]
+#: Those that several commands have.
+FIELDS: dict[str, Field] = {
+    "id": lambda row: f"{row.job.id}_{row.indices}" if row.indices else row.job.id,
+    "raw": lambda row: row.job.id if row.index is None else row.job.id * notation.TASK_ID_FACTOR + row.index,
+    "name": lambda row: row.job.view["name"],
+    "user": lambda row: row.job.view["user"],
+    "partition": lambda row: row.job.tag("partition") or row.job.view["group"] or DEFAULT_PARTITION,
+    "account": lambda row: row.job.tag("account"),
+    "qos": lambda row: row.job.tag("qos") or "normal",
+    "comment": lambda row: row.job.tag("comment"),
+    "cpus": lambda row: ceil(row.job.request["cpus"]),
+    "memory": lambda row: size_text(row.job.request["memory_bytes"]),
+    "priority": lambda row: row.job.view["priority"],
+    "submit": lambda row: moment_text(row.job.view["submitted_at"]),
+    "exit": lambda row: f"{row.task['exit_code'] or 0}:{row.task['signal'] or 0}",
+}
+FILTERS = ("name", "user", "partition", "account", "qos")
+
+
+def parse_states(text: str) -> frozenset[str]:
+    """Returns the long names of `R,pending` or `all`. Errors: ValueError."""
+    words = set(text.upper().split(","))
+    if unknown := words - {"ALL", *CODES, *CODES.values()}:
+        raise ValueError(f"Invalid job state specified: {min(unknown)}; there are: {', '.join(CODES)}")
+    return frozenset(name for name, code in CODES.items() if words & {"ALL", name, code})
+
+
+def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, str], **query: Any) -> list[Row]:
+    """Returns the rows that match, by id: of `ids` that exist, or else of the jobs that `query` finds."""
+    wanted = {name: options[name].split(",") for name in FILTERS if name in options}
+    if "me" in options:
+        wanted["user"] = [lab.user]
+    hosts = notation.parse_hosts(options["nodelist"]) if "nodelist" in options else None
+    unfinished = ACTIVE.issuperset(states)
+    named: dict[int, list[Sequence[int] | None]] = {}
+    for number, indices in map(notation.parse_job_id, notation.entries(ids)):
+        named.setdefault(number, []).append(indices)
+    query |= {name: wanted[name][0] for name in ("name", "user") if len(wanted.get(name, ())) == 1}
+    views = _existing(lab, named) if ids else lab.jobs(state=UNFINISHED if unfinished else None, **query)
+    rows = []
+    for view in sorted(views, key=lambda view: view["id"]):
+        job = Job(lab, view)
+        whole = Row(job, view, None)
+        if all({*str(FIELDS[name](whole)).split(",")} & {*values} for name, values in wanted.items()):
+            rows += [
+                row
+                for row in job.rows(unfinished=unfinished)
+                if any(indices is None or row.index in indices for indices in named.get(job.id, [None]))
+                and row.state in states
+                and (hosts is None or row.host in hosts)
+            ]
+    return rows
+
+
+def _existing(lab: Lab, jobs: Iterable[int]) -> Iterator[View]:
+    for job in jobs:
+        try:
+            yield lab.job(job)
+        except Rejected as error:
+            if error.code not in ("unknown_job", "job_gone"):
+                raise
+
+
+def collapsed(rows: Iterable[Row]) -> list[Row]:
+    """Returns the rows with one for all waiting tasks of an array."""
+    kept = []
+    waiting: dict[int, tuple[Row, list[int]]] = {}
+    for row in rows:
+        if row.index is not None and row.state == "PENDING":
+            first, indices = waiting.setdefault(row.job.id, (row, []))
+            indices.append(row.index)
+            if first is not row:
+                continue
+        kept.append(row)
+    for first, indices in waiting.values():
+        first.indices = f"[{notation.ranges(indices)}]"
+    return kept

@@ -1,0 +1,146 @@
+"""`sacct`: lists jobs with how they ended and what they used."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from math import ceil
+
+import click
+
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.notation import clock_text, parse_memory, size_text
+from depalma.ctl.slurm.options import OptionTable
+from depalma.ctl.slurm.rows import FIELDS, Field, Row, collapsed, moment_text, parse_states, select
+from depalma.ctl.text_format import clean
+from depalma.model.times import parse_past
+
+OPTIONS = OptionTable(
+    """A:accounts= L:allclusters X:allocations a:allusers array b:brief M:clusters= delimiter= D:duplicates E:endtime=
+    o:format= fields= h:help e:helpformat j:jobs= local l:long name= noconvert N:nodelist= n:noheader p:parsable
+    P:parsable2 r:partition= q:qos= S:starttime= s:state= u:user= units= usage V:version"""
+)
+_DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
+
+
+def _total_cpu(row: Row) -> str:
+    seconds = row.task.get("cpu_s") or 0
+    return f"{seconds // 60:02.0f}:{seconds % 60:06.3f}" if 0 < seconds < 3600 else clock_text(seconds)
+
+
+def _tres(row: Row) -> str:
+    return f"cpu={FIELDS['cpus'](row)},mem={FIELDS['memory'](row)},node=1"
+
+
+#: Name → its width (below 0: to the left) and value.
+_FIELDS: dict[str, tuple[int, Field]] = {
+    "JobID": (-12, FIELDS["id"]),
+    "JobIDRaw": (-12, FIELDS["raw"]),
+    "JobName": (10, FIELDS["name"]),
+    "User": (9, FIELDS["user"]),
+    "Partition": (10, FIELDS["partition"]),
+    "Account": (10, FIELDS["account"]),
+    "QOS": (10, FIELDS["qos"]),
+    "Comment": (14, FIELDS["comment"]),
+    "Cluster": (10, lambda row: row.job.lab.settings["cluster"]),
+    "Priority": (10, FIELDS["priority"]),
+    "State": (10, lambda row: row.state),
+    "Reason": (22, lambda row: row.reason),
+    "ExitCode": (8, FIELDS["exit"]),
+    "DerivedExitCode": (15, FIELDS["exit"]),
+    "Submit": (19, FIELDS["submit"]),
+    "Start": (19, lambda row: moment_text(row.view["started_at"])),
+    "End": (19, lambda row: moment_text(row.view["finished_at"])),
+    "Elapsed": (10, lambda row: clock_text(row.elapsed_s)),
+    "ElapsedRaw": (10, lambda row: row.elapsed_s),
+    "Timelimit": (10, lambda row: row.time_left()),
+    "TimelimitRaw": (12, lambda row: ceil(row.job.request["timeout_s"] / 60) or "UNLIMITED"),
+    "CPUTime": (10, lambda row: clock_text(row.elapsed_s * row.job.request["cpus"])),
+    "CPUTimeRAW": (10, lambda row: int(row.elapsed_s * row.job.request["cpus"])),
+    "TotalCPU": (10, _total_cpu),
+    "NodeList": (15, lambda row: row.host or "None assigned"),
+    "NNodes": (8, lambda row: 1),
+    "AllocCPUS": (10, FIELDS["cpus"]),
+    "AllocNodes": (10, lambda row: 1),
+    "NCPUS": (10, FIELDS["cpus"]),
+    "ReqCPUS": (8, FIELDS["cpus"]),
+    "ReqMem": (10, FIELDS["memory"]),
+    "ReqTRES": (10, _tres),
+    "AllocTRES": (10, _tres),
+    "MaxRSS": (10, lambda row: size_text(peak, "K") if (peak := row.task.get("peak_memory_bytes")) else ""),
+}
+#: Often asked for and not known here: empty, as Slurm leaves what it has not measured.
+_EMPTY = (
+    "AveCPU", "AveRSS", "AveVMSize", "MaxVMSize", "MaxDiskRead", "MaxDiskWrite", "NTasks", "SystemCPU", "UserCPU",
+    "Group", "WorkDir",
+)  # fmt: skip
+_NOT_OF_STEPS = ("User", "Partition", "QOS", "Comment", "Priority", "Reason", "Timelimit", "ReqMem", "ReqTRES")
+
+
+def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
+    """List your jobs since midnight, or those of --jobs, with how they ended and what they used."""
+    if words:
+        raise ValueError(f"Unknown arguments: {' '.join(words)}")
+    if "helpformat" in options:
+        click.echo("\n".join(sorted(_FIELDS)))
+        return 0
+    units = options.get("units", "").upper()
+    if units not in ("", *"KMGTP"):
+        raise ValueError("--units takes K, M, G, T or P")
+    form = "JobID,State,ExitCode" if "brief" in options else ",".join(_FIELDS) if "long" in options else ""
+    form = options.get("format") or options.get("fields") or form or os.environ.get("SACCT_FORMAT") or _DEFAULT
+    names, widths = zip(*map(_column, re.findall(r"[^,\s]+", form) or [form]), strict=True)
+    table = [] if "noheader" in options else [list(names)]
+    parsable = options.keys() & {"parsable", "parsable2"}
+    if table and not parsable:
+        table.append(["-" * abs(width) for width in widths])
+    for row in _rows(lab, options):
+        if ".batch" not in options.get("jobs", ""):
+            table.append([_cell(row, name, units, of_step=False) for name in names])
+        if "allocations" not in options and row.state != "PENDING" and row.view["started_at"]:
+            table.append([_cell(row, name, units, of_step=True) for name in names])
+    for cells in table:
+        if parsable:
+            click.echo(options.get("delimiter", "|").join(cells + [""] * ("parsable2" not in options)))
+        else:
+            click.echo("".join(map(_fitted, cells, widths)))
+    return 0
+
+
+def _rows(lab: Lab, options: dict[str, str]) -> list[Row]:
+    if not options.keys() & {"user", "allusers", "jobs"}:
+        options["me"] = ""
+    if "accounts" in options:
+        options["account"] = options["accounts"]
+    since = parse_past(options.get("starttime", "today"), time.time())
+    until = parse_past(options["endtime"], time.time()) if "endtime" in options else None
+    ids = re.sub(r"\.\w+", "", options.get("jobs", ""))
+    rows = select(lab, ids, parse_states(options.get("state", "all")), options, since=since, until=until)
+    return rows if "array" in options else collapsed(rows)
+
+
+def _column(text: str) -> tuple[str, int]:
+    match = re.fullmatch(r"(\w+)(?:%(-?[1-9][0-9]{0,3}))?", text)
+    for name in (*_FIELDS, *_EMPTY):
+        if match and name.lower().startswith(match[1].lower()):
+            return name, int(match[2] or (_FIELDS[name][0] if name in _FIELDS else 10))
+    raise ValueError(f'Invalid field requested: "{text}"; see: sacct --helpformat')
+
+
+def _cell(row: Row, name: str, units: str, *, of_step: bool) -> str:
+    """Returns a field of a job, or of its step `batch`, which has the measured memory."""
+    if name in _EMPTY or (name in _NOT_OF_STEPS if of_step else name == "MaxRSS"):
+        return ""
+    text = clean(str(_FIELDS[name][1](row)))
+    if units and text and name in ("MaxRSS", "ReqMem"):
+        return f"{parse_memory(text) / parse_memory(f'1{units}'):.2f}".removesuffix(".00") + units
+    if of_step and name.startswith("Job"):
+        return "batch" if name == "JobName" else f"{text}.batch"
+    return text
+
+
+def _fitted(text: str, width: int) -> str:
+    if len(text) > abs(width):
+        text = text[: abs(width) - 1] + "+"
+    return text.rjust(width).ljust(-width) + " "

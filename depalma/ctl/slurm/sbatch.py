@@ -1,0 +1,64 @@
+"""`sbatch`: submits a script, with Slurm's defaults."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from depalma.ctl.script import Script
+from depalma.ctl.script_job import script_spec
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.options import SBATCH
+from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
+from depalma.ctl.submit import post_job, submit
+
+OPTIONS = SBATCH
+_SAME_NAMES = (
+    "account", "constraint", "cpus-per-gpu", "error", "exclusive", "export", "gpus", "gpus-per-node", "gpus-per-task",
+    "gres", "input", "job-name", "mem-per-cpu", "mem-per-gpu", "no-requeue", "open-mode", "output", "overcommit",
+    "partition", "qos", "requeue", "reservation", "signal", "wait", "wckey",
+)  # fmt: skip
+_VARIABLES = {f"SBATCH_{name.upper().replace('-', '_')}": name for name in _SAME_NAMES}
+_VARIABLES |= {"SBATCH_TIMELIMIT": "time", "SBATCH_MEM_PER_NODE": "mem", "SBATCH_ARRAY_INX": "array"}
+
+
+def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
+    """Submit a script with its arguments, a line of --wrap, or the script on stdin."""
+    if "wrap" in options and words:
+        raise ValueError("Script arguments not permitted with --wrap option")
+    script = Script(options["wrap"], name="wrap") if "wrap" in options else Script.read(words[0] if words else "-")
+    given = script.sbatch
+    add_options(given, COMMAND_LINE, {name: os.environ[key] for key, name in _VARIABLES.items() if os.environ.get(key)})
+    given.setdefault("output", Given(0, "slurm-%A_%a.out" if "array" in {*given, *options} else "slurm-%j.out"))
+    spec = job_of(lab, script, options, words[1:])
+    if spec is None:
+        return 0
+    job = post_job(lab.session, spec)
+    if "parsable" in given or "quiet" not in given:
+        click.echo(job if "parsable" in given else f"Submitted batch job {job}")
+    if "wait" in given:
+        from depalma.ctl.wait import wait_and_exit
+
+        wait_and_exit(lab.session, [job])
+    return 0
+
+
+def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequence[str]) -> dict[str, Any] | None:
+    """Returns the job to submit; None for --test-only, after its forecast is printed. Errors: ScriptError."""
+    script.for_slurm = True
+    if "quiet" in options or not sys.stderr.isatty():  # programs expect no more than Slurm says
+        lab.session.quiet = True
+    script.sbatch.setdefault("export", Given(0, "ALL"))
+    add_options(script.sbatch, COMMAND_LINE, options)
+    ctx = submit.make_context("submit", [], parent=click.get_current_context().parent)
+    spec = script_spec(ctx, lab.session, script, arguments, upload="test-only" not in script.sbatch)
+    if "test-only" not in script.sbatch:
+        return spec
+    from depalma.ctl.dry_run import show_trial
+
+    show_trial(lab.session, spec)
+    return None

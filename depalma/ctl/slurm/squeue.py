@@ -1,0 +1,90 @@
+"""`squeue`: lists jobs that wait or run."""
+
+from __future__ import annotations
+
+import os
+import time
+
+import click
+
+from depalma.ctl.slurm import columns
+from depalma.ctl.slurm.columns import Column
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.notation import clock_text, entries
+from depalma.ctl.slurm.options import OptionTable
+from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, parse_states, select
+
+OPTIONS = OptionTable(
+    """A:account= a:all r:array M:clusters= o:format= O:Format= help i:iterate= j:jobs= local l:long me n:name=
+    noconvert w:nodelist= h:noheader p:partition= q:qos= S:sort= start t:states= usage u:user= users= V:version"""
+)
+_FORMATS = {
+    "long": "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R",
+    "start": "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R",
+}
+_DEFAULT = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
+_COLUMNS: dict[str, Column[Row]] = {
+    "i": Column("jobarrayid", "JOBID", FIELDS["id"]),
+    "A": Column("jobid", "JOBID", lambda row: row.job.id if "[" in row.indices else FIELDS["raw"](row)),
+    "F": Column("arrayjobid", "ARRAY_JOB_ID", lambda row: row.job.id),
+    "K": Column("arraytaskid", "ARRAY_TASK_ID", lambda row: row.indices.strip("[]") or "N/A"),
+    "j": Column("name", "NAME", FIELDS["name"]),
+    "u": Column("username", "USER", FIELDS["user"]),
+    "P": Column("partition", "PARTITION", FIELDS["partition"]),
+    "a": Column("account", "ACCOUNT", lambda row: FIELDS["account"](row) or "(null)"),
+    "k": Column("comment", "COMMENT", lambda row: FIELDS["comment"](row) or "(null)"),
+    "q": Column("qos", "QOS", FIELDS["qos"]),
+    "t": Column("statecompact", "ST", lambda row: CODES[row.state]),
+    "T": Column("state", "STATE", lambda row: row.state),
+    "M": Column("timeused", "TIME", lambda row: clock_text(row.elapsed_s, short=True)),
+    "l": Column("timelimit", "TIME_LIMIT", lambda row: row.time_left(short=True)),
+    "L": Column("timeleft", "TIME_LEFT", lambda row: row.time_left(row.elapsed_s, short=True)),
+    "V": Column("submittime", "SUBMIT_TIME", FIELDS["submit"]),
+    "S": Column("starttime", "START_TIME", lambda row: moment_text(row.view["started_at"], "N/A")),
+    "e": Column("endtime", "END_TIME", lambda row: moment_text(row.view["finished_at"], "N/A")),
+    "D": Column("numnodes", "NODES", lambda row: 1),
+    "C": Column("numcpus", "CPUS", FIELDS["cpus"]),
+    "c": Column("mincpus", "MIN_CPUS", FIELDS["cpus"]),
+    "m": Column("minmemory", "MIN_MEMORY", FIELDS["memory"]),
+    "b": Column("tres-per-node", "TRES_PER_NODE", lambda row: _gpus(len(row.task["gpus"]))),
+    "N": Column("nodelist", "NODELIST", lambda row: row.host),
+    "B": Column("batchhost", "EXEC_HOST", lambda row: row.host or "n/a"),
+    "Y": Column("schednodes", "SCHEDNODES", lambda row: "(null)"),
+    "r": Column("reason", "REASON", lambda row: row.reason),
+    "R": Column("reasonlist", "NODELIST(REASON)", lambda row: row.host if row.reason == "None" else f"({row.reason})"),
+    "Q": Column("prioritylong", "PRIORITY", FIELDS["priority"]),
+    "p": Column("priority", "PRIORITY", FIELDS["priority"]),
+    "o": Column("command", "COMMAND", lambda row: row.job.view["command"]),
+}
+
+
+def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
+    """List jobs that wait or run; with --states also those that have ended within the last hour."""
+    if words:
+        raise ValueError(f"Unrecognized option: {words[0]}")
+    if "users" in options:
+        options["user"] = options["users"]
+    form = options.get("format") or columns.from_names(options.get("Format", ""), _COLUMNS)
+    form = form or next((_FORMATS[name] for name in _FORMATS if name in options), os.environ.get("SQUEUE_FORMAT", ""))
+    states = parse_states(options.get("states") or ("PD" if "start" in options else ",".join(ACTIVE)))
+    ids, header = options.get("jobs", ""), "noheader" not in options
+    if not options.get("iterate", "1").lstrip("0").isdecimal():
+        raise ValueError("--iterate takes a number of seconds above 0")
+    while True:
+        rows = select(lab, ids, states, options)
+        if not rows and len(entries(ids)) == 1 and not select(lab, ids, CODES, {}):
+            raise ValueError("Invalid job id specified")
+        rows = rows if "array" in options else collapsed(rows)
+        columns.sort(rows, options.get("sort", "P,t,-p"), _COLUMNS)
+        if header and options.keys() & {"long", "iterate"}:
+            click.echo(time.ctime())
+        for line in columns.lines(rows, form or _DEFAULT, _COLUMNS, header=header):
+            click.echo(line)
+        if "iterate" not in options:
+            return 0
+        click.echo()
+        time.sleep(int(options["iterate"]))
+
+
+def _gpus(count: int) -> str:
+    return f"gres:gpu:{count}" if count else "N/A"

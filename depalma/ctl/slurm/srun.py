@@ -1,0 +1,56 @@
+"""`srun` outside of a job: submits one of a single step, and stays with it. Within a job it is on_host/srun."""
+
+from __future__ import annotations
+
+import os
+import select
+import shlex
+import stat
+import sys
+from pathlib import PurePath
+
+from depalma.ctl.interruptions import attending
+from depalma.ctl.job_options import stored
+from depalma.ctl.run import attend
+from depalma.ctl.script import Script
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.options import SRUN
+from depalma.ctl.slurm.sbatch import job_of
+from depalma.ctl.submit import post_job
+
+OPTIONS = SRUN
+_OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit")
+#: A pipe that was only inherited may stay open and silent for ever.
+_SILENT_PIPE_S = 2.0
+
+
+def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
+    """Run a command on the cluster, print its output, and exit with its code; --pty gives it your terminal."""
+    if not words:
+        raise ValueError("No command given to execute")
+    session = lab.session
+    step = [f"--{name}={options.pop(name)}" for name in _OF_THE_STEP if name in options]
+    text = 'exec "$@"' if "pty" in options else f'exec srun {shlex.join(step)} -- "$@"'
+    options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
+    # The comment names the functions that have to travel.
+    spec = job_of(lab, Script(f"{text} # {' '.join(' '.join(words).split())}\n", name="srun"), options, words)
+    if spec is None:
+        return 0
+    if "pty" in options:
+        from depalma.ctl.interactive import run_interactive
+
+        return run_interactive(session, spec)
+    if data := _stdin(lab):
+        spec["stdin"] = stored(session, data)
+    job = post_job(session, spec)
+    session.quiet = "quiet" in options
+    with attending(session, job):
+        return attend(session, job)
+
+
+def _stdin(lab: Lab) -> bytes:
+    mode = os.fstat(sys.stdin.fileno()).st_mode
+    if stat.S_ISFIFO(mode) and os.name == "posix" and not select.select([sys.stdin], [], [], _SILENT_PIPE_S)[0]:
+        lab.session.warn(f"nothing came on stdin within {_SILENT_PIPE_S:g} s: the command gets no input")
+        return b""
+    return sys.stdin.buffer.read() if stat.S_ISFIFO(mode) or stat.S_ISREG(mode) else b""

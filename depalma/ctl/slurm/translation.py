@@ -1,0 +1,335 @@
+"""Turns the options of `sbatch` into arguments of `submit`, and notes each one that is not honoured as written."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from depalma.ctl.slurm import notation
+from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
+from depalma.ctl.slurm.options import INSTEAD
+from depalma.model import saved_text
+from depalma.model.quantities import parse_size
+from depalma.model.times import parse_moment
+
+T = TypeVar("T")
+#: The line of options that come from the command line or the environment: they follow all of the script.
+COMMAND_LINE = 1 << 62
+_RENAMED = {"job-name": "--name", "chdir": "--cwd", "mail-type": "--mail-type", "mail-user": "--mail-user"}
+_FLAGS = {"no-requeue": "--not-restartable", "hold": "--hold"}
+_TAGGED = ("partition", "account", "qos", "wckey", "comment")
+_OLD_NAMES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
+_MEMORY = ("mem", "mem-per-cpu", "mem-per-gpu")
+_RIVALS = (_MEMORY, ("requeue", "no-requeue"), ("nice", "priority"))
+_ENDS = {"afterok": "ok", "afternotok": "fail", "afterany": "any", "aftercorr": "ok", "afterburstbuffer": "any"}
+_MOMENTS = {"elevenses": "11:00", "fika": "15:00", "teatime": "16:00", "tomorrow": "tomorrow 00:00", "today": "now"}
+_SIGNALS = "HUP|INT|QUIT|ABRT|KILL|ALRM|TERM|USR1|USR2|URG|CONT|STOP|TSTP|TTIN|TTOU|XCPU|[1-9][0-9]?"
+_MAX_PRIORITY = 1_000_000
+
+
+class Given(NamedTuple):
+    """The value of an option, and where it stands."""
+
+    line: int
+    value: str
+
+
+def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -> None:
+    """Adds the options of a line; they replace earlier ones that say the same."""
+    for name, value in values.items():
+        for rival in next((names for names in _RIVALS if name in names), ()):
+            given.pop(rival, None)
+        given[_OLD_NAMES.get(name, name)] = Given(line, value)
+
+
+def at_line(line: int, text: str) -> str:
+    """Returns a message with its place."""
+    return text if line == COMMAND_LINE else f"line {line}: {text}"
+
+
+class Translation:
+    """What the options mean here. Arguments, notes and errors come with their lines."""
+
+    def __init__(self, given: Mapping[str, Given], lab: Lab) -> None:
+        self.values = {name: one.value for name, one in given.items()}
+        self.arguments: list[tuple[int, list[str]]] = []
+        self.notes: list[tuple[int, str]] = []
+        self.errors: list[tuple[int, str]] = []
+        self.cluster: str = lab.settings["cluster"]
+        self._given, self._lab = given, lab
+        self._open = dict(self.values)  #: those that the lab does not translate
+        self._group = ""
+        self._by_the_lab()
+        self.array = self._read("array", self._array)
+        self.signal = self._read("signal", _signal)
+        self._plain()
+        self._times()
+        self._places()
+        self.tasks, self.cpus_per_task = self._resources()
+        self._read("dependency", self._dependency)
+
+    def _read(self, name: str, parse: Callable[[str], T]) -> T | None:
+        try:
+            return parse(self._open[name]) if name in self._open else None
+        except (ValueError, OSError) as error:
+            self.errors.append(self._about(name, str(error)))
+            return None
+
+    def _about(self, name: str, text: str) -> tuple[int, str]:
+        line, value = self._given[name]
+        return line, f"--{name}{value and '='}{value[:80]}: {text}"
+
+    def _note(self, name: str, text: str) -> None:
+        self.notes.append(self._about(name, text))
+
+    def _add(self, name: str, *arguments: str) -> None:
+        self.arguments.append((self._given[name].line, list(arguments)))
+
+    def _first(self, *names: str) -> str:
+        return next((name for name in names if name in self._open), "")
+
+    def _by_the_lab(self) -> None:
+        table = self._lab.settings["translations"]
+        for name, value in self.values.items():
+            if (text := table.get(f"{name}={value}", table.get(name))) is not None:
+                self._open[name] = text
+                words = [word.replace("{}", value) for word in self._read(name, shlex.split) or ()]
+                self.arguments.append((0, words))  # first, so that the script's own --time beats a partition's
+                self._group = "".join(re.findall(r"--group[ =](\S+)", " ".join(words))) or self._group
+                del self._open[name]
+            if name in _TAGGED and value:
+                self._add(name, "--tag", f"{name}:{value}"[:200])
+
+    def _plain(self) -> None:
+        for name, value in self._open.items():
+            if name in _RENAMED and value:
+                self._add(name, _RENAMED[name], value)
+            elif name in _FLAGS:
+                self._add(name, _FLAGS[name])
+            elif name in INSTEAD:
+                self._note(name, INSTEAD[name])
+            elif name == "qos":
+                self._note(name, f"the job is tagged qos:{value}; its priority stays as it is")
+            elif name == "kill-on-invalid-dep" and value.lower() != "yes":
+                self._note(name, "a job whose dependency can no longer be met is cancelled")
+            elif name == "open-mode" and value.lower()[:1] not in ("a", "t"):
+                self.errors.append(self._about(name, "write append or truncate"))
+            elif name in ("nice", "priority") and (number := self._read(name, _priority)) is not None:
+                self._add(name, "--priority", str(-number if name == "nice" else number))
+
+    def _array(self, text: str) -> notation.Array:
+        array = notation.parse_array(text)
+        self._add("array", *array.arguments())
+        return array
+
+    def _times(self) -> None:
+        if (limit_s := self._read("time", notation.parse_time_s)) is not None:
+            self._add("time", "--timeout", f"{limit_s:.12g}")
+        if begin := self._read("begin", _moment):
+            self._add("begin", "--at", f"@{int(begin)}")
+        if deadline := self._read("deadline", _moment):
+            left_s = deadline - time.time() - (limit_s or 0)
+            if left_s < 1:
+                self.errors.append(self._about("deadline", "with its --time the job cannot end by then"))
+            self._add("deadline", "--task-start-within", f"{left_s:.0f}")
+
+    # ------------------------------------------------------------ where
+
+    def _hosts(self) -> list[View]:
+        return [host for host in self._lab.hosts if not self._group or self._group in host["groups"]]
+
+    def _places(self) -> None:
+        self._read("partition", self._partition)
+        self._features("constraint", "--label")
+        self._features("prefer", "--prefer")
+        if name := self._first("nodelist", "nodefile"):
+            names = self._read(name, _host_names if name == "nodelist" else _host_file) or []
+            if len(names) > 1:
+                known = {host["name"] for host in self._hosts()}
+                names.sort(key=lambda host: host not in known)
+                self._note(name, f"the job runs on {names[0]} alone")
+            if names:
+                self._add(name, "--on-host", names[0])
+        elif excluded := set(self._read("exclude", _host_names) or ()):
+            left = [host for host in self._hosts() if host["name"] not in excluded]
+            if len(left) == 1:
+                self._add("exclude", "--on-host", left[0]["name"])
+            elif len(left) < len(self._hosts()):
+                self._note("exclude", "the job may run there too; choose hosts by a group (--partition) or a label")
+
+    def _partition(self, text: str) -> None:
+        groups = {group for host in self._lab.hosts for group in host["groups"]}
+        if known := [name for name in text.split(",") if name in groups]:
+            self._group = known[0]
+            self._add("partition", "--group", known[0])
+            if len(known) > 1:
+                self._note("partition", f"only the group {known[0]} is used")
+        elif text != DEFAULT_PARTITION:
+            self._note("partition", "there is no such group, so the job runs on any host (see: depalmactl group set)")
+
+    def _features(self, name: str, option: str) -> None:
+        """A feature is the name of a label, or its value."""
+        text = re.sub(r"[\[\]()\s]|\*[0-9]+", "", self._open.get(name, ""))
+        for term in filter(None, re.split("[&,]", text)):
+            labels = sorted({pair for host in self._lab.hosts for pair in host["labels"].items()})
+            features = term.split("|")
+            rules = [key for key, _ in labels if key in features]
+            rules += [f"{key} in {','.join(features)}" for key, value in labels if value in features]
+            if not rules:
+                self._note(name, f"no host has a label {term}, so any will do (see: depalmactl host set)")
+                continue
+            self._add(name, option, rules[0])
+            if len(set(rules)) > 1:
+                self._note(name, f"only hosts with the label {rules[0]} count")
+
+    # ------------------------------------------------------------ how much
+
+    def _resources(self) -> tuple[int, int]:
+        """Asks one host for the sum over Slurm's nodes and tasks. Returns the tasks, and the CPUs of each."""
+        nodes = self._read("nodes", lambda text: _count(re.split("[-,]", text)[0])) or 1
+        if nodes > 1:
+            self._note("nodes", f"all tasks run on one host, which must have the resources of all {nodes}")
+        tasks = self._read("ntasks", _count) or nodes * (self._read("ntasks-per-node", _count) or 1)
+        counted: dict[str, float] = {}
+        factors = {"licenses": 1, "gres": nodes, "gpus-per-socket": nodes, "gpus-per-node": nodes}
+        for name, factor in (factors | {"tres-per-task": tasks, "gpus-per-task": tasks, "gpus": 1}).items():
+            counted |= self._countable(name, factor)
+        gpus = counted.get("gpu", 0)
+        if "ntasks" not in self._open:
+            tasks = int(gpus) * (self._read("ntasks-per-gpu", _count) or 0) or tasks
+        each = self._read("cpus-per-task", _cpus) or counted.get("cpu", 0) // tasks
+        each = each or -(-gpus * (self._read("cpus-per-gpu", _count) or 0) // tasks) or 1
+        cpus = max(each * (1 if "overcommit" in self._open else tasks), self._read("mincpus", _count) or 0)
+        name = self._first(
+            "exclusive", "cpus-per-task", "cpus-per-gpu", "mincpus", "tres-per-task", "ntasks", "ntasks-per-node",
+            "ntasks-per-gpu", "nodes",
+        )  # fmt: skip
+        if memory := self._first(*_MEMORY):
+            size_bytes = (self._read(memory, notation.parse_memory) or 0) * (nodes, cpus, gpus)[_MEMORY.index(memory)]
+            self._add(memory, "--memory", notation.size_text(int(size_bytes)))
+            self._check_fit(memory, "memory_bytes", size_bytes, "so much memory")
+        if name == "exclusive":
+            cpus = max([cpus, *(host["slots"] for host in self._hosts())])
+            self._note(name, f"the job takes {cpus:g} slots, all that the largest host has")
+        if cpus != 1 or name == "cpus-per-task":
+            self._add(name, "--cpus", f"{cpus:g}")
+            self._check_fit(name, "slots", cpus, f"{cpus:g} slots")
+        return tasks, max(1, int(each))
+
+    def _countable(self, name: str, factor: int) -> dict[str, float]:
+        counted: dict[str, float] = {}
+        prefix = "gpu:" if name.startswith("gpus") else ""
+        for kind, model, number in self._read(name, lambda text: _generic_resources(text, prefix)) or ():
+            total = counted[kind] = counted.get(kind, 0) + number * factor
+            if kind == "gpu":
+                self._add(name, "--gpus", str(total))
+                self._check_fit(name, "gpus", total, "so many GPUs")
+            elif any(kind in host["resources"] for host in self._lab.hosts):
+                self._add(name, "--resource", f"{kind}={total}")
+            elif kind != "cpu":
+                self._note(name, f"no host has a resource {kind}, so it is not counted (see: depalmactl host set)")
+            if model and any(host["labels"].get(kind) == model for host in self._lab.hosts):
+                self._add(name, "--label", f"{kind}={model}")
+            elif model:
+                self._note(name, f"no host has the label {kind}={model}, so any type will do")
+        return counted
+
+    def _check_fit(self, name: str, field: str, amount: float, what: str) -> None:
+        if amount and all(host[field] < amount for host in self._hosts()):
+            self._note(name, f"no host has {what}; the job waits until one has")
+
+    # ------------------------------------------------------------ after what
+
+    def _dependency(self, text: str) -> None:
+        if "?" in text:
+            self._note("dependency", "the job waits for all of these, not for one of them")
+        kind = "afterany"
+        for entry in filter(None, re.split("[,?]", text)):
+            if entry == "singleton":
+                name = self.values.get("job-name")
+                namesakes = (
+                    job for job in self._lab.jobs(state=UNFINISHED, user=self._lab.user) if job["name"] == name
+                )
+                self._add("dependency", *(f"--after={job['id']}:any" for job in namesakes))
+                continue
+            kind, *jobs = (f"{kind}:{entry}" if entry[0].isdecimal() else entry).split(":")
+            if kind not in (*_ENDS, "after") or not jobs:
+                raise ValueError("not a dependency (such as afterok:42:43, afterany:42 or singleton)")
+            for job in jobs:
+                self._after(kind, job)
+
+    def _after(self, kind: str, text: str) -> None:
+        text, _, delay = text.partition("+")
+        job, indices = notation.parse_job_id(text)
+        if indices is not None:
+            self._note("dependency", f"the job waits for the whole array {job}")
+        if kind == "after":
+            if not delay and self._lab.job(job)["started_at"]:
+                return
+            self._note("dependency", f"the job waits for the end of job {job}, not for its start")
+        if kind == "aftercorr" and self.array:
+            other = self._lab.job(job)
+            theirs = notation.tagged_indices(other["tags"], other["tasks"]["total"])
+            if (self.array.has_gaps or len(theirs) > 1) and list(theirs) != list(self.array.indices):
+                self._note("dependency", f"the arrays have different gaps, so each task waits for all of job {job}")
+            else:
+                self._add("dependency", "--after-each", str(job))
+                return
+        self._add("dependency", "--after", f"{job}:{_ENDS.get(kind, 'any')}")
+
+
+def _count(text: str) -> int:
+    if not re.fullmatch(r"0*[1-9][0-9]{0,8}", text):
+        raise ValueError("not a whole number above 0")
+    return int(text)
+
+
+def _cpus(text: str) -> float:
+    return float(text) if re.fullmatch(r"[0-9]{0,4}\.[0-9]+", text) else _count(text)
+
+
+def _priority(text: str) -> int:
+    if not re.fullmatch(r"|TOP|[-+]?[0-9]{1,12}", text):
+        raise ValueError("not a whole number")
+    return _MAX_PRIORITY if text == "TOP" else max(-_MAX_PRIORITY, min(_MAX_PRIORITY, int(text or 100)))
+
+
+def _moment(text: str) -> float:
+    if date := re.fullmatch(r"([01][0-9])[/.]?([0-3][0-9])[/.]?([0-9]{2})(?:-(.+))?", text):  # the month comes first
+        text = f"20{date[3]}-{date[1]}-{date[2]} {date[4] or ''}"
+    return parse_moment(_MOMENTS.get(text.lower(), text), time.time())
+
+
+def _signal(text: str) -> tuple[bool, str, int]:
+    """Returns whether it is for the script and not its steps, the signal, and the seconds before the time limit."""
+    match = re.fullmatch(rf"(?:([RB]{{1,2}}):)?(?:SIG)?({_SIGNALS})(?:@([0-9]{{1,5}}))?", text.upper())
+    if not match:
+        raise ValueError("not a signal and its time (such as USR1@120 or B:TERM)")
+    return "B" in (match[1] or ""), match[2], int(match[3] or 60)
+
+
+def _generic_resources(text: str, prefix: str) -> list[tuple[str, str, float]]:
+    """Returns name, type and number of each of `gpu:a100:2,matlab@db,gres/gpu=1`."""
+    found = []
+    for entry in re.split("[,|]", text) if text.lower() not in ("", "none") else ():
+        pattern = (
+            r"(?:gres[/:]|license/)?([\w.-]+)(?:@[\w.-]+)?(?::([\w.-]+))??(?:[:=*](0?\.[0-9]+|[0-9]{1,9}[kKmMgGtT]?))?"
+        )
+        match = re.fullmatch(pattern, prefix + entry)
+        if not match:
+            raise ValueError("not NAME[:TYPE][:NUMBER]")
+        number = match[3] or "1"
+        found.append((match[1], match[2] or "", float(number) if "." in number else parse_size(number)))
+    return found
+
+
+def _host_names(text: str) -> list[str]:
+    return _host_file(text) if "/" in text else notation.parse_hosts(text)
+
+
+def _host_file(name: str) -> list[str]:
+    return notation.parse_hosts(saved_text.decode(Path(name).read_bytes(), name))

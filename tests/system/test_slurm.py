@@ -1,0 +1,209 @@
+"""Scripts as files, Slurm's scripts and commands, and docs/coming-from.md, on a real cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from glob import glob
+from pathlib import Path
+
+import pytest
+import yaml
+from click.testing import CliRunner
+
+from depalma import LocalCluster
+from depalma.ctl.job_options import login_name
+from depalma.ctl.main import cli
+from tests.system.calm import START_S, STEADY
+
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    lab = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (DOCS / "slurm.md").read_text(), re.DOTALL)[1])["settings"]
+    made = LocalCluster(masters=1, agents=1, slots=4, settings=STEADY | lab, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture
+def call(environment, tmp_path, monkeypatch):
+    """`call("squeue -h")`: depalmactl in this process, which costs no start of Python."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(line, stdin=None, code=0, **env):
+        words = [name for word in shlex.split(line) for name in (word[:1] == "*" and glob(word)) or [word]]
+        result = CliRunner().invoke(cli, words, input=stdin, env=environment | env)
+        assert result.exit_code == code, (line, result.output)
+        return result
+
+    return run
+
+
+@pytest.fixture
+def bash(environment, tmp_path):
+    def run(text):
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        done = subprocess.run(
+            ["bash", "-ec", f"exec 2>&1 </dev/null\n{text}"], env=environment | {"PATH": path}, cwd=tmp_path,
+            capture_output=True, text=True, timeout=110, check=False,
+        )  # fmt: skip
+        assert done.returncode == 0, done.stdout
+        return done.stdout
+
+    return run
+
+
+def test_the_page_for_newcomers(fresh_cluster, environment, bash, call):
+    own = fresh_cluster(masters=1, agents=1, settings=STEADY)
+    environment.update(DEPALMA_MASTERS=own.masters[0], DEPALMA_TOKEN_FILE=own.token_file)
+    page = (DOCS / "coming-from.md").read_text()
+    for block, cell in re.findall(r"```console\n(.*?)```|\| `depalmactl ([^`]*)` \|", page, re.DOTALL):
+        if cell:
+            call(cell)
+        else:
+            assert bash("".join(re.findall(r"(?m)^[$>] (.*\n)", block))) == re.sub(r"(?m)^[$>] .*\n", "", block)
+    assert Path("fit-3.count").read_text() == "1 fit-3.out\n"
+
+
+def test_a_large_python_script_spawns_itself(call):
+    Path("helper.py").write_text("N = 7\n")
+    script = (
+        f"#!{sys.executable}\n# {'x' * 300_000}\nimport multiprocessing, os, sys, helper\n"
+        "def square(n): return n * n\n"
+        "if __name__ == '__main__':\n"
+        "    with multiprocessing.get_context('spawn').Pool(1) as pool:\n"
+        "        print(pool.apply(square, [helper.N]), os.path.getsize(__file__), sys.argv[1:])\n"
+    )
+    job = call("submit --wait - 'a b' {}", script).stdout.strip()
+    assert call(f"logs {job}").stdout == f"49 {len(script)} ['a b', '{{}}']\n"
+    assert call(f"squeue -h -t all -j {job} -o %o").stdout == "script a b {}\n"
+
+
+def test_pipes_functions_and_srun_from_a_shell(bash):
+    said = bash(
+        'inner() { echo "in $1"; }; outer() { inner "$1"; }; export -f inner outer\n'
+        "depalmactl submit -q --wait <(echo 'outer script > made') > /dev/null; cat made\n"
+        "depalmactl run -q outer run\n"
+        "echo piped | depalmactl srun -l bash -c 'outer $(cat); exit 3' 2> /dev/null || echo $?\n"
+    )
+    assert said == "in script\nin run\n0: in piped\n3\n"
+
+
+def test_an_array_with_gaps_from_submission_to_accounting(call):
+    Path("job.sh").write_text(
+        "#!/bin/bash\n#SBATCH -J gaps -a 2,3,10,11 -H -p short --mem-per-cpu=200 -c 2 -o logs/%x.%3a.%j\n"
+        'cd "$SLURM_SUBMIT_DIR"; echo $PWD $MINE ${DEPALMA_TOKEN_FILE-unset} $SLURM_MEM_PER_CPU\n'
+        "echo $SLURM_JOB_ID $SLURM_ARRAY_TASK_COUNT $SLURM_ARRAY_TASK_MAX >&2; exit $((SLURM_ARRAY_TASK_ID % 2))\n"
+    )
+    result = call("sbatch --parsable job.sh", MINE="exported", LATIN="gr\udcfcn")
+    job = result.stdout.strip()
+    assert result.stderr == ""
+    Path("job.sh").write_text("edited while it waits")
+    call(f"scancel {job}000000011")
+    assert call("squeue -hp short -o '%i %l %C %m'").stdout == f"{job}_[2-3,10] 1:00:00 2 400M\n"
+    call(f"release {job}")
+    call(f"wait {job}", code=1)
+    own = f"{job}000000010"
+    assert Path(f"logs/gaps.010.{own}").read_text() == f"{Path.cwd()} exported unset 200\n{own} 4 11\n"
+    assert call(f"sacct -nXP -j {job} -o jobid,state,exitcode").stdout.split() == [
+        f"{job}_2|COMPLETED|0:0", f"{job}_3|FAILED|1:0", f"{job}_10|COMPLETED|0:0", f"{job}_11|CANCELLED|0:0",
+    ]  # fmt: skip
+    assert f"logs/gaps.003.{job}000000003" in call(f"show {job}").stdout
+
+
+def test_what_nextflow_and_snakemake_ask(call, wait_until):
+    Path(".command.run").write_text(
+        "#!/bin/bash\n#SBATCH -J nf-a_(1)\n#SBATCH -o .command.log\n#SBATCH --no-requeue\n#SBATCH --signal B:USR2@30\n"
+        "#SBATCH -t 01:00:00\n#SBATCH -p elsewhere\nsleep 600\n"
+    )
+    first = re.fullmatch(r"Submitted batch job (\d+)\n", call("sbatch .command.run").stdout)[1]
+    status = f"squeue --noheader -o '%i %t' -t all -p elsewhere -u {login_name()}"
+    wait_until(lambda: call(status).stdout, f"{first} R\n".__eq__)
+    assert call("sinfo -o %P").stdout == "PARTITION\nall*\nshort\n"
+    assert call("sinfo -p all").stdout == (
+        "PARTITION AVAIL  TIMELIMIT  NODES  STATE NODELIST\nall*         up   infinite      1    mix h1\n"
+    )
+    second = call(
+        f"sbatch --parsable --job-name uuid --export=ALL --comment rule -p all --ntasks=1 -d afterany:{first} "
+        "--wrap='srun -n1 --cpu-bind=q --cpus-per-task 1 echo ${SLURM_ARRAY_TASK_ID-alone}'"
+    ).stdout.strip()
+    assert call("squeue '--format=%i|%T|%r' --states=all -h --name uuid").stdout == f"{second}|PENDING|Dependency\n"
+    call(f"scancel {first} --clusters=all")
+    call(f"wait {second}")
+    assert call(status).stdout == f"{first} CA\n"
+    assert Path(f"slurm-{second}.out").read_text() == "alone\n"
+    sacct = "sacct -X --parsable2 --clusters all --noheader --format=JobIdRaw,State --starttime 2020-01-01T00:00"
+    assert call(f"{sacct} --endtime now --name uuid").stdout == f"{second}|COMPLETED\n"
+    assert call(f"sacct -bj {second}").stdout.splitlines() == [
+        "JobID             State ExitCode ",
+        "------------ ---------- -------- ",
+        f"{second:12}  COMPLETED      0:0 ",
+        f"{second + '.batch':12}  COMPLETED      0:0 ",
+    ]
+    for line in (
+        "sacct -l --units=G",
+        "squeue -l -t all",
+        "squeue -t all -O jobid,timeleft:.9",
+        "sinfo -Nl",
+        "sinfo -s",
+    ):
+        assert len(call(line).stdout.splitlines()) > 2
+    for line in (
+        "squeue -j 999",
+        "squeue -o %~",
+        "scancel",
+        "scancel -s USR1 1",
+        "sacct -o zz",
+        "sbatch no",
+        "sinfo -y",
+    ):
+        assert call(line, code=1).stderr.startswith(f"{line.split()[0]}: error: ")
+
+
+def test_a_singleton_waits_for_its_namesake_which_begins_later(call):
+    for option in ("--begin=now+1hour", "--dependency=singleton"):
+        call(f"sbatch -J one {option} --wrap true")
+    assert call("squeue -hn one -o %r").stdout == "BeginTime\nDependency\n"
+    call("scancel -n one")
+    assert call("squeue -hn one").stdout == ""
+
+
+def test_a_second_run_truncates_unless_it_is_to_append(call):
+    Path("in").write_text("x\n")
+    for more, expected in (("", "x\n"), ("", "x\n"), ("--open-mode=append", "x\n" * 2), ("-a 1-2", "x\n" * 4)):
+        call(f"sbatch -W -i in -o out {more} --wrap cat")
+        assert Path("out").read_text() == expected
+
+
+def test_the_script_is_none_of_its_outputs(call):
+    job = call("submit --wait --output=* -", "srun touch made").stdout.strip()
+    call(f"result {job} --output fetched")
+    assert [path.name for path in Path("fetched").rglob("*") if path.is_file()] == ["made"]
+
+
+def test_a_signal_comes_before_the_time_limit(call):
+    call("sbatch -W -t 10 --signal=B:USR1@598 --wrap 'trap \"exit 7\" USR1; sleep 600 & wait'", code=7)
+
+
+def test_a_script_runs_in_the_sandbox_of_its_person(call, tmp_path):
+    token = yaml.safe_load(call("user add ann -o json").stdout)["token"]
+    (tmp_path / "token").write_text(token)
+    script = '#!/bin/bash\n#SBATCH -n 2\nmodule load gcc && test -f "$0" && srun -l printenv SLURM_JOB_USER | sort\n'
+    job = call("--token-file token submit --wait -", script).stdout.strip()
+    assert call(f"logs {job}").stdout == "0: ann\n1: ann\n"
+    assert call("--token-file token squeue --me -h -t all -o %i").stdout == f"{job}\n"
+
+
+def test_no_other_slurm_is_hidden_unasked(call, tmp_path):
+    (tmp_path / "sacct").write_text("real")
+    (tmp_path / "sacct").chmod(0o755)
+    assert "--shadow" in call("slurm install bin", code=1, PATH=str(tmp_path)).stderr
+    call("slurm install --shadow .", code=1)
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["real"]
+    for _ in range(2):
+        call("slurm install bin", PATH=str(tmp_path / "bin"))

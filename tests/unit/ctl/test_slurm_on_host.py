@@ -1,0 +1,63 @@
+"""The shell programs that travel with a Slurm script."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+
+from depalma.ctl.slurm.prologue import ON_HOST
+
+
+@pytest.fixture
+def shell(tmp_path):
+    env = {
+        "PATH": f"{ON_HOST}:{os.environ['PATH']}", "DEPALMA_SCRATCH": str(tmp_path), "DEPALMA_HOST": "h1",
+        "DEPALMA_JOB_ID": "42", "SLURM_JOB_ID": "42", "SLURM_NTASKS": "2", "SLURM_CPUS_ON_NODE": "2",
+        "SLURM_JOB_NAME": "$(a) %j", "SLURM_JOB_NODELIST": "h1", "DEPALMA_GPUS": "3,5",
+    }  # fmt: skip
+
+    def run(*words):
+        command = ["/bin/sh", "-c", *words]
+        return subprocess.check_output(command, env=env, cwd=tmp_path, input="", text=True, timeout=100)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name"),
+    [
+        ("%x-%j.out", "/d/$(a) %j-42.out"),
+        ("/%4A_%a.%4N.%s", "/0042_4294967294.h1.batch"),
+        ("%99j", "/d/0000000042"),
+        ("100%%j%z%", "/d/100%j%z%"),
+        (r"\%j*", "/d/%j*"),
+        ("none", "/dev/null"),
+    ],
+)
+def test_patterns_of_file_names(shell, pattern, name):
+    assert shell('. job.sh; file_name /d "$0"; printf %s "$_d_name"', pattern) == name
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("srun printenv SLURM_PROCID | sort", "0 1"),
+        ("srun -uln1 -N 1 --mem 1G --exclusive echo -n x", "0: x"),
+        ("echo x | srun -n 1 cat", "x"),
+        ("srun -n3 sh -c 'exit $((SLURM_PROCID % 2 * 5))'; echo $?", "5"),
+        ("srun -K sh -c '[ $SLURM_PROCID = 0 ] && sleep 600'; echo $?", "143"),
+        ("srun true; srun -o o-%J-%t --export=ALL,A=1 printenv A; cat o-42.1-1", "1"),
+        ("srun -n1 srun -n2 echo x", "x x"),
+        ("for i in 1 2 3; do srun -n1 -c2 sh -c 'echo in; sleep 0.05; echo out' & done; wait", "in out " * 3),
+        ("mkfifo f; srun -n1 cat f & srun -n1 sh -c 'echo both > f'; wait", "both"),
+        ("srun -n1 sh -c 'kill -USR1 $PPID; exec sleep 600'; echo $?", "138"),
+        ("srun nosuch; echo $?; srun --mpi=pmix true; echo $?; srun -n x true; echo $?; srun -n; echo $?", "127 1 1 1"),
+        ("srun -l --gpus-per-task=1 printenv CUDA_VISIBLE_DEVICES | sort", "0: 3 1: 5"),
+        ("srun -n1 --gres=gpu:a100:2 printenv CUDA_VISIBLE_DEVICES", "3,5"),
+        ("scontrol show hostnames $SLURM_JOB_NODELIST", "h1"),
+    ],
+)
+def test_steps(shell, line, said):
+    assert shell(line).split() == said.split()
