@@ -37,7 +37,7 @@ from itertools import cycle, pairwise
 from pathlib import Path
 from typing import Any
 
-import aiohttp
+import aiohttp  # bin/quickstart makes a .venv with it, bin/test adds the extra `browser`
 import psutil
 from playwright.sync_api import Browser, Page
 from run import machine, rounded, say, wait_for

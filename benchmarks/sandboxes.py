@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import ExitStack
 
-import psutil
+import psutil  # bin/quickstart makes a .venv with it
 
 from depalma import Client, LocalCluster
 

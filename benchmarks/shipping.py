@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-import numpy as np
+import numpy as np  # bin/quickstart makes a .venv with it
 
 from depalma import LocalCluster
 

@@ -22,9 +22,9 @@ def rounds(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     begun: list[float] = []
     plan = dispatcher.plan
 
-    def noted(*arguments: object) -> object:
+    def noted(*arguments: object, **options: object) -> object:
         begun.append(time.monotonic())
-        return plan(*arguments)  # type: ignore[arg-type]
+        return plan(*arguments, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(dispatcher, "plan", noted)
     return begun

@@ -55,4 +55,4 @@ def test_a_job_starts_at_its_time(ctl: Ctl, value: Callable[..., Any]) -> None:
     job = ctl("submit", "-q", "--at", "+1", "--", "true").stdout.strip()
     ctl("wait", job)
     assert value("show", job)["started_at"] - began_at >= 1.0
-    assert "is not a time" in ctl("submit", "--at", "tomorrow", "--", "true", code=2).stderr
+    assert "is not a time" in ctl("submit", "--at", "soon", "--", "true", code=2).stderr
