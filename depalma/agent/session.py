@@ -31,6 +31,9 @@ from depalma.monitor import boottime
 log = logging.getLogger(__name__)
 
 _BATCH_BYTES = 1024 * 1024
+#: A host that has so many tasks loses nothing if it collects reports for a moment, and each frame costs a commit.
+_BACKLOG_TASKS = 64
+_COLLECT_S = 0.008
 _HELLO_WAIT_S = 2.0
 #: A leader that has not answered for so long may be frozen: the other masters are asked whether one of them leads.
 _PATIENCE_S = 0.3
@@ -126,8 +129,11 @@ class LeaderSession:
 
     def report(self, reports: Iterable[Report]) -> None:
         """Sends reports, together with others that collect until the connection takes them."""
+        if len(self._core.attempts) < _BACKLOG_TASKS:
+            self._queue.wake()
+        elif not self._reports:
+            asyncio.get_running_loop().call_later(_COLLECT_S, self._queue.wake)
         self._reports += reports
-        self._queue.wake()
 
     def close(self) -> None:
         """Closes the connection."""

@@ -8,6 +8,7 @@ These rules hold in whatever order events come:
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -85,7 +86,7 @@ class AgentCore:
         self.suspended_jobs: frozenset[int] = frozenset()
         self._lending: frozenset[AttemptRef] = frozenset()  #: they wait for their own tasks, and take no slot
         self._actions: list[AnyAction] = []
-        self._remembered: dict[AttemptRef, None] = {}
+        self._remembered: OrderedDict[AttemptRef, None] = OrderedDict()
         self._trees: dict[int, str] = {0: ""}
         self._hello_s = 0.0
         self._heartbeats: dict[int, float] = {}  #: when each unanswered one was sent
@@ -696,7 +697,7 @@ class AgentCore:
     def _remember(self, ref: AttemptRef) -> None:
         self._remembered[ref] = None
         while len(self._remembered) > _REMEMBERED:
-            del self._remembered[next(iter(self._remembered))]
+            self._remembered.popitem(last=False)  # a plain dict would scan past all that were deleted before
 
     # ------------------------------------------------------------ the owner of the machine
 
