@@ -19,6 +19,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import random
 import socket
 import statistics
@@ -208,6 +209,7 @@ def output(lab: Lab) -> None:
     size_bytes, line = lab.scaled(2_000 * MB), "epoch 17 step 123456 loss 0.012345 rate 3e-4 memory 11.2 GB"
     job = lab.submit(f"yes '{line}' | head -c {size_bytes}; echo; echo out of memory; echo last step", group="real")
     lab.ask("GET", f"/v1/jobs/{job}?until=final&wait=80s")
+    os.sync()  # the masters share the disk with this host, and would wait behind its output
     assert lab.ask("GET", f"/v1/tasks/{job}.0/output")["size_bytes"] > size_bytes
     with lab.tab("/schedules") as page:
         shown = ms_until(page, f"{READY} [data-output] *", lambda: visit(page, f"/tasks/{job}.0"))
@@ -410,6 +412,7 @@ def main() -> int:
     if unknown := set(options.only.split(",")) - MEASURES.keys():
         parser.error(f"--only: {', '.join(sorted(unknown))} given; allowed: {', '.join(MEASURES)}")
     settings = {"output_limit_bytes": 4_000 * MB, "lease_s": Settings().lease_s, "heartbeat_s": Settings().heartbeat_s}
+    settings["election_s"] = [2.0, 3.0]  # the browser takes both cores at times; a killed leader is noticed at once
     with ExitStack() as ends:
         folder = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-page-", dir=options.dir)))
         print(json.dumps(machine(folder)), flush=True)
