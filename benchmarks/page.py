@@ -87,6 +87,7 @@ REPLAY = """async ([seconds, most]) => {
       socket.dispatchEvent(new MessageEvent("message", {data}));
       await new Promise((go) => { port1.onmessage = go; port2.postMessage(0); });
     }
+  await new Promise(requestIdleCallback);  // what the tab has not drawn yet is no growth
   return ticks;
 }"""
 SHOWN = f".shell {READY}"

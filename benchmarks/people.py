@@ -19,7 +19,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-ROOT = Path(__file__).resolve().parents[1]
+from releases import ROOT, unpack
+
 SUBMITS_A_TURN = 100
 SIDE = f"""
 import sys, time, psutil
@@ -55,8 +56,7 @@ def main() -> None:
     parser.add_argument("--masters", default="3")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="depalma-release-") as folder, ExitStack() as running:
-        archive = subprocess.check_output(["git", "-C", ROOT, "archive", options.release, "depalma"])
-        subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+        unpack(options.release, Path(folder))
         sides = {}
         for name, source in {"release": folder, "shared": str(ROOT), "personal": str(ROOT)}.items():
             side = subprocess.Popen(

@@ -28,6 +28,7 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[1]
 VENV = ROOT / ".venv-peers"
 SLOTS = 2
+BACKENDS = ("depalma", "loky", "dask")
 
 
 def timed(work: Callable[[], object]) -> float:
@@ -36,15 +37,16 @@ def timed(work: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
-def grid_search(backend: str) -> float:
-    """30 fits on a matrix of 32 MB."""
+def grid_search(backend: str, *, short: bool) -> float:
+    """30 fits on a matrix of 32 MB, of some 0.2 s each; `short` ones take a quarter of that."""
     import joblib
     import numpy
-    from sklearn.linear_model import Ridge
+    from sklearn.linear_model import Ridge, SGDRegressor
     from sklearn.model_selection import GridSearchCV
 
     matrix = numpy.random.default_rng().normal(size=(20_000, 200))
-    search = GridSearchCV(Ridge(), {"alpha": [10.0**n for n in range(6)]}, cv=5, n_jobs=SLOTS)
+    model = Ridge() if short else SGDRegressor(max_iter=15, tol=None)
+    search = GridSearchCV(model, {"alpha": [0.1**n for n in range(6)]}, cv=5, n_jobs=SLOTS)
     with joblib.parallel_config(backend=backend):
         return timed(lambda: search.fit(matrix, matrix.sum(axis=1)))
 
@@ -102,7 +104,8 @@ def measure(only: list[str], rounds: int) -> None:
     ):
         env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
         measures: dict[str, dict[str, Callable[[], float]]] = {
-            "grid_search": {name: partial(grid_search, name) for name in ("depalma", "loky", "dask")},
+            "grid_search": {name: partial(grid_search, name, short=False) for name in BACKENDS},
+            "short_grid_search": {name: partial(grid_search, name, short=True) for name in BACKENDS},
             "closure": {"depalma": partial(closure, executor), "loky": partial(closure, loky_pool)},
             "submissions": {"depalma": partial(submissions, client)},
             "no_ops": {"depalma": partial(no_ops, executor), "ProcessPoolExecutor": partial(no_ops, pool)},
@@ -120,16 +123,21 @@ def measure(only: list[str], rounds: int) -> None:
             print(json.dumps({"measure": name, "first_s": first, "median_s": medians, "disk_mb": disk_mb}), flush=True)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="+", default=[], metavar="MEASURE")
-    parser.add_argument("--rounds", type=int, default=3)
-    options = parser.parse_args()
+def enter_environment() -> None:
+    """Starts this program again in the environment of the peers, unless it runs there."""
     if Path(sys.prefix).resolve() != VENV.resolve():
         make = '. "$0"; ensure_venv "$1" peers'
         subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", VENV], check=True)
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
         os.execv(VENV / "bin" / "python", [str(VENV / "bin" / "python"), *sys.argv])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", nargs="+", default=[], metavar="MEASURE")
+    parser.add_argument("--rounds", type=int, default=3)
+    options = parser.parse_args()
+    enter_environment()
     measure(options.only, options.rounds)
 
 

@@ -23,6 +23,12 @@ from statistics import median
 ROOT = Path(__file__).resolve().parents[1]
 
 
+def unpack(release: str, folder: Path) -> None:
+    """Puts the package of a release into a folder."""
+    archive = subprocess.run(["git", "-C", ROOT, "archive", release, "depalma"], stdout=subprocess.PIPE, check=True)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+
+
 def measured(source: Path, options: argparse.Namespace, folder: Path) -> dict[str, float]:
     """Returns the figures of one round, in tasks a second or milliseconds."""
     environment = {**os.environ, "PYTHONPATH": str(source)}
@@ -51,8 +57,7 @@ def main() -> int:
     taken: defaultdict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
     with tempfile.TemporaryDirectory(prefix="depalma-release-") as name:
         folder = Path(name)
-        archive = subprocess.run(["git", "-C", ROOT, "archive", options.release, "depalma"], stdout=-1, check=True)
-        subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+        unpack(options.release, folder)
         for _ in range(options.rounds):
             for place, source in enumerate((folder, ROOT)):
                 for figure, value in measured(source, options, folder).items():
