@@ -22,6 +22,7 @@ class Host:
     def __init__(self, root: Path) -> None:
         self.output = OutputFiles(root)
         self.output.spool.mkdir()
+        self.output_limit_bytes = 1_000_000
         self.slot: int | None = None
         self.worker: Any = None
         self.answered = False  #: the worker has sent the answer, which is not read yet

@@ -51,7 +51,7 @@ def test_jobs_are_gathered_until_there_are_enough() -> None:
 def test_jobs_end_with_the_last_page() -> None:
     found, asked = played(calls.jobs({}), [{"jobs": [job(2), job(1)], "more": False, "next": None, "notes": ["x"]}])
     assert [view.id for view in found] == [2, 1]
-    assert asked == [{"limit": ["100"]}]
+    assert asked == [{"limit": ["1000"]}]
 
 
 def test_masters_of_an_earlier_release_do_not_say_where_to_go_on() -> None:
