@@ -23,15 +23,14 @@ from releases import ROOT, unpack
 
 SUBMITS_A_TURN = 100
 SIDE = f"""
-import sys, time, psutil
-from depalma import Client, LocalCluster
+import sys, time, psutil, depalma
 
 def cpu_s():
     return time.process_time() + sum(sum(psutil.Process(one.pid).cpu_times()[:2]) for one in cluster.processes)
 
-with LocalCluster(masters=int(sys.argv[2]), agents=0) as cluster, cluster.client() as client:
+with depalma.LocalCluster(masters=int(sys.argv[2]), agents=0) as cluster, cluster.client() as client:
     if sys.argv[1] == "personal":
-        client = Client(cluster.masters, token=client.add_user("ann").token)
+        client = depalma.Client(cluster.masters, token=client.add_user("ann").token)
     for _ in sys.stdin:
         began_s = time.perf_counter()
         for _ in range({SUBMITS_A_TURN}):
