@@ -33,13 +33,13 @@ assert process_tree.send_tree(os.getpid(), 9) == 1
 assert child.wait() == -9
 """
 LOWER = """
-import subprocess, time
+import os, subprocess, time
 from depalma.agent.supervisor.cgroups import ControlGroups
 from depalma.agent.supervisor.process_suspender import ProcessSuspender
 tasks = [subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) for _ in range(4)]
 suspender = ProcessSuspender(ControlGroups.borrowed(""))
 end = time.monotonic() + 30
-for lowered, nice in ((True, "19"), (False, "0"), (True, "19")):
+for lowered, nice in ((True, "19"), (False, str(os.nice(0))), (True, "19")):
     suspender.lower(lowered)
     while (seen := [open(f"/proc/{task.pid}/autogroup").read().split()[-1] for task in tasks]) != [nice] * 4:
         assert time.monotonic() < end, seen
