@@ -20,10 +20,12 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     role: Role
     id: str
     fingerprint: str  #: of everything that it reads only at its start: a change requires a restart
-    files: dict[str, bytes] = {}  #: for its own folder, mode 0600; only sent with `start`
+    files: dict[str, bytes] = {}  #: for its own folder, mode 0600; only sent with `start`. Empty: they stay
     files_digest: str = ""
     url: str = ""  #: base URL of a master
     join: bool = False  #: a master that has no state yet waits to be added to the running cluster
+    python: str = ""  #: the interpreter of the release to run; empty: the keeper's own
+    config: str = ""  #: its cluster file, if that is not in its folder: it joined with an invitation
 
     @property
     def name(self) -> str:
@@ -39,6 +41,7 @@ class KeeperRequest(Struct, frozen=True, kw_only=True):
     daemons: tuple[DaemonSpec, ...] = ()
     patience_s: float = 30.0
     only: Role | None = None  #: limits the request to masters or agents
+    named_only: bool = False  #: `stop` leaves other daemons alone
 
 
 class DaemonReport(Struct, frozen=True, kw_only=True):
@@ -53,6 +56,10 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
     asked_for: bool = True  #: False: it runs, but the request does not name it
     problem: str = ""
     note: str = ""  #: information that is no failure
+    python: str = ""  #: the interpreter, and so the release, with which it was last started
+    fingerprint: str = ""  #: with which it was last started
+    cluster_file: bytes = b""  #: of a daemon of another release, which might refuse today's keys after a rollback
+    config: str = ""  #: as in DaemonSpec
 
 
 class KeeperReply(Struct, frozen=True, kw_only=True):
@@ -61,6 +68,7 @@ class KeeperReply(Struct, frozen=True, kw_only=True):
     version: str
     python: str
     reports: tuple[DaemonReport, ...] = ()
+    executable: str = ""  #: the interpreter of the keeper's release
 
 
 def encode(value: KeeperRequest | KeeperReply) -> bytes:
