@@ -26,6 +26,7 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     join: bool = False  #: a master that has no state yet waits to be added to the running cluster
     python: str = ""  #: the interpreter of the release to run; empty: the keeper's own
     config: str = ""  #: its cluster file, if that is not in its folder: it joined with an invitation
+    autostart: bool = False  #: start it when the machine boots
 
     @property
     def name(self) -> str:
@@ -60,6 +61,7 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
     fingerprint: str = ""  #: with which it was last started
     cluster_file: bytes = b""  #: of a daemon of another release, which might refuse today's keys after a rollback
     config: str = ""  #: as in DaemonSpec
+    autostart: str = ""  #: what starts it at boot: systemd, cron, or nothing
 
 
 class KeeperReply(Struct, frozen=True, kw_only=True):
