@@ -7,9 +7,12 @@ by their pickles, which leave out what they only cache.
 from __future__ import annotations
 
 import _thread
+import ctypes
 import gc
 import pickle
 import sys
+import time
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
@@ -22,8 +25,14 @@ from typing import Any
 
 from depalma.agent.workers.library_globals import changed_names, is_own
 
-#: Items that are compared after each task, at some 10 ns each. Of containers beyond that only the length is.
-_MOST_ITEMS = 20_000
+#: Items that are compared after each task, at some 10 ns each.
+_ALWAYS_ITEMS = 20_000
+#: Further ones that are compared as long as there is time for it. Of containers beyond that only the length is.
+_MOST_ITEMS = 2_000_000
+#: That time: so many seconds of the processor at once, and in the long run this part of the clock's.
+_CREDIT_S, _CREDIT_SHARE = 0.25, 0.05
+#: An object that holds others counts for more among these: to note it takes microseconds, and a copy.
+_ITEMS_A_HOLDER = 16
 _BYTES_AN_ITEM = 64
 _ITEMS_A_PICKLE = 200
 _ATOMS = frozenset({str, bytes, int, float, bool, type(None), type(sys), type(len)})
@@ -38,19 +47,49 @@ _NOT_COMPARED = (
 class ObjectSnapshot:
     """The contents of everything that can be reached from `roots`."""
 
-    def __init__(self, roots: Iterable[object]) -> None:
+    def __init__(self, roots: Iterable[object], clock: Callable[[], float] = time.monotonic) -> None:
+        seen: dict[int, object] = {id(each): each for each in (sys.modules, vars(sys.modules["builtins"]))}
+        self._small = _Contents(roots, seen, _ALWAYS_ITEMS, 0)
+        large = [seen.pop(id(each)) for each in self._small.left_out]
+        self._large = _Contents(large, seen, _MOST_ITEMS, _ITEMS_A_HOLDER) if large else None
+        self._clock = clock
+        self._credit_s, self._credited_at = _CREDIT_S, clock()
+
+    def clear_caches(self) -> None:
+        """Empties the caches of `functools.cache` and `lru_cache`."""
+        for each in self._small.caches:
+            each.cache_clear()
+
+    def changed(self) -> str:
+        """Returns in words something that has changed; empty if nothing has."""
+        if (change := self._small.changed()) or self._large is None:
+            return change
+        before, self._credited_at = self._credited_at, self._clock()
+        self._credit_s = min(_CREDIT_S, self._credit_s + (self._credited_at - before) * _CREDIT_SHARE)
+        if self._credit_s > 0:
+            began_s = time.thread_time()
+            change = self._large.changed()
+            self._credit_s -= time.thread_time() - began_s
+        return change
+
+
+class _Contents:
+    """Copies or checksums of what can be reached from `roots` and is not `seen`, up to a number of items."""
+
+    def __init__(self, roots: Iterable[object], seen: dict[int, object], items: int, items_a_holder: int) -> None:
+        self.left_out: list[object] = []  #: too large
+        self.caches: list[Any] = []
         self._dicts: list[dict[Any, Any]] = []
         self._holders: list[object] = []  #: other objects, which the garbage collector can look into
         self._readers: list[Callable[[], object]] = []
-        self._caches: list[Any] = []
-        self._left = _MOST_ITEMS
-        seen: dict[int, object] = {id(each): each for each in (sys.modules, vars(sys.modules["builtins"]))}
+        self._left = items
         pending = deque(roots)
-        while pending:
+        while pending and self._left >= 0:
             value = pending.popleft()
             if type(value) not in _ATOMS and id(value) not in seen:
                 seen[id(value)] = value
                 pending.extend(self._visit(value))
+                self._left -= items_a_holder
         self._copies = [each.copy() for each in self._dicts]
         self._contents = self._read()
 
@@ -69,7 +108,7 @@ class ObjectSnapshot:
 
     def _visit_object(self, value: Any, kind: type) -> Iterable[object]:
         if kind is _CACHED:
-            self._caches += [value] if _is_users(value) else []
+            self.caches += [value] if _is_users(value) else []
         elif kind is ContextVar:
             self._readers.append(partial(value.get, None))
         elif kind is count:
@@ -85,9 +124,13 @@ class ObjectSnapshot:
         return ()
 
     def _visit_library_object(self, value: object) -> None:
-        reader = partial(_pickled, value, self._left * _BYTES_AN_ITEM)
-        if (data := reader()) is not None and data == reader():
-            self._left -= min(self._left, _ITEMS_A_PICKLE + len(data) // _BYTES_AN_ITEM)
+        most_bytes = self._left * _BYTES_AN_ITEM
+        reader = partial(_pickle_checksum, value, most_bytes)
+        size_bytes, checksum = reader()
+        if size_bytes > most_bytes:
+            self.left_out.append(value)
+        elif checksum is not None and (size_bytes, checksum) == reader():
+            self._left -= min(self._left, _ITEMS_A_PICKLE + size_bytes // _BYTES_AN_ITEM)
             self._readers.append(reader)
 
     def _visit_container(self, value: Any) -> Iterable[object]:
@@ -95,6 +138,7 @@ class ObjectSnapshot:
         length = partial(base.__len__, value)
         if length() > self._left:
             self._readers.append(length)
+            self.left_out.append(value)
             return ()
         self._left -= length()
         if type(value) is dict:
@@ -108,15 +152,13 @@ class ObjectSnapshot:
         items = getattr(value, "nbytes", sys.getsizeof(value)) // _BYTES_AN_ITEM
         if items <= self._left:
             self._left -= items
-            self._readers.append(getattr(value, "tobytes", partial(bytes, value)))
+            copy = getattr(value, "tobytes", partial(bytes, value))
+            self._readers.append(copy if items <= _ALWAYS_ITEMS else partial(_checksum, value))
+        elif not _is_mapped(value):
+            self.left_out.append(value)
 
     def _read(self) -> list[object]:
         return [*gc.get_referents(*self._holders), *map(call, self._readers)]
-
-    def clear_caches(self) -> None:
-        """Empties the caches of `functools.cache` and `lru_cache`."""
-        for each in self._caches:
-            each.cache_clear()
 
     def changed(self) -> str:
         """Returns in words something that has changed; empty if nothing has."""
@@ -134,22 +176,38 @@ class ObjectSnapshot:
         return ""
 
 
-def _pickled(value: object, most_bytes: int) -> bytearray | None:
-    """Returns the pickle of a value; None if it has none, or a longer one."""
-    data = bytearray()
+def _is_mapped(array: object) -> bool:
+    """Returns whether an array is an attachment: `WriteWatch` sees changes of those without reading them."""
+    while (inner := array.obj if type(array) is memoryview else getattr(array, "base", None)) is not None:
+        array = inner
+    return isinstance(array, ctypes.Array)
+
+
+def _checksum(buffer: Any, before: int = 0) -> int:
+    try:
+        return zlib.crc32(pickle.PickleBuffer(buffer).raw(), before)
+    except (BufferError, ValueError):  # an array with gaps, or of dates
+        return zlib.crc32(buffer.tobytes(), before)
+
+
+def _pickle_checksum(value: object, most_bytes: int) -> tuple[int, int | None]:
+    """Returns length and checksum of a value's pickle; no checksum if it has none, or a longer one."""
+    size_bytes = checksum = 0
 
     def write(part: bytes) -> None:
-        if len(data) + memoryview(part).nbytes > most_bytes:
+        nonlocal size_bytes, checksum
+        size_bytes += memoryview(part).nbytes
+        if size_bytes > most_bytes:
             raise OverflowError
-        data.extend(memoryview(part).tobytes("A"))
+        checksum = _checksum(part, checksum)
 
     pickler = pickle.Pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
     pickler.fast = True  # without the memo, equal values give equal bytes
     try:
         pickler.dump(value)
     except Exception:  # raised by a library's code
-        return None
-    return data
+        return size_bytes, None
+    return size_bytes, checksum
 
 
 def _parts_of_function(function: FunctionType) -> Iterable[object]:

@@ -33,6 +33,38 @@ def test_a_change_is_seen(value, change):
 
 
 @pytest.mark.parametrize(
+    ("make", "change"),
+    [
+        (lambda: list(range(100_000)), lambda items: items.__setitem__(77_777, 0)),
+        (lambda: {n: [n] for n in range(30_000)}, lambda table: table[29_999].append(1)),
+        (lambda: numpy.zeros(1_000_000), lambda array: array.put(777_777, 1)),
+        (lambda: numpy.zeros((1000, 1000)).T, lambda array: array.put(777_777, 1)),
+        (lambda: numpy.zeros(1_000_000)[::2], lambda array: array.put(77_777, 1)),
+        (lambda: numpy.zeros(1_000_000, "datetime64[s]"), lambda array: array.put(77_777, 1)),
+        (lambda: argparse.Namespace(weights=numpy.zeros(1_000_000)), lambda model: model.weights.put(7, 1)),
+    ],
+)
+def test_a_change_of_one_item_among_many_is_seen(make, change):
+    value = make()
+    snapshot = ObjectSnapshot([{"VALUE": value}])
+    assert not snapshot.changed()
+
+    change(value)
+
+    assert snapshot.changed()
+
+
+def test_large_globals_take_only_their_share_of_the_time():
+    value, now = numpy.zeros(1_000_000), [0.0]
+    snapshot = ObjectSnapshot([{"VALUE": value}], lambda: now[0])
+    value[7] = 1
+
+    assert not all(snapshot.changed() for _ in range(10_000))
+    now[0] += 60
+    assert snapshot.changed()
+
+
+@pytest.mark.parametrize(
     ("value", "use"),
     [
         (Path("a", "b"), hash),
