@@ -14,6 +14,7 @@ from depalma.client import specs
 from depalma.client.client import Client, newest_open_client
 from depalma.client.executor import Executor
 from depalma.client.specs import JobOptions
+from depalma.shipping.large_data import SteadyArrays, steady_arrays
 
 #: Options that nested jobs do not inherit: they name files of this machine, or what a parent keeps while it waits.
 _OUTERMOST_ONLY = frozenset(
@@ -45,6 +46,8 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._options = options
         #: By `Parallel`. Several use one backend at a time when they return generators.
         self._executors: dict[Any, Executor] = {}
+        # joblib takes calls ahead of sending them, so no program can change their arrays while a `Parallel` runs.
+        self._arrays = SteadyArrays()
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Returns how many calls run at once; -1 is as many as the cluster has room for, -2 one less."""
@@ -59,14 +62,23 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         # With 1, joblib would run the calls in this process.
         return max(2, int(slots / self._options.get("cpus", 1)) + 1 + n_jobs)
 
+    def start_call(self) -> None:
+        """Between two calls of a `Parallel`, arrays may have changed."""
+        self._arrays.forget()
+
+    stop_call = start_call
+
     def submit(self, func: Callable[[], Any], callback: Any) -> Future[Any]:
         """Sends one batch."""
         future: Future[Any]
+        before = steady_arrays.set(self._arrays)
         try:
             future = self._executor_of(callback.parallel).submit(func)
         except Exception as error:  # joblib also submits from callbacks, where nobody would see it
             future = Future()
             future.set_exception(error)
+        finally:
+            steady_arrays.reset(before)
         future.add_done_callback(callback)
         return future
 

@@ -12,12 +12,18 @@ import threading
 import weakref
 from bisect import bisect_left
 from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
 from functools import cached_property
 
 #: From this size on data is an attachment, …
 LARGE_BYTES = 1 << 20
 #: … and from this one when it comes for the second time: an upload of its own does not pay for one use.
 REPEATED_BYTES = 64 << 10
+#: The same in calls with steady arrays, which are many and alike. What is left of each then fits into the log.
+STEADY_BYTES = 2048
+#: Steady arrays below `LARGE_BYTES` that become attachments: each costs an upload.
+_STEADY_SMALL = 32
 _KEPT = 64
 _KEPT_BYTES = 512 << 20
 #: Recent pickles with which a new one is compared.
@@ -56,7 +62,7 @@ class RecentData:
 
     def blob_of(self, buffer: memoryview) -> Blob:
         """Returns a blob with the bytes that the buffer has now."""
-        sample = len(buffer), bytes(buffer[:: len(buffer) // 256 | 1])
+        sample = _sample(buffer)
         with self._lock:
             blob = self._alive.get(sample)
             if blob is None or not blob.data.startswith(buffer):
@@ -66,19 +72,19 @@ class RecentData:
             self._keep(blob, is_pickle=False)
             return blob
 
-    def pieces_of(self, data: bytes) -> list[Piece]:
+    def pieces_of(self, data: bytes, least_bytes: int = REPEATED_BYTES) -> list[Piece]:
         """Returns a part of a pickle in pieces; what it shares with a recent one is a range of that.
 
         This finds a large list or model, which has no buffer of its own, between arguments that differ.
         """
-        if len(data) < REPEATED_BYTES:
+        if len(data) < least_bytes:
             return [data]
         with self._lock:
             for blob in [blob for blob, is_pickle in reversed(self._kept.items()) if is_pickle][:_COMPARED]:
                 if (common := _common_range(data, blob.data)) is not None:
                     begin, end, shift = common
                     self._keep(blob, is_pickle=True)
-                    before, after = self.pieces_of(data[:begin]), self.pieces_of(data[end:])
+                    before, after = self.pieces_of(data[:begin], least_bytes), self.pieces_of(data[end:], least_bytes)
                     return [*before, (blob, begin + shift, end + shift), *after]
             self._keep(blob := Blob(data), is_pickle=True)
         return [(blob, 0, len(data)) if len(data) >= LARGE_BYTES else data]
@@ -90,6 +96,42 @@ class RecentData:
             kept[blob] = is_pickle
         while len(kept) > _KEPT or sum(len(one.data) for one in kept) > _KEPT_BYTES:
             del kept[next(iter(kept))]
+
+
+class SteadyArrays:
+    """The arrays of calls whose maker does not change them in between, known by identity instead of by comparison.
+
+    That is cheap enough for smaller ones too, such as the labels and folds of a search.
+    """
+
+    def __init__(self) -> None:
+        #: By `id`, while the array lives. The blob is None for a small one that was seen once.
+        self._known: dict[int, tuple[weakref.ref[object], object, Blob | None]] = {}
+        self._small_left = _STEADY_SMALL
+
+    def blob_of(self, buffer: memoryview) -> Blob | None:
+        """Returns the attachment for a buffer; None if it is to stay in its pickle."""
+        if len(buffer) < STEADY_BYTES:
+            return None
+        known, key, sample = self._known, id(buffer.obj), _sample(buffer)
+        _, before, blob = known.get(key, (None, None, None))
+        if sample != before:
+            blob = recent.blob_of(buffer) if len(buffer) >= LARGE_BYTES else None
+        elif blob is None and self._small_left > 0:
+            self._small_left -= 1
+            blob = recent.blob_of(buffer)
+        with suppress(TypeError):  # not every type can be referred to weakly
+            known[key] = weakref.ref(buffer.obj, lambda _: known.pop(key, None)), sample, blob
+        return blob
+
+    def forget(self) -> None:
+        """Frees the copies: the arrays may change from now on."""
+        self._known.clear()
+        self._small_left = _STEADY_SMALL
+
+
+def _sample(buffer: memoryview) -> tuple[int, bytes]:
+    return len(buffer), bytes(buffer[:: len(buffer) // 256 | 1])
 
 
 def _common_range(new: bytes, old: bytes) -> tuple[int, int, int] | None:
@@ -125,6 +167,8 @@ def _equal_for(most: int, is_equal: Callable[[int, int], bool]) -> int:
     return near + bisect_left(ends, True, key=lambda far: not is_equal(near, far))
 
 
+#: Set while calls with steady arrays are pickled.
+steady_arrays: ContextVar[SteadyArrays | None] = ContextVar("steady_arrays", default=None)
 recent = RecentData()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=recent.forget)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from depalma.shipping import import_scan, installed, loading
-from depalma.shipping.large_data import LARGE_BYTES, REPEATED_BYTES, Blob, Piece, recent
+from depalma.shipping.large_data import LARGE_BYTES, REPEATED_BYTES, STEADY_BYTES, Blob, Piece, recent, steady_arrays
 
 if TYPE_CHECKING:
     from depalma.shipping.own_code import Version
@@ -127,6 +127,8 @@ class _Dump:
         view = buffer.raw()
         if isinstance(view.obj, Packed):
             self._buffers.append(view.obj)
+        elif (steady := steady_arrays.get()) is not None and (blob := steady.blob_of(view)) is not None:
+            self._buffers.append(blob)
         elif len(view) >= self._large_bytes:
             self._buffers.append(self._blob_of(view))
         else:
@@ -139,7 +141,7 @@ class _Dump:
     def _pieces_of(self, data: bytes) -> list[Piece]:
         if self._stored and len(data) > _STORED_BYTES:
             return [(Blob(data), 0, len(data))]
-        return recent.pieces_of(data)
+        return recent.pieces_of(data, STEADY_BYTES if self._buffers and steady_arrays.get() else REPEATED_BYTES)
 
     def _with_attachments(self) -> bytes:
         pieces: list[Piece] = []

@@ -84,6 +84,17 @@ def test_an_error_cancels_its_parallel_and_no_other(joblib, client):
     assert states.count("succeeded") == 2
 
 
+def test_an_array_that_is_changed_between_two_calls_of_a_parallel_arrives_changed(joblib):
+    import numpy
+
+    array = numpy.zeros(2**20, numpy.uint8)
+
+    with joblib.Parallel() as parallel:
+        for value in (1, 2):
+            array[1] = value
+            assert parallel([joblib.delayed(numpy.sum)(array)] * 3) == [value] * 3
+
+
 def test_a_late_argument_that_cannot_be_pickled_is_raised(joblib):
     with pytest.raises(Exception, match="lock"):
         joblib.Parallel(batch_size=1)(joblib.delayed(str)(item) for item in [*range(20), threading.Lock()])

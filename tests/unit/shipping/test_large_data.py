@@ -183,3 +183,27 @@ assert done
 
 def test_pickling_while_another_thread_imports_cloudpickle() -> None:
     subprocess.run([sys.executable, "-c", HALF_IMPORTED], check=True, timeout=60)
+
+
+@pytest.fixture
+def steady() -> Iterator[None]:
+    before = large_data.steady_arrays.set(large_data.SteadyArrays())
+    yield
+    large_data.steady_arrays.reset(before)
+
+
+def test_steady_arrays_of_some_kilobytes_leave_their_calls_when_they_come_again(load: Load, steady: None) -> None:
+    folds = [np.arange(n, n + 2000) for n in range(3)]
+    calls = [dumps(fold) for fold in folds * 3]
+
+    assert [len(call) < 1000 for call in calls] == [False] * 3 + [True] * 6
+    assert [load(call)[0] for call in calls] == [0, 1, 2] * 3
+
+
+def test_a_steady_array_is_not_taken_for_a_freed_one_at_its_address(load: Load, steady: None) -> None:
+    def array(value: int) -> Any:
+        made = np.zeros(MIB, np.uint8)
+        made[1] = value
+        return made
+
+    assert [load(dumps(array(value)))[1] for value in range(5)] == list(range(5))
