@@ -7,7 +7,6 @@ lab, contexts: {lab: {masters: [http://10.0.0.1:7070], token_file: /home/me/lab.
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -93,6 +92,8 @@ def load(file: Path | None = None) -> Contexts:
 
 def save(contexts: Contexts, file: Path | None = None) -> None:
     """Writes the contexts: all or nothing, readable by the user alone."""
+    import tempfile
+
     import yaml
 
     file = file or path()

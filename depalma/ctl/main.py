@@ -6,6 +6,8 @@ pays for nothing it does not use.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 from typing import NoReturn
 
@@ -144,6 +146,9 @@ def cli(
 
 def main() -> NoReturn:
     """Runs `depalmactl` with the arguments of this process."""
+    # Looking for cycles among modules, while they are imported and again at exit, would be a sixth of a short command.
+    gc.set_threshold(50_000)
+    atexit.register(gc.freeze)
     cli.main(prog_name="depalmactl")
     raise AssertionError("Root.main exits")
 
