@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import subprocess
@@ -35,6 +36,7 @@ for _number in (signal.SIGINT, signal.SIGQUIT):
     if signal.getsignal(_number) is signal.SIG_IGN:
         signal.signal(_number, signal.SIG_DFL if _number is signal.SIGQUIT else signal.default_int_handler)
 
+gc.set_threshold(20_000)
 _mark = uuid4().hex
 os.environ[MARK] = _mark
 
@@ -42,6 +44,11 @@ os.environ[MARK] = _mark
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Brings the longest files to the front; all else stays as it is."""
     items.sort(key=lambda item: LONGEST.index(item.path.stem) if item.path.stem in LONGEST else len(LONGEST))
+
+
+def pytest_collection_finish() -> None:
+    """Keeps the garbage collector from going through all modules and tests again and again."""
+    gc.freeze()
 
 
 def _wait_until_empty(look: Callable[[], list[str]]) -> list[str]:

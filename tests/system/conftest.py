@@ -27,13 +27,14 @@ Ctl = Callable[..., Done]
 
 def _wait_until(look: Callable[[], T], until: Callable[[T], object] = bool, timeout_s: float = 60.0) -> T:
     """Returns what `look` sees once `until` accepts it; fails with what was last seen."""
-    deadline = time.monotonic() + timeout_s
+    began = time.monotonic()
+    deadline = began + timeout_s
     while True:
         seen = look()
         if until(seen):
             return seen
         assert time.monotonic() < deadline, f"after {timeout_s:g} s still: {seen!r}"
-        time.sleep(0.01)
+        time.sleep(min(0.25, 0.01 + (time.monotonic() - began) / 10))  # each look costs the masters a request
 
 
 @pytest.fixture(scope="session")
