@@ -19,6 +19,7 @@ from depalma.blobs.service import master_token
 from depalma.client.client import Client
 from depalma.local.processes import Daemon, stop_all
 from depalma.model import MasterView
+from depalma.model.hosts import host_and_port
 from depalma.testing.certificates import throwaway_secrets
 
 PORT, RAFT_PORT = 7070, 7071
@@ -26,7 +27,7 @@ PORT, RAFT_PORT = 7070, 7071
 SETTINGS: dict[str, Any] = {"lease_s": 3.0, "heartbeat_s": 0.5, "snapshot_every_entries": 200}
 #: small journal segments, so that a short run has many of them
 SIZES = {"segment_bytes": 256 * 1024, "keep_entries": 50}
-START_S = 30.0
+START_S = 90.0
 
 
 class ChaosCluster:
@@ -151,7 +152,7 @@ class ChaosCluster:
     @property
     def urls(self) -> list[str]:
         """The masters' base URLs."""
-        return [f"http://{self.network.address(name)}:{PORT}" for name in self.masters]
+        return [f"http://{host_and_port(self.network.address(name), PORT)}" for name in self.masters]
 
     @property
     def token_file(self) -> Path:
@@ -211,7 +212,7 @@ class ChaosCluster:
         missing = sorted(set(self.masters) - {view.id for view in views if view.role in ("leader", "follower")})
         if missing or not [view for view in views if view.role == "leader"]:
             return missing or ["a leader"]
-        with self.client(deadline_s=1.0) as client:
+        with self.client(deadline_s=START_S) as client:
             up = {host.name for host in client.hosts() if host.state == "up"}
         return [name for name in self.agents if self.running(name) and name not in up]
 

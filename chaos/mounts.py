@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from chaos.marks import is_left_over
 from chaos.shell import run
 from chaos.waiting import wait_until
+from depalma.agent.supervisor.namespaces import call
+
+NEW_MOUNTS, _OWN_FOLDERS = 0x20000, 0x200
+_DETACH = 2
+#: where other runs mount things
+_TEMPORARY = ("/tmp", "/var/tmp", "/dev/shm", "/run/netns")
 
 
 class MountedFileSystems:
@@ -54,7 +64,7 @@ def _unmounted(folder: Path) -> bool:
 
 def mounted_below(directory: Path) -> list[Path]:
     """Returns the mount points below a folder, deepest first."""
-    lines = Path("/proc/mounts").read_text().splitlines()
+    lines = Path("/proc/thread-self/mounts").read_text().splitlines()
     points = [Path(line.split()[1].encode().decode("unicode_escape")) for line in lines]
     return sorted((point for point in points if point.is_relative_to(directory)), reverse=True)
 
@@ -64,6 +74,33 @@ def sweep() -> None:
     for point in mounted_below(Path("/")):
         if any(map(is_left_over, point.parts)):
             run("umount", "-l", str(point), check=False)
+
+
+@contextmanager
+def private_mounts(directory: Path) -> Iterator[None]:
+    """Gives this thread, and what it starts, mounts and names of network namespaces that no other run sees or sweeps.
+
+    `directory` is where it works.
+    """
+    folder = Path.cwd()
+    needed = [path.resolve() for path in (directory, folder, Path(__file__), Path(sys.prefix), Path(sys.base_prefix))]
+    with open("/proc/thread-self/ns/mnt", "rb") as home:
+        call("unshare", NEW_MOUNTS)
+        try:
+            run("mount", "--make-rprivate", "/")
+            for place in map(Path, _TEMPORARY):
+                for point in mounted_below(place):
+                    # Our copy of another run's mount would keep its loop device or namespace alive.
+                    if point != place and not any(path.is_relative_to(point) for path in needed):
+                        with suppress(OSError):  # it has just been removed
+                            call("umount2", os.fsencode(point), _DETACH)
+            Path("/run/netns").mkdir(exist_ok=True)
+            run("mount", "-t", "tmpfs", "depalma-chaos", "/run/netns")
+            yield
+        finally:
+            call("unshare", _OWN_FOLDERS)  # the kernel refuses a thread that shares them with newer ones
+            call("setns", home.fileno(), NEW_MOUNTS)
+            os.chdir(folder)
 
 
 def power_cut(image: Path, copy: Path) -> None:

@@ -20,6 +20,7 @@ TOOLS = {
     "tc": "iproute2",
     "nsenter": "util-linux",
     "flock": "util-linux",
+    "setpriv": "util-linux",
     "strace": "strace",
     "mount": "mount",
     "losetup": "mount",

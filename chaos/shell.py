@@ -18,7 +18,6 @@ def run(*argv: str, text: str = "", check: bool = True, timeout_s: float = 30.0)
     return done.stdout
 
 
-def run_all(commands: Sequence[str]) -> None:
-    """Runs `ip` commands one after the other."""
-    for command in commands:
-        run("ip", *command.split())
+def run_all(commands: Sequence[str], namespace: str = "") -> None:
+    """Runs `ip` commands one after the other, here or in a network namespace."""
+    run("ip", *(("-n", namespace) if namespace else ()), "-batch", "-", text="\n".join(commands) + "\n", timeout_s=300)

@@ -6,7 +6,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from chaos.marks import PREFIX, is_left_over, mark
@@ -39,7 +39,8 @@ def sweep() -> None:
     """Removes the control groups of killed runs."""
     for group in _CGROUP.glob(f"{PREFIX}*"):
         if is_left_over(group.name):
-            _dissolve(group)
+            with suppress(OSError):  # another run sweeps too
+                _dissolve(group)
 
 
 def _dissolve(group: Path) -> None:

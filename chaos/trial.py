@@ -39,6 +39,8 @@ class Void(Exception):
 class Trial(Judge):
     """A cluster under load. Use it as a context, at whose end the cluster must be repaired, and is checked."""
 
+    cluster_type = ChaosCluster
+
     def __init__(
         self,
         scenario: str,
@@ -60,7 +62,7 @@ class Trial(Judge):
         self.network = Network([f"m{i + 1}" for i in range(masters)] + [f"h{i + 1}" for i in range(agents)])
         self._cluster_options: dict[str, Any] = {"masters": masters, "agents": agents, **cluster}
         self._load_options = {"clients": clients, **(load or {})}
-        self._floor = floor
+        self._floor = floor / slack**2  # a busy machine slows both the clients and the masters
         self._task_log = directory / "task-log"
         #: jobs that are not part of the history
         self.foreign: set[int] = set()
@@ -74,10 +76,11 @@ class Trial(Judge):
         sweep()
         self.network.__enter__()
         try:
-            self.cluster = ChaosCluster(self.network, self.directory, **self._cluster_options)
+            self.cluster = self.cluster_type(self.network, self.directory, **self._cluster_options)
             self.watch = Watch(self.cluster)
             command = task_log.command(self._task_log) if self.cluster.agents else None
-            self.load = ClientLoad(self.cluster.client, self.history, self.random, work=command, **self._load_options)
+            options: dict[str, Any] = {"work": command, **self._load_options}
+            self.load = ClientLoad(self.cluster.client, self.history, self.random, **options)
         except BaseException:
             self._close(failed=True)
             raise

@@ -24,6 +24,7 @@ class Watch:
 
     def __init__(self, cluster: ChaosCluster) -> None:
         self._cluster = cluster
+        self.every_s = EVERY_S
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="chaos-watch")
         self._hashes: dict[int, dict[str, str]] = {}
@@ -62,5 +63,5 @@ class Watch:
                     self.double_leaders.append(f"term {view.term}: {who} and {view.id}")
 
     def _run(self) -> None:
-        while not self._stopping.wait(EVERY_S):
+        while not self._stopping.wait(self.every_s):
             self.look()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -36,6 +37,8 @@ class Scenario:
     #: whether the short run is part of every test run
     quick: bool = True
     cluster: bool = True
+    #: makes a trial that depends on the sizes, which are its first argument
+    trial: Callable[..., Trial] | None = None
 
     def execute(
         self,
@@ -51,10 +54,11 @@ class Scenario:
         `size` replaces some of the sizes.
         """
         folder = directory / f"{mark()}{self.id}-{seed}"
-        make = Trial if self.cluster else Judge
+        sizes = {**(self.whole if whole else self.short), **size}
+        make = partial(self.trial, sizes) if self.trial else Trial if self.cluster else Judge
         judge = make(self.id, self.title, folder, seed=seed, slack=slack, **self.options)
         with judge:
-            self.run(judge, **{**(self.whole if whole else self.short), **size})
+            self.run(judge, **sizes)
         return judge.report
 
 
@@ -67,6 +71,7 @@ def scenario(
     needs: tuple[str, ...] = (),
     quick: bool = True,
     cluster: bool = True,
+    trial: Callable[..., Trial] | None = None,
     **options: Any,
 ) -> Callable[[Run], Run]:
     """Registers a function as a scenario."""
@@ -74,7 +79,9 @@ def scenario(
     def register(run: Run) -> Run:
         if id_ in SCENARIOS:
             raise ValueError(f"two scenarios are called {id_}")
-        SCENARIOS[id_] = Scenario(id_, title, run, short or {}, whole or short or {}, needs, options, quick, cluster)
+        SCENARIOS[id_] = Scenario(
+            id_, title, run, short or {}, whole or short or {}, needs, options, quick, cluster, trial
+        )
         return run
 
     return register

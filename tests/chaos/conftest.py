@@ -11,7 +11,7 @@ import pytest
 
 from chaos import network, requirements
 from chaos.marks import mark
-from chaos.mounts import mounted_below
+from chaos.mounts import mounted_below, private_mounts
 from chaos.shell import run
 
 #: Set where nothing may be skipped (CI): a missing tool is then a failure.
@@ -36,12 +36,22 @@ def needs() -> Callable[..., None]:
     return check
 
 
+@pytest.fixture
+def unseen(needs: Callable[..., None], tmp_path: Path) -> Iterator[None]:
+    """What this test mounts or leaves on purpose is neither swept away nor kept alive by tests that run beside it."""
+    needs("mount")
+    with private_mounts(tmp_path):
+        yield
+        assert network.leftovers() == []
+        assert mounted_below(tmp_path) == []
+
+
 @pytest.fixture(autouse=True)
 def _nothing_is_left(tmp_path: Path) -> Iterator[None]:
     """Namespaces, cables, mounts and loop devices are gone after each test (processes: see tests/conftest.py)."""
     links = _links()
     yield
-    assert network.leftovers() == []
+    assert network.own() == []
     assert _links() == links
     assert mounted_below(tmp_path) == []
     if shutil.which("losetup"):

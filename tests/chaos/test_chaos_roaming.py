@@ -9,7 +9,6 @@ import msgspec
 
 from chaos.cluster import ChaosCluster
 from chaos.network import Network
-from chaos.shell import run
 from chaos.waiting import wait_until
 
 #: The agent finds out that its line is dead and reaches the leader again in about half of this.
@@ -39,16 +38,16 @@ def test_a_host_with_a_new_address_comes_back_as_itself(needs: Callable[..., Non
                 wait_until(lambda: (tmp_path / "witness").exists(), within_s=20, what="the task has begun")
                 assert client.host("h1").address == net.address("h1")
 
-                space, old, new = net.namespace("h1"), f"{net.address('h1')}/24", "10.77.0.77"
-                run("ip", "-n", space, "addr", "del", old, "dev", "eth0")
-                run("ip", "-n", space, "addr", "add", f"{new}/24", "dev", "eth0")
+                old = net.address("h1")
+                net.move("h1")
+                new = net.address("h1")
 
                 wait_until(lambda: client.host("h1").address == new, within_s=20, what="heard from its new address")
                 assert client.host("h1").running == 1
                 (tmp_path / "release").touch()
                 assert job.wait(30).state == "succeeded"
                 ups = [event.detail for event in client.events() if event.kind == "host.up"]
-                assert [up["address"] for up in ups] == [net.address("h1"), new]
+                assert [up["address"] for up in ups] == [old, new]
                 assert (ups[0]["incarnation"], ups[1]["lost"]) == (ups[1]["incarnation"], 0)
                 assert not [event for event in client.events() if event.kind == "host.lost"]
             assert (tmp_path / "witness").read_text() == "began\n"
