@@ -1,4 +1,4 @@
-"""The command `depalma-agent`: runs a host's agent; `install` lets systemd do that, `helper` writes the root helper.
+"""The command `depalma-agent`: runs a host's agent; `install` makes it a service, `helper` writes the root helper.
 
 Exit codes: 0 told to stop · 2 usage or configuration · 3 the cluster refuses this agent, or its host was removed (do
 not restart) · 4 cut off from all leaders for a whole lease, everything was killed · 5 another agent uses the folder ·
@@ -18,7 +18,7 @@ from pathlib import Path
 from depalma import config as cluster_file
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_REFUSED, Agent
 from depalma.agent.files.agent_folder import FolderInUse
-from depalma.agent.host import joining, systemd_unit
+from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
 from depalma.agent.supervisor import process_tree
 from depalma.errors import ConfigError
@@ -68,8 +68,10 @@ def _join(args: argparse.Namespace) -> tuple[Path, str]:
 def main(argv: list[str] | None = None) -> None:
     """Runs the agent in the foreground."""
     words = sys.argv[1:] if argv is None else argv
-    if words[:1] == ["install"]:
-        sys.exit(systemd_unit.main(words[1:]))
+    if words[:1] in (["install"], ["uninstall"]):
+        from depalma.agent.host import service_commands
+
+        sys.exit(service_commands.main(words))
     if words[:1] == ["helper"]:
         from depalma.agent.people import helper_program
 

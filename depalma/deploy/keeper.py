@@ -2,18 +2,17 @@
 stdout.
 
 Each daemon has its own folder, `~/.local/state/depalma/clusters/CLUSTER/ROLE-ID/`, with its cluster file, only the
-secrets that it needs, its log, and the record of its process. So machines can share a home folder. A process is
-signalled only if pid, start time and boot match the record.
+secrets that it needs, its log, the record of its process, and its service (depalma/service/). So machines can share a
+home folder. A process is signalled only if pid, start time and boot match the record.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
+import dataclasses
 import os
 import platform
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -23,6 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma import __version__
+from depalma import config as cluster_file
 from depalma.client.connections import FAILURES, HttpConnection
 from depalma.deploy import launch
 from depalma.deploy.messages import (
@@ -35,18 +35,17 @@ from depalma.deploy.messages import (
     digest,
     encode,
 )
+from depalma.errors import ConfigError
 from depalma.local.processes import ProcessIdentity, alive, descendants, identify, send
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.trust import Trust
+from depalma.service import autostart, control, installation, status
+from depalma.service.folder import MARK, Definition, Ending, ServiceFolder, write
+from depalma.service.folder import clusters_folder as clusters_folder
+from depalma.service.supervisor import describe
 
-#: Environment variable of every daemon and its children, with the daemon's folder: finds children that outlived it.
-MARK = "DEPALMA_DEPLOYED"
-#: How many of the last lines of a log are searched for the reason why a daemon ended.
-_LAST_LINES = 10
-RECORD, LOG, LOCK = "process.json", "log", "lock"
 MASTER_START_S, AGENT_START_S = 30.0, 1.0
 FORCED_S = 5.0
-LOG_BYTES = 32 * 1024 * 1024
 PROGRAMS = {"master": ("depalma.master", "--id"), "agent": ("depalma.remote", "--name")}
 
 
@@ -60,22 +59,18 @@ class DaemonRecord(Struct, frozen=True):
     argv: list[str]
 
 
-def clusters_folder() -> Path:
-    """Returns the folder for all clusters of this user on this machine."""
-    return Path.home() / ".local" / "state" / "depalma" / "clusters"
-
-
 class RecordedDaemon:
     """A daemon of this machine, by its folder and the record in it."""
 
     def __init__(self, cluster: str, name: str) -> None:
         self.folder = clusters_folder() / cluster / name
+        self._service = ServiceFolder(self.folder)
         self.role, _, self.id = name.partition("-")
         self.record = self._read()
 
     def _read(self) -> DaemonRecord | None:
         try:
-            record = msgspec.json.decode((self.folder / RECORD).read_bytes(), type=DaemonRecord)
+            record = msgspec.json.decode(self._service.record_file.read_bytes(), type=DaemonRecord)
         except (OSError, msgspec.DecodeError):
             return None
         return record if record.boot == launch.boot_id() else None
@@ -90,14 +85,20 @@ class RecordedDaemon:
         """Returns the daemon's state, with further fields of the report."""
         who = self.identity
         about = {"role": self.role, "id": self.id, "running": who is not None, "pid": who.pid if who else 0}
+        about["autostart"] = next((way for way, is_set_up in self._ways().items() if is_set_up), "")
         return msgspec.convert({**about, **fields}, DaemonReport)
+
+    def _ways(self) -> dict[str, bool]:
+        """Returns what should start the daemon at boot, and whether it will."""
+        definition = self._service.definition()
+        if definition and definition.autostart and definition.is_for_this_machine:
+            return autostart.ways(definition.unit, self._service.script)
+        return {}
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
         """Locks the folder, so that no other keeper starts or stops the daemon."""
-        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with (self.folder / LOCK).open("w") as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
+        with self._service.locked():
             self.record = self._read()
             yield
 
@@ -115,81 +116,106 @@ class RecordedDaemon:
             if str(path.relative_to(self.folder)) not in files:
                 path.unlink()
         for name, data in files.items():
-            path = self.folder / name
-            if path.exists() and path.read_bytes() == data and path.stat().st_mode & 0o777 == 0o600:
-                continue
-            temporary = path.with_name(f".{path.name}.new")
-            with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-            os.replace(temporary, path)
+            write(self.folder / name, data)
 
     # ------------------------------------------------------------ the process
 
     def look(self, spec: DaemonSpec) -> DaemonReport:
         """Returns the daemon's state, and in `differs` what `start` would do."""
-        differs = ""
+        if not self.identity:
+            return self.report(differs=self._differs(spec), problem=status.why_down(self._service))
+        ending = self._service.ending()
+        note = self._note(f"was started again after it {describe(ending.code)}" if ending else "")
+        return self.report(differs=self._differs(spec), note=note)
+
+    def _differs(self, spec: DaemonSpec) -> str:
         if self.identity and self.record and self.record.fingerprint != spec.fingerprint:
-            differs = "restart"
-        elif self.files_digest() != spec.files_digest:
-            differs = "files"
-        return self.report(differs=differs, problem="" if self.identity else self._why_it_ended())
+            return "restart"
+        definition = self._service.definition()
+        is_kept = definition and definition.autostart == spec.autostart and self._service.supervisor_pid()
+        has_files = not spec.files_digest or self.files_digest() == spec.files_digest
+        return "" if is_kept and has_files and all(self._ways().values()) else "files"
+
+    def _note(self, text: str = "") -> str:
+        """Returns the text, and why the daemon does not start at boot."""
+        definition = self._service.definition()
+        obstacle = definition.obstacle if definition else ""
+        return "; ".join(filter(None, (text, obstacle))) if obstacle and not any(self._ways().values()) else text
 
     def start(self, spec: DaemonSpec, patience_s: float) -> DaemonReport:
         """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone."""
         with self.locked():
-            differs = self.look(spec).differs
-            self.write(spec.files)
-            if self.identity and differs != "restart":
-                return self.report(did="updated" if differs else "")
+            differs = self._differs(spec)
+            if spec.files:
+                self.write(spec.files)
+            if self.identity and self.record and differs != "restart":
+                if differs:
+                    definition = dataclasses.replace(self._definition(spec), argv=self.record.argv)
+                    control.start(self._service, installation.install(self._service, definition))
+                return self.report(did="updated" if differs else "", note=self._note())
             restarted = self.identity is not None
-            forced = self._end(signal.SIGTERM, patience_s) if restarted else False
-            process = self._launch(spec)
-            problem = self._await_start(spec, process, "readyz" if restarted else "healthz")
-            process.returncode = 0  # it outlives this program, so nobody waits for it
+            if self.role == "agent":
+                installation.remove_plain_unit(self.id, self._config(spec))
+            # Before the old process ends, which stays if the disk is full.
+            definition = installation.install(self._service, self._definition(spec))
+            forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
+            control.start(self._service, definition)
+            problem = self._await_start(spec, "readyz" if restarted else "healthz")
+            # A new master has made its folder by now.
+            self._service.define(dataclasses.replace(definition, state=self._definition(spec).state))
             did = "" if problem else "restarted" if restarted else "started"
             note = f"the previous process had to be killed after {patience_s:g} s" if forced else ""
-            return self.report(did=did, problem=problem, note=note)
+            return self.report(did=did, problem=problem, note=self._note(note))
 
-    def _launch(self, spec: DaemonSpec) -> subprocess.Popen[bytes]:
-        log = self.folder / LOG
-        if log.exists() and log.stat().st_size > LOG_BYTES:
-            os.replace(log, self.folder / f"{LOG}.1")
-        (self.folder / RECORD).unlink(missing_ok=True)
+    def _config(self, spec: DaemonSpec) -> Path:
+        return Path(spec.config) if spec.config else self.folder / "cluster.yaml"
+
+    def _definition(self, spec: DaemonSpec) -> Definition:
         module, option = PROGRAMS[spec.role]
-        config = str(self.folder / "cluster.yaml")
         # -P: do not import a folder named depalma in the home folder.
-        argv = [sys.executable, "-P", "-m", module, "--config", config, option, spec.id]
-        argv += ["--join"] if spec.join else []
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("SSH_")}
-        wrapper = [sys.executable, "-I", "-S", launch.__file__, str(self.folder / RECORD), spec.fingerprint]
-        with os.fdopen(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab") as stream:
-            return subprocess.Popen(
-                [*wrapper, *argv],
-                stdin=subprocess.DEVNULL,
-                stdout=stream,
-                stderr=stream,
-                cwd=Path.home(),
-                env={**environment, MARK: str(self.folder)},
-                start_new_session=True,  # no SIGHUP when the ssh connection closes
-            )
+        argv = [spec.python or sys.executable, "-P", "-m", module, "--config", str(self._config(spec)), option, spec.id]
+        data = self._data_folder(spec)
+        # A master on an empty folder would have forgotten its votes, or would found a new cluster.
+        journal = Path.home() / os.path.expanduser(data) / "raft"
+        return Definition(
+            argv=argv + (["--join"] if spec.join else []),
+            unit=f"depalma-{self.folder.parent.name}-{self.folder.name}.service",
+            fingerprint=spec.fingerprint,
+            environment={k: v for k, v in os.environ.items() if not k.startswith(("SSH_", "XDG_SESSION_"))},
+            state=str(journal) if spec.role == "master" and os.path.isdir(journal) else "",
+            mount=installation.mount_of(data),
+            autostart=spec.autostart,
+        )
 
-    def _await_start(self, spec: DaemonSpec, process: subprocess.Popen[bytes], page: str) -> str:
+    def _data_folder(self, spec: DaemonSpec) -> str:
+        try:
+            config = cluster_file.load(self._config(spec))
+            return config.master(spec.id).dir if spec.role == "master" else config.host(spec.id).dir
+        except ConfigError:  # the daemon will say that itself
+            return ""
+
+    def _await_start(self, spec: DaemonSpec, page: str) -> str:
         """Waits until a master answers, or an agent has survived its start; returns why it failed, or nothing.
 
-        A restarted master has to serve again before the next one is restarted.
+        A restarted master has to serve again before the next one is restarted. A daemon that fails while somebody
+        watches is not tried again.
         """
+        control.wait(lambda: self._service.daemon_pid() or self._service.ending(), MASTER_START_S)
         limit_s = MASTER_START_S if spec.role == "master" else AGENT_START_S
         deadline = time.monotonic() + limit_s
-        while process.poll() is None:
+        while (ending := self._service.ending()) is None:
             self.record = self._read()
-            if spec.role == "master" and self.record and self._answers(spec.url, page):
+            if spec.role == "master" and self.identity and self._answers(spec.url, page):
                 return ""
             if time.monotonic() > deadline:
+                if not self.identity:
+                    return status.why_down(self._service)
                 return "" if spec.role == "agent" else f"does not serve at {spec.url}/{page} after {limit_s:g} s"
             time.sleep(0.05)
-        return f"ended with exit code {process.returncode}: {self._last_line()}"
+        problem = status.how_it_ended(self._service, ending)
+        self._end(FORCED_S)
+        self._service.note_ending(Ending(ending.code, final=True))
+        return problem
 
     def _answers(self, url: str, page: str) -> bool:
         trust = Trust(self.folder / "secrets" / AUTHORITY_FILE) if url.startswith("https:") else None
@@ -202,51 +228,32 @@ class RecordedDaemon:
         finally:
             connection.close()
 
-    def _last_line(self) -> str:
-        try:
-            lines = (self.folder / LOG).read_text(errors="replace").split("\n")
-        except OSError:
-            return "(no log)"
-        lines = [line.strip() for line in lines if line.strip()][-_LAST_LINES:] or ["(the log is empty)"]
-        grave = [line for line in lines if " ERROR " in line or " CRITICAL " in line]
-        return (grave or lines)[-1][:300]
-
-    def _why_it_ended(self) -> str:
-        """Returns the last error of a daemon that should run and does not."""
-        return f"not running any more: {self._last_line()}" if self.record else ""
-
     def stop(self, patience_s: float, *, did: str = "stopped") -> DaemonReport | None:
-        """Stops the daemon and everything that it started, by force after the time; returns None if nothing ran."""
+        """Stops the daemon and everything that it started, by force after the time, and removes its start at boot.
+
+        Returns None if nothing ran.
+        """
         with self.locked():
-            if not self._lives():
-                self._forget()
-                return None
-            forced = self._end(signal.SIGTERM, patience_s)
-            if self._lives():
+            ran = self._lives()
+            forced = ran and self._end(patience_s)
+            was_ours = installation.uninstall(self._service)
+            if ran and self._lives():
                 return self.report(problem="cannot be stopped")
-            self._forget()
-            return self.report(did=did, note=f"had to be killed after {patience_s:g} s" if forced else "")
+            if was_ours or self._service.ran_since_boot():  # or else it is another machine's, in a shared home folder
+                self._service.record_file.unlink(missing_ok=True)
+            note = f"had to be killed after {patience_s:g} s" if forced else ""
+            return self.report(did=did, note=note) if ran else None
 
     def _lives(self) -> bool:
-        return self.identity is not None or bool(self._survivors())
+        return bool(self.identity or self._service.supervisor_pid() or self._survivors())
 
-    def _forget(self) -> None:
-        """Deletes the record, unless it is another machine's in a shared home folder."""
-        if self.record is not None:
-            (self.folder / RECORD).unlink(missing_ok=True)
-            self.record = None
-
-    def _end(self, number: int, patience_s: float) -> bool:
+    def _end(self, patience_s: float) -> bool:
         """Stops the daemon, then kills what it started and what did not end; returns whether force was needed."""
         who = self.identity
         family = descendants([who]) if who else set()
-        if who:
-            send(who, number)
-            send(who, signal.SIGCONT)  # a stopped process would not handle the signal
-            _wait_for({who}, patience_s)
-        forced = False
-        # When an agent is gone, its supervisor kills the tasks itself and reports that to the masters.
-        _wait_for(family | self._survivors(), FORCED_S if who is None or not alive(who) else 0)
+        forced = control.stop(self._service, patience_s)
+        # When an agent is gone, its monitor kills the tasks itself and reports that to the masters.
+        _wait_for(family | self._survivors(), 0 if forced else FORCED_S)
         deadline = time.monotonic() + FORCED_S
         while (left := {one for one in family | self._survivors() if alive(one)}) and time.monotonic() < deadline:
             forced = True
@@ -285,7 +292,7 @@ def handle(request: KeeperRequest) -> KeeperReply:
     folder = clusters_folder() / request.cluster
     here = sorted(path.name for path in folder.iterdir() if path.is_dir()) if folder.is_dir() else []
     reports: list[DaemonReport] = []
-    names = list(dict.fromkeys((*named, *here)))
+    names = list(dict.fromkeys(named if request.named_only else (*named, *here)))
     if request.action in ("stop", "kill"):
         names.sort(key=lambda name: not name.startswith("agent-"))  # agents first: they report the end of their tasks
     for name in names:

@@ -22,8 +22,21 @@ def boot_id() -> str:
 
 def started(pid: int) -> int:
     """Returns the start time of a process in kernel ticks."""
-    with open(f"/proc/{pid}/stat") as file:
-        return int(file.read().rpartition(")")[2].split()[19])
+    return int(_stat(pid)[19])
+
+
+def runs(pid: int, start: int) -> bool:
+    """Returns whether the process with this pid and start time lives."""
+    try:
+        fields = _stat(pid)
+    except OSError:
+        return False
+    return int(fields[19]) == start and fields[0] not in b"ZX"
+
+
+def _stat(pid: int) -> list[bytes]:
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b")")[2].split()
 
 
 def brand(folder: str) -> int:
@@ -34,17 +47,29 @@ def brand(folder: str) -> int:
     return 1 << 62 | int.from_bytes(hashlib.sha256(os.fsencode(folder)).digest()[:7])
 
 
+def _store(record: str, text: str) -> None:
+    temporary = f"{record}.new"
+    try:
+        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(temporary, record)
+    except OSError:
+        # A full home folder must not keep a lab from starting: the last record has the room for this one.
+        with open(record, "r+") as file:
+            file.write(text)
+            file.truncate()
+
+
 def main() -> None:
-    """Writes the record atomically, and executes the daemon."""
+    """Writes the record, and executes the daemon."""
     record, fingerprint, *argv = sys.argv[1:]
     own = os.getpid()
     text = json.dumps(
         {"pid": own, "started": started(own), "boot": boot_id(), "fingerprint": fingerprint, "argv": argv}
     )
-    temporary = f"{record}.new"
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
-        file.write(text)
-    os.replace(temporary, record)
+    _store(record, text)
     with contextlib.suppress(ValueError, OverflowError):  # there is a hard limit: the environment has to do
         resource.setrlimit(resource.RLIMIT_RSS, (brand(os.path.dirname(record)), resource.RLIM_INFINITY))
     os.execv(argv[0], argv)

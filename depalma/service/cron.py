@@ -1,0 +1,72 @@
+"""A service's two lines in the user's crontab. All other lines stay as they are."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from pathlib import Path
+
+from depalma.service import tools
+from depalma.service.folder import clusters_folder, machine_lock
+
+# All of it is inside `sh -c`, since a crontab may name another shell. Output would become mail.
+_QUIET = "exec >/dev/null 2>&1; "
+_AWAIT_HOME = 'for n in $(seq 300); do [ -r "$0" ] && break; sleep 1; done; '
+_START = 'exec /bin/sh "$0" boot'
+
+
+def with_lines(table: str, script: Path) -> str:
+    """Returns the table with the service's lines. The second is for a home folder that comes very late, a cron that
+    runs nothing without the home folder, and a supervisor that was killed."""
+    own = [f"@reboot /bin/sh -c '{_QUIET}{_AWAIT_HOME}", f"*/5 * * * * /bin/sh -c '{_QUIET}"]
+    own = [line + _line_end(script) for line in own]
+    if [line for line in table.split("\n") if line.endswith(_line_end(script))] == own:
+        return table
+    others = without_lines(table, script)
+    return others + ("\n" if others and not others.endswith("\n") else "") + "\n".join(own) + "\n"
+
+
+def without_lines(table: str, script: Path) -> str:
+    """Returns the table without the service's lines."""
+    return "\n".join(line for line in table.split("\n") if not line.endswith(_line_end(script)))
+
+
+def _line_end(script: Path) -> str:
+    return f"{_START}' " + shlex.quote(str(script)).replace("%", r"\%")  # cron takes % for a line end
+
+
+def has(script: Path) -> bool:
+    """Returns whether the lines are there. Errors: ToolFailed."""
+    table = _read()
+    return with_lines(table, script) == table
+
+
+def change(script: Path, *, wanted: bool) -> bool:
+    """Adds or removes the lines; returns whether that was necessary. Errors: ToolFailed."""
+    if set(str(script)) & set("\n\\"):
+        raise tools.ToolFailed(f"a crontab cannot name {str(script)!r}")
+    with machine_lock(clusters_folder().with_name("crontab.lock")):
+        table = _read()
+        changed = (with_lines if wanted else without_lines)(table, script)
+        if changed != table:
+            tools.run("crontab", "-" if changed else "-r", text=changed)
+    return changed != table
+
+
+def runs() -> bool:
+    """Returns whether a cron daemon runs; where processes of others are hidden, it is taken to."""
+    names = {}
+    for process in Path("/proc").iterdir():
+        with contextlib.suppress(OSError):
+            names[process.name] = (process / "comm").read_bytes().strip()
+    return "1" not in names or any(name.endswith((b"cron", b"crond")) for name in names.values())
+
+
+def _read() -> str:
+    try:
+        return tools.run("crontab", "-l")
+    except tools.ToolFailed as error:
+        # After any other error there may be a table, which must not be overwritten.
+        if "no crontab for" in str(error) or "No such file" in str(error):
+            return ""
+        raise

@@ -1,0 +1,175 @@
+"""The files of one service: what to run, who supervises it, and how it ended."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import fcntl
+import json
+import os
+import struct
+import zlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from depalma.deploy import launch
+from depalma.service import machine_marks
+
+#: Environment variable of every daemon and its children, with the daemon's folder: finds children that outlived it.
+MARK = "DEPALMA_DEPLOYED"
+_FLOCK = struct.Struct("hhqqi4x")
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Definition:
+    """What a service runs, and where."""
+
+    argv: list[str]
+    unit: str  #: its name for systemd
+    fingerprint: str = ""
+    environment: dict[str, str] = dataclasses.field(default_factory=dict)  #: cron and systemd give next to none
+    machine: machine_marks.Marks = dataclasses.field(default_factory=machine_marks.own)
+    state: str = ""  #: a folder without which the daemon must not start
+    mount: str = ""  #: the mount point of its data
+    autostart: bool = False  #: it should start at boot
+    obstacle: str = ""  #: why it does not
+
+    @property
+    def is_for_this_machine(self) -> bool:
+        """Whether it was made here."""
+        return machine_marks.same_machine(self.machine, machine_marks.own())
+
+    def awaited(self) -> str:
+        """Returns what has to be there before the daemon starts, or nothing."""
+        if self.state and not os.path.isdir(self.state):
+            return f"its data in {self.state}"
+        # Looking into the folder wakes an automounter.
+        if self.mount and not (os.path.exists(f"{self.mount}/.") and os.path.ismount(self.mount)):
+            return f"the file system at {self.mount}"
+        return ""
+
+
+class Ending(NamedTuple):
+    """How the daemon last ended since this machine booted."""
+
+    code: int  #: negative: by this signal
+    final: bool  #: it stays down until somebody starts it, or the machine boots
+
+
+def clusters_folder() -> Path:
+    """Returns the folder for all clusters of this user on this machine."""
+    return Path.home() / ".local" / "state" / "depalma" / "clusters"
+
+
+class ServiceFolder:
+    """The folder of one daemon. Machines may share it, so what concerns processes holds for one boot of one machine."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.script = path / "service"  #: the only path that units and crontabs name
+        self.program = path / "service.pyz"
+        self.launcher = path / "launch.py"
+        self.definition_file = path / "service.json"
+        self.record_file = path / "process.json"
+        self.ending_file = path / "ended.json"
+        self.log = path / "log"
+        self._supervisor_lock = path / "supervisor.lock"
+
+    def definition(self) -> Definition | None:
+        """Returns what should run; None if nothing should."""
+        stored = _read(self.definition_file)
+        known = {field.name: stored[field.name] for field in dataclasses.fields(Definition) if field.name in stored}
+        return Definition(**known) if {"argv", "unit"} <= known.keys() else None
+
+    def define(self, definition: Definition) -> None:
+        """Stores what should run; the next start of the daemon uses it."""
+        write(self.definition_file, json.dumps(dataclasses.asdict(definition), indent=1).encode())
+
+    def ending(self) -> Ending | None:
+        """Returns how the daemon last ended; None if it has not since it was started by hand or by a boot."""
+        stored = _read(self.ending_file)
+        return Ending(stored["code"], stored["final"]) if stored.get("boot") == launch.boot_id() else None
+
+    def note_ending(self, ending: Ending) -> None:
+        """Stores how the daemon ended, if the disk takes it."""
+        with contextlib.suppress(OSError):
+            write(self.ending_file, json.dumps({"boot": launch.boot_id(), **ending._asdict()}).encode())
+
+    def ran_since_boot(self) -> bool:
+        """Returns whether the recorded process is of this boot of this machine."""
+        return _read(self.record_file).get("boot") == launch.boot_id()
+
+    def daemon_pid(self) -> int | None:
+        """Returns the daemon's pid, if exactly the recorded process runs."""
+        record = _read(self.record_file)
+        runs = record.get("boot") == launch.boot_id() and launch.runs(record["pid"], record["started"])
+        return record["pid"] if runs else None
+
+    def claim(self) -> bool:
+        """Makes this process the supervisor for the rest of its life; returns False if there is one."""
+        descriptor = os.open(self._supervisor_lock, os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, _own_byte())
+        except (BlockingIOError, PermissionError):
+            os.close(descriptor)
+            return False
+        return True
+
+    def supervisor_pid(self) -> int | None:
+        """Returns the holder of the claim, as the kernel knows it. The holder must not ask: closing drops its lock."""
+        question = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, _own_byte(), 1, 0)
+        try:
+            with self._supervisor_lock.open("rb") as file:
+                kind, *_, pid = _FLOCK.unpack(fcntl.fcntl(file, fcntl.F_GETLK, question))
+        except FileNotFoundError:
+            return None
+        return pid if kind != fcntl.F_UNLCK and pid > 0 else None
+
+    def locked(self) -> contextlib.AbstractContextManager[None]:
+        """Keeps others on this machine from starting or stopping the daemon meanwhile."""
+        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return machine_lock(self.path / "lock")
+
+
+@contextlib.contextmanager
+def machine_lock(file: Path) -> Iterator[None]:
+    """Excludes other processes of this machine."""
+    with file.open("ab") as stream:
+        fcntl.lockf(stream, fcntl.LOCK_EX, 1, _own_byte())
+        yield
+
+
+def write(file: Path, data: bytes, mode: int = 0o600) -> None:
+    """Replaces a file as a whole and on the disk, unless it is as it should be."""
+    if file.exists() and file.read_bytes() == data and file.stat().st_mode & 0o777 == mode:
+        return
+    temporary = file.with_name(f".{file.name}.new")
+    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as stream:
+        stream.write(data)
+        stream.flush()
+        os.fsync(stream.fileno())
+    os.replace(temporary, file)
+    sync_folder(file.parent)
+
+
+def sync_folder(path: Path) -> None:
+    """Returns when new and deleted names in the folder are on the disk."""
+    folder = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
+
+
+def _own_byte() -> int:
+    """Returns the byte that this boot locks: an NFS server keeps the locks of a machine that lost its power."""
+    return zlib.crc32(launch.boot_id().encode()) >> 1
+
+
+def _read(file: Path) -> dict[str, Any]:
+    try:
+        stored = json.loads(file.read_bytes())
+    except (FileNotFoundError, ValueError):  # a power cut leaves empty files
+        return {}
+    return stored if isinstance(stored, dict) else {}

@@ -1,0 +1,88 @@
+"""Makes a daemon's folder a service, and undoes that. Callers hold the folder's lock."""
+
+from __future__ import annotations
+
+import dataclasses
+import io
+import os
+import shlex
+import zipfile
+from pathlib import Path
+
+from depalma.deploy import launch
+from depalma.service import autostart, systemd
+from depalma.service.folder import Definition, ServiceFolder, sync_folder, write
+
+_SCRIPT = """\
+#!/bin/sh
+# Written by Depalma; without arguments it says what it can do.
+python={python}
+folder={folder}
+case "$1" in boot | unit) # Python may be on a file system that comes late
+  for n in $(seq 240); do [ -x "$python" ] && break; sleep 1; done
+esac
+exec "$python" -I -S "$folder/service.pyz" "$folder" "$@"
+"""
+_MAIN = "from depalma.service.command import main\n\nraise SystemExit(main())\n"
+
+
+def install(folder: ServiceFolder, definition: Definition) -> Definition:
+    """Writes the service, and adds or removes its start at boot; starts nothing. Returns what was stored."""
+    before = folder.definition()
+    script = _SCRIPT.format(python=shlex.quote(definition.argv[0]), folder=shlex.quote(str(folder.path)))
+    write(folder.program, _program())
+    write(folder.launcher, Path(launch.__file__).read_bytes())
+    write(folder.script, os.fsencode(script), 0o700)
+    definition = dataclasses.replace(definition, unit=(before or definition).unit, obstacle="")
+    folder.define(definition)  # first, so that no unit or line is ever without it
+    if definition.autostart:
+        definition = dataclasses.replace(definition, obstacle=autostart.add(definition.unit, folder.script))
+        folder.define(definition)
+    elif before and before.autostart:
+        autostart.remove(before.unit, folder.script)
+    return definition
+
+
+def uninstall(folder: ServiceFolder) -> bool:
+    """Sees to it that nothing starts the daemon on this machine again; returns whether something would have."""
+    definition = folder.definition()
+    if definition is None or not (definition.is_for_this_machine or folder.ran_since_boot()):
+        if folder.program.exists():  # the daemon may have moved from here to another machine with this home folder
+            autostart.remove("", folder.script)
+        return False
+    if definition.autostart:
+        autostart.remove(definition.unit, folder.script)
+    for file in (folder.definition_file, folder.script, folder.ending_file):
+        file.unlink(missing_ok=True)
+    sync_folder(folder.path)
+    return True
+
+
+def agent_unit(host: str) -> str:
+    """Returns the name of the unit that `depalma-agent install` makes."""
+    return f"depalma-agent-{host}.service"
+
+
+def remove_plain_unit(host: str, config: Path) -> None:
+    """Stops and removes a unit that runs the same agent without a supervisor."""
+    if autostart.is_account_home() and systemd.names(agent_unit(host), config):
+        systemd.stop(agent_unit(host))
+        systemd.remove(agent_unit(host))
+
+
+def mount_of(data: str) -> str:
+    """Returns the mount point of a `dir` of the cluster file, which need not exist yet."""
+    path = (Path.home() / os.path.expanduser(data)).resolve()
+    return str(next(place for place in (path, *path.parents) if os.path.ismount(place)))
+
+
+def _program() -> bytes:
+    """Returns this package as a program for any Python, so that it can also run a release that does not have it."""
+    files = {"__main__.py": _MAIN.encode(), "depalma/__init__.py": b"", "depalma/deploy/__init__.py": b""}
+    for source in (Path(launch.__file__), *sorted(Path(__file__).parent.glob("*.py"))):
+        files[f"depalma/{source.parent.name}/{source.name}"] = source.read_bytes()
+    packed = io.BytesIO()
+    with zipfile.ZipFile(packed, "w") as archive:
+        for name, data in files.items():
+            archive.writestr(zipfile.ZipInfo(name), data)
+    return packed.getvalue()

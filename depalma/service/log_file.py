@@ -1,0 +1,60 @@
+"""A daemon's log: kept short, and searched for why the daemon ended."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from pathlib import Path
+from typing import BinaryIO
+
+LIMIT_BYTES = 8 * 1024 * 1024
+STARTING = "starting the daemon"
+_NAME = "depalma.service"
+_LEVEL = re.compile(r"\S+ \S+ (DEBUG|INFO|WARNING|ERROR|CRITICAL) ")
+_LAST_LINES = 40
+
+
+def appending(log: Path) -> BinaryIO:
+    """Opens the log so that writing goes on at its start after `trim`."""
+    return os.fdopen(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab", buffering=0)
+
+
+def say(log: Path, level: str, text: str) -> None:
+    """Adds a line like those of the daemon, if the disk takes it."""
+    now = time.time()
+    stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(now))
+    with contextlib.suppress(OSError), appending(log) as stream:
+        stream.write(os.fsencode(f"{stamp},{int(now % 1 * 1000):03} {level} {_NAME}: {text}\n"))
+
+
+def trim(log: Path) -> None:
+    """Moves the end of a log that is too long to `log.1`, and empties it, also on a full disk.
+
+    The daemon keeps its file open: through a pipe it would depend on the life of the reader.
+    """
+    with contextlib.suppress(OSError):
+        if log.stat().st_size > LIMIT_BYTES:
+            kept = _tail(log, LIMIT_BYTES)
+            os.truncate(log, 0)
+            log.with_name(f"{log.name}.1").write_bytes(kept)
+
+
+def last_error(log: Path) -> str:
+    """Returns the error with which the daemon's last run ended, or nothing."""
+    try:
+        text = _tail(log, 64 * 1024).decode(errors="replace")
+    except OSError:
+        return ""
+    lines = [line.strip("\0 ") for line in text.rpartition(f"{_NAME}: {STARTING}\n")[2].splitlines()]
+    lines = [line for line in lines if line and f"WARNING {_NAME}: " not in line][-_LAST_LINES:]
+    grave = [line for line in lines if " ERROR " in line or " CRITICAL " in line]
+    printed = [line for line in lines[-1:] if not _LEVEL.match(line)]  # a usage error, the end of a traceback
+    return (grave or printed or [""])[-1][:300]
+
+
+def _tail(log: Path, size_bytes: int) -> bytes:
+    with log.open("rb") as stream:
+        stream.seek(max(0, stream.seek(0, os.SEEK_END) - size_bytes))
+        return stream.read(size_bytes)
