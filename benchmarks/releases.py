@@ -2,10 +2,11 @@
 """Today's Depalma beside a released one, in turns, so that what disturbs the machine disturbs both alike.
 
     benchmarks/releases.py 3de037e
-    benchmarks/releases.py 3de037e --rounds 5 --only python_tasks,failover
+    benchmarks/releases.py 3de037e --rounds 40 --only functions,failover
 
-Each round runs `run.py` and `cli.py` with the source of the release (from the history of this checkout), then with
-today's. Prints one JSON line a figure: both medians, and `ratio`, today's speed by the release's: above 1 is faster.
+Each side has a cluster of its own source: three masters, two agents with a slot each. After a round that warms them,
+they take turns of less than a second, first one ahead and then the other. Prints one JSON line a figure: both medians,
+and `ratio`, the median of the rounds' ratios, with its quartiles: above 1, today is better.
 """
 
 from __future__ import annotations
@@ -13,12 +14,16 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
+import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import median, quantiles
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
 
@@ -29,45 +34,117 @@ def unpack(release: str, folder: Path) -> None:
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
 
 
-def measured(source: Path, options: argparse.Namespace, folder: Path) -> dict[str, float]:
-    """Returns the figures of one round, in tasks a second or milliseconds."""
-    environment = {**os.environ, "PYTHONPATH": str(source)}
-    scripts = [["run.py", "--quick", "--only", options.only], ["cli.py", "--rounds", "10"]]
-    figures: dict[str, float] = {}
-    for script, *arguments in scripts:
-        done = subprocess.run(
-            [sys.executable, ROOT / "benchmarks" / script, *arguments],
-            env=environment, cwd=folder, stdout=subprocess.PIPE, text=True, check=True,
-        )  # fmt: skip
-        for line in map(json.loads, done.stdout.splitlines()):
-            if "call" in line:
-                figures[f"depalmactl {line['call']}, ms"] = line["bare_ms"] + line["more_ms"]
-            elif "benchmark" in line:
-                figures[f"{line['benchmark']}, {line['unit']}"] = line["value"]
-    return figures
+def milliseconds(work: Callable[[], object]) -> float:
+    started = time.perf_counter()
+    work()
+    return 1000 * (time.perf_counter() - started)
 
 
-def main() -> int:
-    """Measures and prints. Returns the exit code."""
+def nothing(_: int) -> None:
+    """The task that costs nothing."""
+
+
+def functions(cluster: Any, client: Any) -> float:
+    return 4000 * 1000 / milliseconds(lambda: list(client.map(nothing, range(4000)).results()))
+
+
+def executor(cluster: Any, client: Any) -> float:
+    with client.executor() as pool:
+        return 3000 * 1000 / milliseconds(lambda: list(pool.map(nothing, range(3000))))
+
+
+def commands(cluster: Any, client: Any) -> float:
+    return 400 * 1000 / milliseconds(lambda: client.command(["/bin/true"], array=400).wait())
+
+
+def one_call(cluster: Any, client: Any) -> float:
+    return median(milliseconds(lambda: client.submit(nothing, 0).result()) for _ in range(20))
+
+
+def ctl(words: str, cluster: Any, client: Any) -> float:
+    env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
+    argv = [sys.executable, "-m", "depalma.ctl", *words.split()]
+    return milliseconds(lambda: subprocess.run(argv, env=env, stdout=subprocess.DEVNULL, check=True))
+
+
+def memory(cluster: Any, client: Any) -> float:
+    """What masters and agents have resident, together."""
+    pages = sum(int(Path(f"/proc/{process.pid}/statm").read_text().split()[1]) for process in cluster.processes)
+    return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
+def failover(cluster: Any, client: Any) -> float:
+    """From SIGKILL of the leader to the result of the next call."""
+    from run import wait_until_equal
+
+    client.submit(nothing, 0).result()
+    leader = cluster.leader()
+    os.kill(next(process.pid for process in cluster.processes if process.id == leader), signal.SIGKILL)
+    taken = milliseconds(lambda: client.submit(nothing, 0).result())
+    cluster.kill(leader)
+    cluster.restart(leader)
+    wait_until_equal(client)
+    return taken
+
+
+FIGURES: dict[str, tuple[Callable[[Any, Any], float], str]] = {
+    "functions": (functions, "tasks/s"),
+    "executor": (executor, "tasks/s"),
+    "commands": (commands, "tasks/s"),
+    "one_call": (one_call, "ms"),
+    "ctl_version": (partial(ctl, "--version"), "ms"),
+    "ctl_jobs": (partial(ctl, "jobs -q --limit 20"), "ms"),
+    "ctl_run": (partial(ctl, "run -q -- true"), "ms"),
+    "memory": (memory, "MiB"),
+    "failover": (failover, "ms"),
+}
+
+
+def serve() -> None:
+    """One side: answers each name of a figure with its value."""
+    from depalma import LocalCluster
+
+    with LocalCluster(masters=3, agents=2, slots=1) as cluster, cluster.client() as client:
+        for line in sys.stdin:
+            print(FIGURES[line.strip()][0](cluster, client), flush=True)
+
+
+def side(source: Path) -> subprocess.Popen[str]:
+    env = {**os.environ, "PYTHONPATH": str(source)}
+    env.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
+    argv = [sys.executable, str(Path(__file__).resolve()), "--side"]
+    return subprocess.Popen(argv, env=env, cwd=source, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+
+def ask(side: Any, figure: str) -> float:
+    print(figure, file=side.stdin, flush=True)
+    return float(side.stdout.readline() or sys.exit("error: a side has ended (see above)"))
+
+
+def compare(figure: str, old: Any, new: Any, rounds: int) -> dict[str, object]:
+    orders = [(old, new) if number % 2 else (new, old) for number in range(rounds + 1)]
+    taken = [{one: ask(one, figure) for one in order} for order in orders][1:]
+    unit = FIGURES[figure][1]
+    ratios = [each[new] / each[old] if unit.endswith("/s") else each[old] / each[new] for each in taken]
+    low, ratio, high = (round(value, 3) for value in quantiles(ratios))
+    release, today = (round(median(each[one] for each in taken), 1) for one in (old, new))
+    return {"figure": f"{figure}, {unit}", "release": release, "today": today, "ratio": ratio, "quartiles": [low, high]}
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("release", help="a commit of this checkout's history")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", default="python_tasks,command_tasks,latency,failover", help="measures of run.py")
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--only", default=",".join(FIGURES), help="some of: %(default)s")
     options = parser.parse_args()
-    taken: defaultdict[str, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
-    with tempfile.TemporaryDirectory(prefix="depalma-release-") as name:
-        folder = Path(name)
-        unpack(options.release, folder)
-        for _ in range(options.rounds):
-            for place, source in enumerate((folder, ROOT)):
-                for figure, value in measured(source, options, folder).items():
-                    taken[figure][place].append(value)
-    for figure, (before, now) in taken.items():
-        ratio = median(before) / median(now) if figure.endswith("ms") else median(now) / median(before)
-        line = {"figure": figure, options.release: median(before), "today": median(now), "ratio": ratio}
-        print(json.dumps({key: round(value, 3) if isinstance(value, float) else value for key, value in line.items()}))
-    return 0
+    if unknown := set(options.only.split(",")) - FIGURES.keys():
+        parser.error(f"--only: {min(unknown)!r} given; there are: {', '.join(FIGURES)}")
+    with tempfile.TemporaryDirectory(prefix="depalma-release-") as folder:
+        unpack(options.release, Path(folder))
+        with side(Path(folder)) as old, side(ROOT) as new:
+            for figure in options.only.split(","):
+                print(json.dumps(compare(figure, old, new, max(2, options.rounds))), flush=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    serve() if sys.argv[1:] == ["--side"] else main()
