@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
-_FILE = click.option(
+FILE = click.option(
     "-f",
     "--file",
     required=True,
@@ -29,7 +29,7 @@ _FILE = click.option(
     metavar="FILE",
     help="The cluster file.",
 )
-_SSH_CONFIG = click.option(
+SSH_CONFIG = click.option(
     "-F",
     "--ssh-config",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -41,7 +41,8 @@ _COLUMNS = (
     Column("STATE", lambda row: row["state"]),
     Column("DAEMONS", lambda row: _daemons(row)),
     Column("RELEASE", lambda row: row["version"], wide=True),
-    Column("REASON", lambda row: row["reason"], cut=True),
+    Column("AT BOOT", lambda row: ", ".join(sorted({d["autostart"] or "no" for d in row["daemons"]})), wide=True),
+    Column("REASON", lambda row: row["reason"]),
 )
 
 
@@ -51,10 +52,11 @@ _COLUMNS = (
         "depalmactl cluster up -f lab.yaml",
         "depalmactl cluster up -f lab.yaml --dry-run             # says what would be done",
         "depalmactl cluster up -f lab.yaml --wheelhouse wheels/  # dependencies from here, not from an index",
+        "depalmactl cluster up -f lab.yaml --drain 12h           # an upgrade that waits for long tasks",
     ),
 )
-@_FILE
-@_SSH_CONFIG
+@FILE
+@SSH_CONFIG
 @click.option("--dry-run", is_flag=True, help="Check every machine and print what would be done; change nothing.")
 @click.option(
     "--wheelhouse",
@@ -68,26 +70,27 @@ _COLUMNS = (
     "--wait", "wait_s", type=Seconds(min=0), default=60.0, metavar="S", show_default=True,
     help="Seconds to wait until the cluster sees what was started.",
 )  # fmt: skip
+@click.option(
+    "--drain", "drain_s", type=Seconds(min=0), default=300.0, metavar="S", show_default=True,
+    help="Seconds that an upgrade waits for the tasks of each host. A host that is still busy keeps its release.",
+)  # fmt: skip
+@click.option("--move-tasks", is_flag=True, help="End the tasks that still run after --drain; they run again.")
+@click.option("--no-autostart", is_flag=True, help="Do not start the daemons when their machines boot.")
 @click.pass_obj
 def up(
-    session: CliSession,
-    file: Path,
-    ssh_config: Path | None,
-    dry_run: bool,
-    wheelhouse: Path | None,
-    offline: bool,
-    python: str,
-    wait_s: float,
+    session: CliSession, file: Path, ssh_config: Path | None, dry_run: bool, no_autostart: bool, **settings: Any
 ) -> None:
     """Install this release on all machines of the cluster file and start its masters and agents.
 
     It works where `ssh MACHINE` works. What is as the file says is left alone, what has changed is restarted, masters
     one after the other. A machine that fails is named, and the others go on; the exit code is then 1.
+
+    With a new release this is a rolling upgrade: masters first, then each agent when its tasks have ended, and back
+    again if the release does not come up.
     """
-    settings = {"wheelhouse": wheelhouse, "offline": offline, "python": python, "wait_s": wait_s}
-    with _deployment(session, file, ssh_config, **settings) as deployment:
+    with deployment_of(session, file, ssh_config, autostart=not no_autostart, **settings) as deployment:
         outcomes = deployment.plan() if dry_run else deployment.up()
-        _show(session, outcomes, install="install" if dry_run else "installed")
+        show_machines(session, outcomes, install="install" if dry_run else "installed")
         for name in deployment.without_address():
             session.narrate(f"host {name} has no address in {file}: its agent has to be started there")
         if dry_run:
@@ -114,43 +117,44 @@ def up(
         "depalmactl cluster down -f lab.yaml --patience 5        # SIGKILL for what has not ended after 5 s",
     ),
 )
-@_FILE
-@_SSH_CONFIG
+@FILE
+@SSH_CONFIG
 @click.option(
     "--patience", "patience_s", type=Seconds(min=0), default=30.0, metavar="S", show_default=True,
     help="Seconds that each daemon has to stop by itself.",
 )  # fmt: skip
 @click.pass_obj
 def down(session: CliSession, file: Path, ssh_config: Path | None, patience_s: float) -> None:
-    """Stop all agents, then all masters, on all machines of the cluster file. Tasks that run are ended.
+    """Stop all agents, then all masters, also those that the cluster file does not name. Tasks that run are ended.
 
     What the masters have stored stays: `cluster up` goes on with it.
     """
-    with _deployment(session, file, ssh_config, patience_s=patience_s) as deployment:
+    with deployment_of(session, file, ssh_config, patience_s=patience_s) as deployment:
         outcomes = deployment.down()
-        _show(session, outcomes)
+        show_machines(session, outcomes)
         _sum_up(session, outcomes, "stopped" if any(o.changed for o in outcomes) else "nothing ran")
         _end(outcomes)
 
 
 @command("status", examples=("depalmactl cluster status -f lab.yaml", "depalmactl cluster status -f lab.yaml -o json"))
-@_FILE
-@_SSH_CONFIG
+@FILE
+@SSH_CONFIG
 @click.pass_obj
 def status(session: CliSession, file: Path, ssh_config: Path | None) -> None:
-    """Show what runs on the machines of the cluster file. The exit code is 1 unless everything does.
+    """Show what runs on the cluster's machines. The exit code is 1 unless everything in the cluster file does.
 
-    This asks the machines, over ssh; `master ls` and `host ls` ask the cluster.
+    This asks the machines, over ssh, and the masters for hosts that are not in the file.
     """
-    with _deployment(session, file, ssh_config) as deployment:
+    with deployment_of(session, file, ssh_config) as deployment:
         outcomes = deployment.status()
-        _show(session, outcomes)
+        show_machines(session, outcomes)
         _sum_up(session, outcomes, "")
         _end(outcomes)
 
 
 @contextmanager
-def _deployment(session: CliSession, file: Path, ssh_config: Path | None, **settings: Any) -> Iterator[Deployment]:
+def deployment_of(session: CliSession, file: Path, ssh_config: Path | None, **settings: Any) -> Iterator[Deployment]:
+    """Yields the machines of a cluster file; `settings` are fields of `Options`."""
     from depalma.deploy.cluster import Deployment, Options
 
     words = ("-F", str(ssh_config.absolute())) if ssh_config else ()
@@ -158,7 +162,8 @@ def _deployment(session: CliSession, file: Path, ssh_config: Path | None, **sett
         yield deployment
 
 
-def _show(session: CliSession, outcomes: list[MachineOutcome], *, install: str = "installed") -> None:
+def show_machines(session: CliSession, outcomes: list[MachineOutcome], *, install: str = "installed") -> None:
+    """Prints a row for each machine."""
     show_rows(session, [_row(outcome, install) for outcome in outcomes], _COLUMNS, key="machine")
 
 
@@ -170,13 +175,15 @@ def _row(outcome: MachineOutcome, install: str) -> dict[str, Any]:
             "running": report.running,
             "pid": report.pid or None,
             "action": report.did or None,
-            "out_of_date": report.differs or None,
+            "out_of_date": "restart" if report.other_release else (report.asked_for and report.differs) or None,
             "in_file": report.asked_for,
             "problem": report.problem or None,
+            "autostart": report.autostart or None,
         }
         for report in outcome.reports
     ]
-    reasons = [outcome.problem, *(f"{r.id}: {r.problem or r.note}" for r in outcome.reports if r.problem or r.note)]
+    reasons = [f"{r.id}: {r.problem or r.note}" for r in outcome.reports if r.problem or r.note]
+    reasons = [outcome.problem, *reasons, outcome.note]
     return {
         "machine": outcome.machine,
         "state": "failed" if outcome.failed else "ok",
@@ -192,6 +199,8 @@ def _daemons(row: Row) -> str:
     for daemon in row["daemons"]:
         word = daemon["action"] or ("running" if daemon["running"] else "stopped")
         note = "" if daemon["in_file"] else " (not in the file)"
+        if daemon["out_of_date"] == "restart" and word == "running":
+            note += " (out of date)"
         parts.append(f"{daemon['id']} {word}{note}")
     return ", ".join(parts)
 

@@ -1,89 +1,37 @@
-"""`Deployment`: `cluster up`, `down` and `status`, on all machines of the cluster file at once.
+"""`Deployment`: `cluster up`, `down` and `status`, on all machines of a cluster at once.
 
 A machine that fails is reported with the reason, and the others continue.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import IO
 
-import msgspec
-from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma import config as cluster_file
 from depalma.client.client import Client
 from depalma.config import ClusterConfig, HostConfig
-from depalma.deploy import plan, release_upload
-from depalma.deploy.messages import (
-    Action,
-    DaemonReport,
-    DaemonSpec,
-    KeeperReply,
-    KeeperRequest,
-    Role,
-    decode_reply,
-    encode,
-)
+from depalma.deploy import draining, plan, release_upload
+from depalma.deploy.fleet import Fleet, MachineOutcome, Options, Placed
+from depalma.deploy.messages import Action
 from depalma.deploy.plan import Machine
-from depalma.deploy.release_upload import RemotePython, Uploads
-from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh
+from depalma.deploy.ssh import HostFailed, SshResult
+from depalma.deploy.unlisted import Unlisted
+from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import saved_text
 from depalma.security.certificates import AUTHORITY_FILE
 
-AT_ONCE = 16
-LOOK_S = 90.0
-#: How much longer than its own timeouts the keeper may take.
-SPARE_S = 60.0
+__all__ = ["Deployment", "MachineOutcome", "Options"]
 
-T = TypeVar("T")
-
-
-class Options(Struct, frozen=True, kw_only=True):
-    """Options of all operations."""
-
-    ssh: tuple[str, ...] = ()  #: arguments for ssh, before the machine's name
-    wheelhouse: Path | None = None  #: wheels of the dependencies, for machines without a package index
-    offline: bool = False  #: do not use package indexes
-    python: str = ""  #: interpreter to try first on the machines
-    wait_s: float = 60.0  #: how long agents may take to connect
-    patience_s: float = 30.0  #: how long a daemon may take to stop
-
-
-class MachineOutcome(Struct, kw_only=True):
-    """The state of one machine, and what was done there."""
-
-    machine: str
-    reports: list[DaemonReport] = []
-    installed: bool = False
-    version: str = ""
-    bare_python: RemotePython | None = None  #: the machine's Python, if no release is installed there yet
-    problem: str = ""
-
-    @property
-    def failed(self) -> bool:
-        """Whether anything is wrong."""
-        return bool(self.problem) or any(report.problem for report in self.reports)
-
-    @property
-    def changed(self) -> bool:
-        """Whether anything was done."""
-        return self.installed or any(report.did for report in self.reports)
-
-    def take(self, reply: KeeperReply) -> None:
-        """Replaces earlier reports on the same daemons by the keeper's new ones, but keeps what was done."""
-        did = {(report.role, report.id): report.did for report in self.reports if report.did}
-        kept = {(report.role, report.id): report for report in self.reports}
-        for report in reply.reports:
-            key = report.role, report.id
-            kept[key] = report if report.did else msgspec.structs.replace(report, did=did.get(key, ""))
-        self.reports = list(kept.values())
-        self.version = reply.version
+#: How long the masters may take over a question whose answer is not essential.
+BRIEFLY_S = 10.0
+_UPGRADE_THERE = "it is not reached over ssh, so it has to be upgraded there"
 
 
 class Deployment:
@@ -96,24 +44,22 @@ class Deployment:
         self.config: ClusterConfig = cluster_file.load(file)
         self.secrets = cluster_file.secrets_folder(file, self.config)
         self.release = release_upload.release()
-        self.machines = plan.machines(self.config, self.secrets, self.release)
-        self._options = options
-        self._tell = tell
+        self.machines = plan.machines(self.config, self.secrets, self.release, autostart=options.autostart)
         self.cluster_problem = ""  #: what keeps the cluster as a whole from working
-        self._by_target = {machine.target: machine for machine in self.machines}
-        self.outcomes = {machine.target: MachineOutcome(machine=machine.target) for machine in self.machines}
+        self.fleet = Fleet(self.config, self.release, options, tell)
+        for machine in self.machines:
+            self.fleet.add(machine)
+        self.outcomes = self.fleet.outcomes
+        self._masters = {d.id: Placed(machine, d) for machine in self.machines for d in machine.only("master")}
+        self._unlisted = Unlisted(self.fleet, self.config, self.secrets)
+        self._tell = tell
 
     def __enter__(self) -> Deployment:
-        self._sockets = ControlSockets()
-        folder = self._sockets.__enter__()
-        self._ssh = {machine.target: Ssh(machine.target, folder, self._options.ssh) for machine in self.machines}
-        self._pool = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="ssh")
+        self.fleet.__enter__()
         return self
 
     def __exit__(self, *_: object) -> None:
-        list(self._pool.map(Ssh.close, self._ssh.values()))
-        self._pool.shutdown(cancel_futures=True)
-        self._sockets.__exit__()
+        self.fleet.__exit__()
 
     def without_address(self) -> list[str]:
         """Returns the hosts without an address, which cannot be started from here."""
@@ -123,248 +69,237 @@ class Deployment:
 
     def status(self) -> list[MachineOutcome]:
         """Returns the state of all machines; changes nothing."""
-        self._each(self.machines, partial(self._ask, any_release=True))
-        for outcome in self._healthy():
-            if outcome.bare_python:
+        fleet = self.fleet
+        self._survey(partial(fleet.ask, any_release=True))
+        for placed in (*fleet.placed("master"), *fleet.placed("agent")):
+            if (outcome := self.outcomes[placed.machine.target]).bare_python:
                 outcome.problem = "nothing is installed"
-            self._note_stopped(outcome)
-        return self._all()
+            elif not (fleet.report(*placed).running or fleet.problem(*placed)):
+                fleet.amend(*placed, problem="not running")
+        return self._unlisted.outcomes("")
 
     def plan(self) -> list[MachineOutcome]:
         """Returns in `did` what `up` would do; changes nothing."""
-        self._each(self.machines, self._ask)
-        for outcome in self._healthy():
-            daemons = {(d.role, d.id): d for d in self._by_target[outcome.machine].daemons}
-            known = {(report.role, report.id): report for report in outcome.reports}
-            outcome.installed = outcome.bare_python is not None
-            planned = [_planned(daemon, known.get(key)) for key, daemon in daemons.items()]
-            outcome.reports = planned + [report for report in outcome.reports if not report.asked_for]
-        return self._all()
+        fleet = self.fleet
+        fleet.prepare(self._survey(fleet.look), dry_run=True)
+        for machine in fleet.healthy():
+            self.outcomes[machine.target].installed = self.outcomes[machine.target].bare_python is not None
+        for placed in (*fleet.placed("master"), *fleet.placed("agent"), *self._unlisted.stopped_by_down()):
+            fleet.amend(*placed, did=self._due(placed).replace("upgrade", "restart"), problem="")
+        for agent in self._unlisted.agents():
+            if self._due(agent) == "upgrade" or self.outcomes[agent.machine.target].installed:
+                fleet.amend(*agent, did="restart")
+        for agent in self._unlisted.replaced():
+            fleet.amend(*agent, did="stop")
+        return self._unlisted.outcomes(_UPGRADE_THERE)
 
     def up(self) -> list[MachineOutcome]:
         """Installs and starts what the cluster file says, and waits until it works. What runs already is left alone."""
-        self._each(self.machines, self._ask)
-        self._install()
-        running = any(report.running for outcome in self._healthy() for report in outcome.reports if _is_master(report))
-        self._start_masters(joining=running)
-        agents = ((machine, daemon) for machine in self._healthy_machines() for daemon in machine.only("agent"))
-        if self._started() or any(self._due(*agent) == "start" for agent in agents):
-            self._add_hosts()
-        self._start_agents()
-        if self._started():
-            self._await_agents()
-        return self._all()
+        fleet = self.fleet
+        fleet.prepare(self._survey(fleet.look))
+        upgrade = Upgrade(fleet)
+        try:
+            self._start_masters(upgrade)
+            self._start_agents(upgrade)
+        except ReleaseFailed as error:
+            self._tell(f"release {self.release} does not come up: {error}")
+            result = "was rolled back" if upgrade.roll_back() else "could not be rolled back everywhere"
+            self.cluster_problem = f"the upgrade to {self.release} failed and {result}"
+        finally:
+            self._unlisted.remember()
+        if not self.cluster_problem:
+            changed = [machine for machine in fleet.healthy() if self.outcomes[machine.target].changed]
+            fleet.each(changed, partial(fleet.ask, action="prune"))
+        return self._unlisted.outcomes(_UPGRADE_THERE)
 
     def down(self, action: Action = "stop") -> list[MachineOutcome]:
-        """Stops all daemons of the cluster, also those that the file no longer names.
+        """Stops all daemons of the cluster, also those that the file does not name.
 
         Agents stop first, while the masters can still record how their tasks ended.
         """
-        for role in ("agent", "master"):
-            self._each(self._healthy_machines(), partial(self._ask, action=action, only=role, any_release=True))
-        for outcome in self._healthy():
-            outcome.bare_python = None  # nothing is installed, so nothing runs
-        return self._all()
+        fleet = self.fleet
+        stop = partial(fleet.ask, action=action, any_release=True)
+        fleet.each(self.machines, partial(stop, only="agent"))
+        with_masters = [machine for machine in fleet.healthy() if machine.only("master")]
+        fleet.each(with_masters, partial(fleet.ask, only="master", any_release=True))
+        others = self._other_machines()
+        fleet.each(others, partial(stop, only="agent"))
+        if bare := [machine for machine in fleet.healthy(others) if self.outcomes[machine.target].bare_python]:
+            fleet.prepare(bare)  # joined, from an installation of their own
+            fleet.each(fleet.healthy(bare), partial(stop, only="agent"))
+        self._unlisted.remember()
+        fleet.each(fleet.healthy(), partial(stop, only="master"))
+        return self._unlisted.outcomes("it is not reached over ssh: its tasks end with its lease; stop its agent there")
+
+    # ------------------------------------------------------------ single masters
+
+    def install_for(self, master_ids: Iterable[str]) -> None:
+        """Checks the machines of these masters and installs this release there. Errors: HostFailed."""
+        by_target = {self._masters[name].machine.target: self._masters[name].machine for name in master_ids}
+        self.fleet.each(by_target.values(), self.fleet.look)
+        self.fleet.prepare(list(by_target.values()))
+        _insist((target, self.outcomes[target].problem) for target in by_target)
+
+    def stop_masters(self, master_ids: Iterable[str]) -> None:
+        """Stops these masters, if they run. After `install_for`. Errors: HostFailed."""
+        self._send("stop", [self._masters[name] for name in master_ids])
+
+    def start_masters(self, master_ids: Iterable[str], joining: bool) -> None:
+        """Starts these masters, without waiting for a leader. After `install_for`. Errors: HostFailed."""
+        self._send("start", _joining([self._masters[name] for name in master_ids], joining))
+
+    def run_for(self, master_id: str, module: str, stdin: bytes | IO[bytes], timeout_s: float) -> SshResult:
+        """Runs a module of this release on a master's machine. After `install_for`. Errors: HostFailed."""
+        machine = self._masters[master_id].machine
+        try:
+            return self.fleet.run_module(machine, module, stdin, timeout_s)
+        except HostFailed as error:
+            raise HostFailed(f"{machine.target}: {error}") from None
+
+    def _send(self, action: Action, daemons: Sequence[Placed]) -> None:
+        self.fleet.send(action, daemons)
+        _insist((placed.machine.target, self.fleet.problem(*placed)) for placed in daemons)
 
     # ------------------------------------------------------------ steps
 
-    def _install(self) -> None:
-        missing = [self._by_target[outcome.machine] for outcome in self._healthy() if outcome.bare_python]
-        if not missing:
-            return
-        self._tell(f"installing {self.release} on {', '.join(machine.target for machine in missing)}")
-        with Uploads(self._options.wheelhouse, offline=self._options.offline) as uploads:
+    def _survey(self, look: Callable[[Machine], None]) -> list[Machine]:
+        """Looks at the machines of the file, then at the cluster's others; returns all."""
+        self.fleet.each(self.machines, look)
+        self.fleet.each(self._other_machines(), look)
+        return list(self.fleet.machines.values())
 
-            def work(machine: Machine) -> None:
-                outcome = self.outcomes[machine.target]
-                assert outcome.bare_python is not None
-                release_upload.install(self._ssh[machine.target], outcome.bare_python, self.release, uploads)
-                outcome.bare_python, outcome.installed = None, True
-                self._ask(machine)
+    def _other_machines(self) -> list[Machine]:
+        stopped = [master for master in self.fleet.placed("master") if not self.fleet.report(*master).running]
+        if self._a_master_runs() and 2 * len(stopped) < len(self._masters):
+            try:
+                with self.client(BRIEFLY_S) as client:
+                    self._unlisted.hosts = client.hosts()
+            except DepalmaError as error:
+                self._tell(f"hosts that are not in the file may be missing here, as the masters do not reply: {error}")
+        return self._unlisted.find_machines()
 
-            self._each(missing, work)
+    def _a_master_runs(self) -> bool:
+        return any(r.running and r.role == "master" for outcome in self.outcomes.values() for r in outcome.reports)
 
-    def _start_masters(self, *, joining: bool) -> None:
+    def _start_masters(self, upgrade: Upgrade) -> None:
         """Starts masters all at once, but restarts them one at a time, each when the previous one serves again."""
-        wanted = self._healthy_machines()
-        restarts = {d.id for machine in wanted for d in machine.only("master") if self._due(machine, d) == "restart"}
-        starts = [(m, [d for d in m.only("master") if d.id not in restarts]) for m in wanted]
-        self._start([(machine, _joining(daemons, joining)) for machine, daemons in starts])
-        for machine in wanted:
-            for daemon in machine.only("master"):
-                if daemon.id not in restarts:
-                    continue
-                if unwell := self._unhealthy_masters():
-                    self._tell(f"{daemon.id}: not restarted, as a master on {', '.join(unwell)} does not work")
-                    outcome = self.outcomes[machine.target]
-                    outcome.problem = outcome.problem or f"{daemon.id} was not restarted: another master does not work"
-                    continue
-                self._start([(machine, [daemon])])
+        fleet = self.fleet
+        masters = fleet.placed("master")
+        restarts, outdated = self._those(masters, "restart"), self._those(masters, "upgrade")
+        starts = _joining(self._those(masters, "start", "update"), self._a_master_runs())
+        self._start(starts)
+        upgrade.started(starts)
+        for master in restarts:
+            if self._may_restart([master]):
+                self._start([master])
+        if outdated:
+            if len(self._masters) > 1:  # those that stay have to serve while one is away
+                fleet.send("verify", [m for m in masters if m not in outdated and not fleet.problem(*m)])
+            if self._may_restart(outdated):
+                upgrade.masters(self._in_upgrade_order(outdated))
 
-    def _unhealthy_masters(self) -> list[str]:
-        """Returns the machines on which a master does not work, or may not."""
-        with_masters = [self.outcomes[machine.target] for machine in self.machines if machine.only("master")]
-        return [o.machine for o in with_masters if o.problem or any(_is_master(r) and r.problem for r in o.reports)]
+    def _may_restart(self, masters: Sequence[Placed]) -> bool:
+        unwell = [name for name, master in self._masters.items() if self.fleet.problem(*master)]
+        for master in masters if unwell else ():
+            self.fleet.amend(*master, problem=f"was not restarted: another master does not work ({', '.join(unwell)})")
+        return not unwell
 
-    def _start_agents(self) -> None:
-        self._start([(machine, machine.only("agent")) for machine in self._healthy_machines()])
+    def _in_upgrade_order(self, masters: Sequence[Placed]) -> list[Placed]:
+        """Those first that the majority does not count on; the leader last, so that it changes only once."""
+        ranks: dict[str, int] = {}
+        with contextlib.suppress(DepalmaError), self.client(BRIEFLY_S) as client:  # then in the order of the file
+            ranks = {master.id: {"follower": 1, "leader": 2}.get(master.role, 0) for master in client.masters()}
+        return sorted(masters, key=lambda master: ranks.get(master.daemon.id, 0))
 
-    def _start(self, work: Iterable[tuple[Machine, Sequence[DaemonSpec]]]) -> None:
-        """Sends `start` for the daemons that do not run, or are out of date."""
-        todo = {
-            machine.target: (machine, chosen)
-            for machine, daemons in work
-            if (chosen := [daemon for daemon in daemons if self._due(machine, daemon)])
-        }
-        both = [(machine, daemon) for machine, chosen in todo.values() for daemon in chosen]
-        if names := [daemon.id for machine, daemon in both if self._due(machine, daemon) != "files"]:
+    def _start_agents(self, upgrade: Upgrade) -> None:
+        fleet, unlisted = self.fleet, self._unlisted
+        due = self._those(fleet.placed("agent"), "start", "restart", "update")
+        if not self._a_master_runs() and not due:
+            return
+        if due or unlisted.hosts is not None or any(outcome.changed for outcome in self.outcomes.values()):
+            with self._asking() as client:
+                unlisted.hosts = client.hosts()
+                draining.undrain(client, unlisted.hosts)  # after a `cluster up` that was killed
+                unlisted.retire(client)
+                self._add_hosts(client)
+        starts = [agent for agent in due if not self._waits(agent)] + unlisted.stopped_by_down()
+        awaited = self._those(starts, "start", "restart")
+        self._start(starts)
+        outdated = self._those([*fleet.placed("agent"), *unlisted.agents()], "upgrade")
+        outdated = [agent for agent in outdated if not fleet.problem(*agent)]
+        if any(fleet.problem(*master) for master in self._masters.values()):
+            for agent in outdated:
+                fleet.amend(*agent, problem="keeps its release until all masters run the new one")
+            outdated = []
+        if not self.cluster_problem:
+            with self._asking() as client:
+                await_agents(fleet, client, awaited)
+                if outdated:
+                    upgrade.agents(client, outdated)
+        elif fleet.options.move_tasks:
+            self._start(outdated)
+
+    def _waits(self, agent: Placed) -> bool:
+        """Returns whether the agent that this one replaces still runs; if so, its report says so."""
+        for machine, daemon in self._unlisted.replaced() if self._due(agent) == "start" else ():
+            if machine is agent.machine or daemon.id == agent.daemon.id:
+                self.fleet.amend(*agent, problem=f"not started while {daemon.id} runs on {machine.target}")
+                return True
+        return False
+
+    def _start(self, daemons: Sequence[Placed]) -> None:
+        if names := [placed.daemon.id for placed in daemons if self._due(placed) != "update"]:
             self._tell(f"starting {', '.join(names)}")
-        self._each([machine for machine, _ in todo.values()], lambda m: self._ask(m, "start", todo[m.target][1]))
+        self.fleet.send("start", daemons)
 
-    def _due(self, machine: Machine, daemon: DaemonSpec) -> str:
-        """Returns what `start` would do: start, restart, files (copy them without a restart), or nothing."""
-        reports = self.outcomes[machine.target].reports
-        report = next((report for report in reports if (report.role, report.id) == (daemon.role, daemon.id)), None)
-        return report.differs if report is not None and report.running else "start"
+    def _those(self, daemons: Iterable[Placed], *due: str) -> list[Placed]:
+        return [placed for placed in daemons if self._due(placed) in due]
 
-    def _started(self) -> set[str]:
-        """Returns the daemons that were started or restarted."""
-        return {
-            f"{report.role}-{report.id}"
-            for outcome in self._all()
-            for report in outcome.reports
-            if report.did in ("started", "restarted")
-        }
+    def _due(self, placed: Placed) -> str:
+        """Returns what a daemon needs: start, upgrade, restart, update (of files, without a restart), or nothing."""
+        report = self.fleet.report(*placed)
+        if not report.running:
+            return "start"
+        return "upgrade" if report.other_release else report.differs.replace("files", "update")
 
     # ------------------------------------------------------------ asking the masters
 
-    def client(self) -> Client:
+    def client(self, deadline_s: float | None = None) -> Client:
         """Returns a client of the cluster, with the administrator's token."""
         token = saved_text.secret_of((self.secrets / "token").read_bytes(), self.secrets / "token")
         urls = [self.config.url(master) for master in self.config.masters]
-        return Client(urls, token=token, ca=self.secrets / AUTHORITY_FILE, deadline_s=self._options.wait_s)
+        deadline_s = deadline_s or self.fleet.options.wait_s
+        return Client(urls, token=token, ca=self.secrets / AUTHORITY_FILE, deadline_s=deadline_s)
 
-    def _add_hosts(self) -> None:
-        """Waits for a leader, and adds hosts that are new in the cluster file."""
-        try:
-            with self.client() as client:
-                known = {host.name for host in client.hosts()}
-                for host in self.config.hosts:
-                    if host.name not in known:
-                        _add(client, host)
-                members = {master.id for master in client.masters()}
-                for master in self.config.masters:
-                    if master.id not in members:
-                        self._tell(f"{master.id} waits to be added: depalmactl master add {master.id} -f FILE")
-        except DepalmaError as error:
-            self._cluster_problem(f"the cluster does not reply: {error}")
-
-    def _await_agents(self) -> None:
-        """Waits until every agent that was started has connected; one that does not has failed."""
-        waiting = {name.removeprefix("agent-") for name in self._started() if name.startswith("agent-")}
-        deadline = time.monotonic() + self._options.wait_s
-        states: dict[str, str] = {}
-        try:
-            with self.client() as client:
-                while waiting and time.monotonic() < deadline:
-                    states = {host.name: host.state for host in client.hosts()}
-                    waiting = {name for name in waiting if states.get(name) in (None, "down", "lost", "suspect")}
-                    time.sleep(0.2 if waiting else 0)
-        except DepalmaError as error:
-            self._cluster_problem(f"the cluster does not reply: {error}")
-            return
-        if waiting:
-            self._explain_missing(waiting, states)
-
-    def _explain_missing(self, waiting: set[str], states: dict[str, str]) -> None:
-        concerned = [m for m in self.machines if any(daemon.id in waiting for daemon in m.only("agent"))]
-        self._each(concerned, self._ask)
-        for outcome in self._healthy():
-            for place, report in enumerate(outcome.reports):
-                if report.role == "agent" and report.id in waiting and not report.problem:
-                    text = f"runs, but its state in the cluster is {states.get(report.id, 'unknown')}; see its log"
-                    outcome.reports[place] = msgspec.structs.replace(report, problem=text)
-
-    def _cluster_problem(self, text: str) -> None:
-        self.cluster_problem = self.cluster_problem or text
-
-    # ------------------------------------------------------------ the machines
-
-    def _all(self) -> list[MachineOutcome]:
-        return [self.outcomes[machine.target] for machine in self.machines]
-
-    def _healthy_machines(self) -> list[Machine]:
-        return [self._by_target[outcome.machine] for outcome in self._healthy()]
-
-    def _healthy(self) -> list[MachineOutcome]:
-        return [outcome for outcome in self._all() if not outcome.problem]
-
-    def _each(self, machines: Sequence[Machine], work: Callable[[Machine], object]) -> None:
-        """Runs `work` for these machines in parallel; notes failures and continues with the others."""
-
-        def guarded(machine: Machine) -> None:
+    @contextlib.contextmanager
+    def _asking(self) -> Iterator[Client]:
+        with self.client() as client:
             try:
-                work(machine)
-            except HostFailed as error:
-                self.outcomes[machine.target].problem = str(error)
+                yield client
             except DepalmaError as error:
-                self.outcomes[machine.target].problem = f"{type(error).__name__}: {error}"
+                self.cluster_problem = self.cluster_problem or f"the cluster does not reply: {error}"
 
-        list(self._pool.map(guarded, machines))
-
-    def _ask(
-        self,
-        machine: Machine,
-        action: Action = "look",
-        daemons: Sequence[DaemonSpec] | None = None,
-        *,
-        only: Role | None = None,
-        any_release: bool = False,
-    ) -> None:
-        """Sends the keeper a request about these daemons, or all, and notes its reply. Errors: HostFailed."""
-        outcome = self.outcomes[machine.target]
-        daemons = machine.daemons if daemons is None else daemons
-        if action != "start":  # secrets are sent only when they are needed
-            daemons = [msgspec.structs.replace(daemon, files={}) for daemon in daemons]
-        patience_s = self._options.patience_s
-        request = KeeperRequest(
-            action=action, cluster=self.config.cluster, daemons=tuple(daemons), patience_s=patience_s, only=only
-        )
-        timeout_s = LOOK_S if action == "look" else len(daemons) * (patience_s + SPARE_S) + SPARE_S
-        words = (self.release, self._options.python, "any" if any_release else "")
-        done = self._ssh[machine.target].run(release_upload.KEEPER, *words, stdin=encode(request), timeout_s=timeout_s)
-        if done.code == release_upload.NO_PYTHON:
-            raise HostFailed("found no Python 3.11 or newer with the module venv; --python names one elsewhere")
-        if done.code == release_upload.ORPHANED:
-            raise HostFailed("daemons were started, but the installed release is gone; `cluster up` installs it again")
-        if done.code == release_upload.NOT_INSTALLED and (bare_python := RemotePython.read(done.output)):
-            outcome.bare_python = bare_python
-            return
-        reply = decode_reply(done.output)
-        if reply is None or done.code:
-            raise HostFailed(f"the keeper failed: {done.last_error()}")
-        outcome.take(reply)
-
-    def _note_stopped(self, outcome: MachineOutcome) -> None:
-        for place, report in enumerate(outcome.reports):
-            if not report.running and not report.problem:
-                outcome.reports[place] = msgspec.structs.replace(report, problem="not running")
+    def _add_hosts(self, client: Client) -> None:
+        """Adds hosts that are new in the cluster file."""
+        known = {host.name for host in client.hosts()}
+        known.update(agent.daemon.id for agent in self.fleet.placed("agent") if self._waits(agent))
+        for host in self.config.hosts:
+            if host.name not in known:
+                _add(client, host)
+        members = {master.id for master in client.masters()}
+        for master in self.config.masters:
+            if master.id not in members:
+                self._tell(f"{master.id} waits to be added: depalmactl master add {master.id} -f FILE")
 
 
-def _is_master(report: DaemonReport) -> bool:
-    return report.role == "master"
-
-
-def _joining(daemons: Iterable[DaemonSpec], joining: bool) -> list[DaemonSpec]:
+def _joining(masters: Iterable[Placed], joining: bool) -> list[Placed]:
     """Makes masters join a running cluster: one without a state must not found another cluster."""
-    return [msgspec.structs.replace(daemon, join=joining) for daemon in daemons]
+    return [Placed(machine, replace(daemon, join=joining)) for machine, daemon in masters]
 
 
-def _planned(daemon: DaemonSpec, report: DaemonReport | None) -> DaemonReport:
-    if report is None or not report.running:
-        return DaemonReport(role=daemon.role, id=daemon.id, running=False, did="start")
-    did = {"restart": "restart", "files": "update", "": ""}[report.differs]
-    return msgspec.structs.replace(report, did=did, problem="")
+def _insist(problems: Iterable[tuple[str, str]]) -> None:
+    if found := [f"{target}: {problem}" for target, problem in problems if problem]:
+        raise HostFailed("; ".join(found))
 
 
 def _add(client: Client, host: HostConfig) -> None:

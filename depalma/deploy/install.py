@@ -1,52 +1,54 @@
 """Creates the virtual environment of one release on a machine. Runs there; standard library only.
 
-A tar of wheels follows this program on stdin. Arguments: the environment's folder, and `index` (take dependencies from
-the machine's package index) or `wheels` (from the tar only). The environment is used only once it has the file
-`complete`, so that a broken connection leaves nothing that looks usable.
+A tar of wheels follows this program on stdin. Arguments: the release, and `index` (take dependencies from the machine's
+package index) or `wheels` (from the tar only). The environment is used only once it has the file `complete`, so that a
+broken connection leaves nothing that looks usable.
 """
 
+import ctypes
 import fcntl
-import json
+import hashlib
 import os
 import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 import venv
+import zipfile
 from pathlib import Path
 
-KEPT_S = 86_400.0  #: an environment that no daemon uses stays for a day
+#: What compiled dependencies rely on. It differs between machines that share a home folder, and after a system upgrade.
+SYSTEM = "(sys.implementation.cache_tag, platform.libc_ver())"
 
 
 def main() -> int:
     """Returns the exit code; the last lines of stderr say what went wrong."""
-    target, origin = Path(sys.argv[1]).expanduser(), sys.argv[2]
+    release, origin = sys.argv[1:]
+    system = subprocess.check_output([sys.executable, "-I", "-c", f"import platform, sys; print({SYSTEM})"], text=True)
+    kind = hashlib.sha256(f"{sys.executable} {system}".encode()).hexdigest()[:6]
+    target = Path.home() / ".local/state/depalma/env" / f"{release}-{os.uname().machine}-{kind}"
     os.umask(0o077)
     target.parent.mkdir(parents=True, exist_ok=True)
     with (target.parent / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if works(target):
+        if (target / "complete").exists():  # a machine with the same home folder was quicker
             return 0
         for left in (target, *target.parent.glob(".wheels-*")):  # from an interrupted installation
             shutil.rmtree(left, ignore_errors=True)
-        with tempfile.TemporaryDirectory(dir=target.parent, prefix=".wheels-") as wheels:
-            unpack(Path(wheels))
-            # Without pip: Debian's Python cannot install it into environments unless python3-venv is there.
-            venv.create(target, with_pip=False, symlinks=True)
-            code = install(target, Path(wheels), origin)
-        if code == 0:
-            (target / "complete").touch()
-            prune(target)
-        else:
-            shutil.rmtree(target, ignore_errors=True)
-        return code
-
-
-def works(target: Path) -> bool:
-    """Returns whether the environment is complete: another process may have created it meanwhile."""
-    return (target / "complete").exists() and subprocess.call([target / "bin/python", "-c", ""]) == 0
+        try:
+            with tempfile.TemporaryDirectory(dir=target.parent, prefix=".wheels-") as wheels:
+                unpack(Path(wheels))
+                code = install(target, Path(wheels), origin)
+            if code == 0:
+                # It is a program, which fails on a machine that the environment does not suit.
+                (target / "almost").write_text(f"import platform, sys\nsys.exit({SYSTEM} != {system.strip()})\n")
+                ctypes.CDLL(None).syncfs(lock.fileno())  # or a power cut could leave it complete, with empty files
+                os.rename(target / "almost", target / "complete")
+            return code
+        finally:
+            if not (target / "complete").exists():
+                shutil.rmtree(target, ignore_errors=True)
 
 
 def unpack(folder: Path) -> None:
@@ -59,25 +61,23 @@ def unpack(folder: Path) -> None:
 
 
 def install(target: Path, wheels: Path, origin: str) -> int:
-    """Runs pip from its own wheel, and checks that the result can be imported."""
-    (pip,) = wheels.glob("pip-*.whl")
+    """Makes the environment with the pip that was sent, and checks that the result can be imported."""
+    venv.create(target, with_pip=False, symlinks=True)  # Debian and Ubuntu have no ensurepip without python3-venv
+    with zipfile.ZipFile(max(wheels.glob("pip-*.whl"))) as pip:
+        pip.extractall(next(target.glob("lib/python*/site-packages")))
     (own,) = wheels.glob("depalma-*.whl")
-    python = str(target / "bin/python")
-    words = [python, str(pip / "pip"), "install", "--quiet", "--no-input", "--disable-pip-version-check"]
-    words += ["--no-cache-dir", "--no-warn-script-location"]
-    words += ["--no-index", "--find-links", str(wheels)] if origin == "wheels" else ["--retries", "0", "--timeout", "5"]
-    code = subprocess.call([*words, str(own)], stdout=sys.stderr)
-    return code or subprocess.call([python, "-c", "import depalma.master, depalma.remote"], stdout=sys.stderr)
+    python = [str(target / "bin/python"), "-I"]  # what is in the user's PYTHONPATH does not count as installed
+    words = [*python, "-m", "pip", "install", "--quiet", "--no-input", "--disable-pip-version-check", "--no-user"]
+    words += ["--no-cache-dir", "--no-warn-script-location", "--find-links", str(wheels)]
+    environment = {**os.environ, "TMPDIR": str(wheels)}
+    if origin == "wheels":
+        words += ["--isolated", "--no-index"]
+        environment["PIP_CONFIG_FILE"] = os.devnull
+    else:
+        words += ["--retries", "0", "--timeout", "5"]
+    code = subprocess.call([*words, str(own)], stdout=sys.stderr, env=environment)
+    return code or subprocess.call([*python, "-c", "import depalma.master, depalma.remote"], stdout=sys.stderr)
 
 
-def prune(target: Path) -> None:
-    """Deletes environments of other releases that no recorded daemon uses."""
-    records = target.parent.parent.glob("clusters/*/*/process.json")
-    used = {str(Path(json.loads(record.read_text())["argv"][0]).parents[1]) for record in records}
-    for other in target.parent.iterdir():
-        old = other.is_dir() and other.stat().st_mtime < time.time() - KEPT_S
-        if old and other != target and str(other) not in used and not other.name.startswith("."):
-            shutil.rmtree(other, ignore_errors=True)
-
-
-sys.exit(main())
+if __name__ == "__main__":
+    sys.exit(main())

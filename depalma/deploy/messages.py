@@ -9,7 +9,8 @@ import msgspec
 from msgspec import Struct
 
 Role = Literal["master", "agent"]
-Action = Literal["look", "start", "stop", "kill"]
+#: verify: wait until masters serve steadily; prune: remove the releases that nothing uses.
+Action = Literal["look", "start", "stop", "kill", "verify", "prune"]
 #: Marks the line with the reply, as login scripts may print other lines.
 REPLY_MARK = "depalma-answer "
 
@@ -62,6 +63,13 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
     cluster_file: bytes = b""  #: of a daemon of another release, which might refuse today's keys after a rollback
     config: str = ""  #: as in DaemonSpec
     autostart: str = ""  #: what starts it at boot: systemd, cron, or nothing
+    other_release: bool = False  #: `python` is not of the release that answers
+    machine_id: str = ""  #: the same under every name by which ssh reaches this account on this machine
+
+    @property
+    def name(self) -> str:
+        """Returns the name of its folder."""
+        return f"{self.role}-{self.id}"
 
 
 class KeeperReply(Struct, frozen=True, kw_only=True):
@@ -73,7 +81,26 @@ class KeeperReply(Struct, frozen=True, kw_only=True):
     executable: str = ""  #: the interpreter of the keeper's release
 
 
-def encode(value: KeeperRequest | KeeperReply) -> bytes:
+class Needs(Struct, frozen=True, kw_only=True):
+    """What preflight.py checks on a machine."""
+
+    now: float
+    release: bool  #: room for one
+    masters: list[str]  #: their names or addresses
+    folders: dict[str, str]  #: by daemon
+    ports: list[tuple[str, int]]
+    cluster_folders: list[str]  #: where daemons of this cluster have their files, below ~/.local/state/depalma
+
+
+class Findings(Struct, kw_only=True):
+    """What preflight.py has found."""
+
+    missing: list[str]
+    on_servers: dict[str, str]  #: by daemon, for folders on a network file system: `server:/path`
+    has_daemons: bool  #: one of `cluster_folders` is there
+
+
+def encode(value: KeeperRequest | KeeperReply | Needs) -> bytes:
     """Returns one line of JSON."""
     return msgspec.json.encode(value)
 

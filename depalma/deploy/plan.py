@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import ipaddress
 import re
 from pathlib import Path
 
@@ -15,6 +16,8 @@ from depalma.errors import ConfigError
 from depalma.model.owner_policy import OwnerPolicy
 from depalma.security.certificates import AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 
+#: In the path of every release that `cluster up` has installed.
+RELEASES = "/.local/state/depalma/env/"
 _NAME = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
 _TARGET = re.compile(r"^[^\s-]\S*$")
 _MASTER_SECRETS = ("token", "agent.token", "raft.secret", AUTHORITY_FILE)
@@ -34,7 +37,7 @@ class Machine(Struct, frozen=True):
         return tuple(daemon for daemon in self.daemons if daemon.role == role)
 
 
-def machines(config: ClusterConfig, secrets: Path, release: str) -> list[Machine]:
+def machines(config: ClusterConfig, secrets: Path, release: str, *, autostart: bool = False) -> list[Machine]:
     """Returns the machines in the order of the file; hosts without an address are left out. Errors: ConfigError."""
     if not _NAME.match(config.cluster):  # it becomes the name of a folder
         raise ConfigError(
@@ -46,7 +49,19 @@ def machines(config: ClusterConfig, secrets: Path, release: str) -> list[Machine
     for host in config.hosts:
         if host.ssh or host.host:
             found.setdefault(_target(host, f"hosts.{host.name}"), []).append(_agent(config, host, secrets, release))
-    return [Machine(target, tuple(daemons)) for target, daemons in found.items()]
+    autostart = autostart and any(is_remote(master.host) for master in config.masters)  # on loopback it is a trial
+    return [
+        Machine(target, tuple(msgspec.structs.replace(daemon, autostart=autostart) for daemon in daemons))
+        for target, daemons in found.items()
+    ]
+
+
+def is_remote(address: str) -> bool:
+    """Returns whether this is a plain name or address, and not one of loopback."""
+    try:
+        return not ipaddress.ip_address(address).is_loopback and "%" not in address
+    except ValueError:
+        return address != "localhost" and all(map(_NAME.fullmatch, address.split(".")))
 
 
 def unreachable(config: ClusterConfig) -> list[str]:
@@ -89,7 +104,8 @@ def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str)
         files[f"secrets/{AUTHORITY_FILE}"] = _read(secrets / AUTHORITY_FILE)
     # Only masters use groups, labels, priority and owner policy: a change must not restart the agent and its tasks.
     # Agents learn from the masters while they run whether to use https.
-    settings = msgspec.structs.replace(config.settings, api_tls="")
+    settings = msgspec.structs.asdict(config.settings)
+    settings = {name: value for name, value in settings.items() if not name.startswith(("api_tls", "backup_"))}
     reads = msgspec.structs.replace(own, groups=(), labels={}, priority=0, owner=OwnerPolicy())
     return DaemonSpec(
         role="agent",

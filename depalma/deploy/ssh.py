@@ -20,6 +20,8 @@ PERSIST_S = 60
 _LONGEST_FOLDER = 30
 #: The exit code of ssh if the connection failed.
 _NOT_CONNECTED = 255
+#: Printed on both streams before a script: what comes earlier is from login scripts.
+_BEGIN = "depalma-begin"
 
 
 class HostFailed(DepalmaError):
@@ -81,7 +83,7 @@ class Ssh:
         """
         if any(character in script for character in "'\\!\n"):
             raise ValueError(f"login shells might change this script: {script}")
-        command = shlex.join(["sh", "-c", script, "depalma", *arguments])
+        command = shlex.join(["sh", "-c", f"echo {_BEGIN}; echo {_BEGIN} >&2; {script}", "depalma", *arguments])
         given: dict[str, object] = {"input": stdin} if isinstance(stdin, bytes) else {"stdin": stdin}
         try:
             done = subprocess.run(  # type: ignore[call-overload]
@@ -91,12 +93,16 @@ class Ssh:
             raise HostFailed(f"no answer within {timeout_s:g} s") from None
         except FileNotFoundError:
             raise HostFailed("ssh is missing on this machine: install the OpenSSH client") from None
-        result = SshResult(done.returncode, done.stdout, done.stderr.decode("utf-8", "replace"))
+        _, began, output = done.stdout.partition(f"{_BEGIN}\n".encode())
+        result = SshResult(done.returncode, output, done.stderr.decode("utf-8", "replace").split(f"{_BEGIN}\n", 1)[-1])
         if result.code == _NOT_CONNECTED:
             why = result.last_error()
             if "connection closed" in why.lower():
                 why = self._why_closed() or why
             raise HostFailed(f"ssh: {why.removeprefix('ssh: ')}")
+        if not began:
+            said = SshResult(result.code, b"", done.stdout.decode("utf-8", "replace") + result.errors).last_error()
+            raise HostFailed(f"its login shell runs no command ({said}): `ssh {self.target} echo ok` must print ok")
         return result
 
     def _why_closed(self) -> str:

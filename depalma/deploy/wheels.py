@@ -10,6 +10,8 @@ import hashlib
 import importlib.metadata
 import importlib.util
 import re
+import sys
+import sysconfig
 import zipfile
 from collections.abc import Iterable, Iterator
 from importlib.metadata import Distribution, PackageNotFoundError
@@ -29,7 +31,8 @@ class CannotPack(DepalmaError):
     """An installed distribution cannot be packed into a wheel."""
 
 
-Member = tuple[str, Path]
+#: A name in a wheel, and the file or the contents.
+Member = tuple[str, Path | bytes]
 
 
 def own_digest() -> str:
@@ -90,7 +93,7 @@ def _distribution(name: str) -> Distribution:
         raise CannotPack(f"{name} is not installed here, it is only on the path: pip install it") from error
 
 
-def _own_files() -> Iterator[Member]:
+def _own_files() -> Iterator[tuple[str, Path]]:
     root = Path(depalma.__file__).parent
     for path in root.rglob("*"):
         if path.is_file() and "__pycache__" not in path.parts:
@@ -99,9 +102,10 @@ def _own_files() -> Iterator[Member]:
 
 def _installed(distribution: Distribution) -> Iterator[Member]:
     """Yields the files for the wheel, without those that pip creates (scripts, compiled files, its records)."""
-    if distribution.files is None:
-        raise CannotPack(f"{distribution.metadata['Name']} has no record of its files here: give --wheelhouse")
-    for file in distribution.files:
+    if distribution.read_text("RECORD") is None:
+        yield from _unrecorded(distribution)
+        return
+    for file in distribution.files or ():
         if file.parts[0] == ".." or "__pycache__" in file.parts or file.suffix == ".pth":
             continue
         if file.parts[0].endswith(".dist-info") and file.name in _LEFT_OUT:
@@ -109,6 +113,28 @@ def _installed(distribution: Distribution) -> Iterator[Member]:
         path = Path(str(distribution.locate_file(file)))
         if path.is_file():
             yield file.as_posix(), path
+
+
+def _unrecorded(distribution: Distribution) -> Iterator[Member]:
+    """Yields the files of a distribution that `setup.py install` or the system has installed.
+
+    pip before 23.1, which Debian 12 and Ubuntu 22.04 have, does that with projects that publish no wheel.
+    """
+    name, root = distribution.metadata["Name"], Path(str(distribution.locate_file("")))
+    files: list[Path] = []
+    for top in (distribution.read_text("top_level.txt") or name.replace("-", "_")).split():
+        found = (*(root / top).rglob("*"), *root.glob(f"{top}.*"))
+        files += (path for path in found if path.is_file() and "__pycache__" not in path.parts)
+    if not files:
+        raise CannotPack(f"the files of {name} cannot be found here: install Depalma in a new virtual environment")
+    yield from ((path.relative_to(root).as_posix(), path) for path in files)
+    python, system = f"cp{sys.version_info[0]}{sys.version_info[1]}", re.sub(r"[-.]", "_", sysconfig.get_platform())
+    tag = f"{python}-{python}-{system}" if any(path.suffix == ".so" for path in files) else "py3-none-any"
+    lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {distribution.version}"]
+    lines += [f"Requires-Dist: {line}" for line in distribution.requires or ()]
+    about = f"{_stem(distribution)}.dist-info"
+    yield f"{about}/METADATA", "\n".join([*lines, ""]).encode()
+    yield f"{about}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n".encode()
 
 
 def _requirements(distribution: Distribution) -> Iterator[str]:
@@ -127,16 +153,25 @@ def _is_installed(name: str) -> bool:
     return True
 
 
+def _stem(distribution: Distribution) -> str:
+    return f"{re.sub(r'[-_.]+', '_', distribution.metadata['Name'])}-{distribution.version}"
+
+
+def _contents(source: Path | bytes) -> bytes:
+    return source if isinstance(source, bytes) else source.read_bytes()
+
+
 def _pack(distribution: Distribution, members: Iterable[Member], folder: Path) -> Path:
-    name = re.sub(r"[-_.]+", "_", distribution.metadata["Name"])
-    stem = f"{name}-{distribution.version}"
-    wheel = folder / f"{stem}-{_tags(distribution)}.whl"
-    about = next((member.partition("/")[0] for member, _ in members if ".dist-info/" in member), f"{stem}.dist-info")
+    sources = dict(members)
+    about = next((found[1] for member in sources if (found := re.fullmatch(r"([^/]+-info)/WHEEL", member))), None)
+    if about is None:
+        raise CannotPack(f"{_stem(distribution)} is incomplete here: install Depalma in a new virtual environment")
+    wheel = folder / f"{_stem(distribution)}-{_tags(_contents(sources[f'{about}/WHEEL']).decode())}.whl"
     record = []
     with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
-        for member, path in sorted(members):
-            data = path.read_bytes()
-            _add(archive, member, data, path.stat().st_mode)
+        for member, source in sorted(sources.items()):
+            data = _contents(source)
+            _add(archive, member, data, source.stat().st_mode if isinstance(source, Path) else 0o644)
             checksum = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
             record.append(f"{member},sha256={checksum},{len(data)}\n")
         _add(archive, f"{about}/RECORD", "".join((*record, f"{about}/RECORD,,\n")).encode(), 0o644)
@@ -150,10 +185,7 @@ def _add(archive: zipfile.ZipFile, member: str, data: bytes, mode: int) -> None:
     archive.writestr(info, data)
 
 
-def _tags(distribution: Distribution) -> str:
-    """Returns the tags in the name of the wheel."""
-    lines = (distribution.read_text("WHEEL") or "").splitlines()
-    tags = [line.partition(":")[2].strip().split("-") for line in lines if line.startswith("Tag:")]
-    if not tags:
-        raise CannotPack(f"{distribution.metadata['Name']} was not installed from a wheel here: give --wheelhouse")
+def _tags(description: str) -> str:
+    """Returns the tags in the name of a wheel, from its file WHEEL."""
+    tags = [line.partition(":")[2].strip().split("-") for line in description.splitlines() if line.startswith("Tag:")]
     return "-".join(".".join(dict.fromkeys(tag[place] for tag in tags)) for place in range(3))

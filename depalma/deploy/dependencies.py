@@ -1,0 +1,120 @@
+"""Gathers the wheels of all dependencies for the Python of another machine."""
+
+from __future__ import annotations
+
+import operator
+import platform
+import re
+import subprocess
+import sys
+import sysconfig
+import zipfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from msgspec import Struct
+
+from depalma.deploy import wheels
+
+PYTHON_MARK = "depalma-python "
+_PYTHON_MARKER = re.compile(r"""python(?:_full)?_version\s*(<=|>=|==|!=|<|>)\s*["']3\.(\d+)""")
+_COMPARE = {
+    "<": operator.lt,
+    "<=": operator.le,
+    "==": operator.eq,
+    "!=": operator.ne,
+    ">=": operator.ge,
+    ">": operator.gt,
+}
+
+
+class RemotePython(Struct, frozen=True):
+    """The Python of a machine on which the release is not installed yet."""
+
+    tag: str  #: cpython-311
+    platform: str  #: linux-x86_64
+    python: str  #: its path
+    glibc: str = ""  #: 2.36; empty: another C library
+
+    @classmethod
+    def read(cls, output: bytes) -> RemotePython | None:
+        """Finds the machine's Python in the output of KEEPER; returns None if there is none."""
+        found = re.search(rf"{PYTHON_MARK}(\S+) (\S+) (.+)(?:\nglibc (\d+\.\d+))?", output.decode("utf-8", "replace"))
+        return cls(*found.groups("")) if found else None
+
+    @property
+    def kind(self) -> tuple[str, str, str]:
+        """What decides which wheels suit it."""
+        return self.tag, self.platform, self.glibc
+
+    @property
+    def version(self) -> str:
+        """Such as 3.11."""
+        return f"3.{self.tag.rpartition('-')[2][1:]}"
+
+
+def gather(remote: RemotePython, folder: Path, wheelhouse: Path | None) -> list[Path]:
+    """Returns the wheels, which it puts below `folder`. Errors: CannotPack.
+
+    They are packed from this environment where that suits, else taken from the wheelhouse or this machine's index.
+    """
+    here, chosen = folder / "here", folder / "chosen"
+    here.mkdir()
+    packed = wheels.pack_dependencies(here)
+    own_kind = sys.implementation.cache_tag, sysconfig.get_platform(), platform.libc_ver()[1]
+    if remote.kind == own_kind and wheelhouse is None:
+        return packed
+    for wheel in packed:
+        given = wheelhouse is not None and _project(wheel) in map(_project, wheelhouse.glob("*.whl"))
+        if given or ("-linux_" in wheel.name and remote.kind != own_kind):  # compiled for this very system
+            wheel.unlink()
+    words = [sys.executable, str(wheels.pack_pip(here) / "pip"), "download", "--quiet", "--disable-pip-version-check"]
+    words += ["--no-input", "--retries", "1", "--only-binary=:all:", "--find-links", str(here), "--dest", str(chosen)]
+    words += ["--implementation", "cp", "--python-version", remote.version]
+    words += [f"--platform={name}" for name in _platforms(remote)]
+    words += ["--no-index", "--find-links", str(wheelhouse)] if wheelhouse else []
+    wanted: set[str] = set()
+    more = {str(wheels.pack_own(here)), "pip"}  # ours may be older than that Python
+    while more:
+        wanted |= more
+        done = subprocess.run([*words, *sorted(wanted)], capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise wheels.CannotPack(_no_wheels(remote, wheelhouse, done.stderr or done.stdout))
+        found = list(chosen.glob("*.whl"))
+        more = set(needed_by_python(found, remote.version)) - wanted
+    return found
+
+
+def needed_by_python(found: Iterable[Path], version: str) -> Iterator[str]:
+    """Yields what these wheels require on that Python, but not on ours: pip judges markers by the one that runs it."""
+    for wheel in found:
+        with zipfile.ZipFile(wheel) as archive:
+            name = next(name for name in archive.namelist() if re.fullmatch(r"[^/]+\.dist-info/METADATA", name))
+            text = archive.read(name).decode("utf-8", "replace")
+        for requirement, marker in re.findall(r"^Requires-Dist: ([^;\n]+);(.*)$", text, re.MULTILINE):
+            there, here = (_holds(marker, minor) for minor in (int(version[2:]), sys.version_info.minor))
+            if there and not here and "extra" not in marker:
+                yield requirement.strip()
+
+
+def _holds(marker: str, minor: int) -> bool:
+    return all(_COMPARE[sign](minor, int(limit)) for sign, limit in _PYTHON_MARKER.findall(marker))
+
+
+def _project(wheel: Path) -> str:
+    return wheel.name.partition("-")[0].lower()
+
+
+def _platforms(remote: RemotePython) -> list[str]:
+    systems = ["musllinux_1_2", "musllinux_1_1"]
+    if remote.glibc:
+        systems = [f"manylinux_2_{minor}" for minor in range(int(remote.glibc[2:]), 4, -1)] + ["manylinux2014"]
+    return [f"{system}_{remote.platform.removeprefix('linux-')}" for system in (*systems, "linux")]
+
+
+def _no_wheels(remote: RemotePython, wheelhouse: Path | None, said: str) -> str:
+    why = (said.strip().splitlines() or ["pip failed"])[-1].removeprefix("ERROR: ")
+    return (
+        f"{wheelhouse or 'this machine'} lacks wheels for Python {remote.version} on {remote.platform} ({why}): where "
+        "that Python reaches an index, run `pip wheel -w DIR . pip` in Depalma's folder, and give --wheelhouse DIR"
+    )

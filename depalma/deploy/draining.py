@@ -1,0 +1,70 @@
+"""Empties hosts a few at a time, so that their agents can be stopped without ending a task."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections.abc import Callable, Collection, Generator, Iterable
+
+from depalma.client.client import Client
+from depalma.errors import DepalmaError
+from depalma.model import HostView
+
+#: Tells our drains from those of administrators, which stay.
+REASON = "cluster up replaces its agent"
+#: States of a host whose agent is not connected.
+ABSENT = ("down", "lost", "suspect")
+POLL_S = 0.2
+
+
+def emptied(
+    client: Client, names: Collection[str], limit_s: float, tell: Callable[[str], None]
+) -> Generator[dict[str, int], None, None]:
+    """Yields each host once, in batches, with the number of its tasks: 0, unless `limit_s` has passed since its drain.
+
+    A host gets no tasks until the next batch is asked for or the generator is closed. At most a third of the cluster is
+    drained at a time, the least busy hosts first. Errors: those of the client.
+    """
+    waiting = set(names)
+    deadlines: dict[str, float] = {}
+    try:
+        while waiting or deadlines:
+            hosts = {host.name: host for host in client.hosts()}
+            tasks = {name: hosts[name].running if name in hosts else 0 for name in names}
+            if batch := {n: tasks[n] for n, at in deadlines.items() if not tasks[n] or time.monotonic() >= at}:
+                yield batch
+                undrain(client, (host for host in client.hosts() if host.name in batch))
+                deadlines = {name: at for name, at in deadlines.items() if name not in batch}
+                continue
+            at_once = math.ceil(max(len(names), sum(host.state not in ABSENT for host in hosts.values())) / 3)
+            for name in sorted(waiting, key=lambda name: (tasks[name], name))[: max(0, at_once - len(deadlines))]:
+                waiting.remove(name)
+                deadlines[name] = time.monotonic() + limit_s
+                if name in hosts and not _is_drained(hosts[name]):
+                    client.drain_host(name, reason=REASON)
+                if tasks[name]:
+                    tell(f"{name}: waiting up to {limit_s:g} s for {count(tasks[name])} to end (--drain)")
+            time.sleep(POLL_S)
+    finally:
+        if deadlines:
+            with contextlib.suppress(DepalmaError):  # the next `cluster up` does it
+                undrain(client, client.hosts())
+
+
+def undrain(client: Client, hosts: Iterable[HostView]) -> None:
+    """Gives work again to those of these hosts that `emptied` has drained."""
+    for host in hosts:
+        if REASON in host.reason:
+            client.undrain_host(host.name)
+
+
+def count(tasks: int) -> str:
+    """Returns `1 task` or `2 tasks`."""
+    return f"{tasks} task{'' if tasks == 1 else 's'}"
+
+
+def _is_drained(host: HostView) -> bool:
+    if host.state in ABSENT:  # then only the reason shows it
+        return "(by " in host.reason or host.reason.endswith("drained")
+    return host.state in ("draining", "drained")

@@ -1,0 +1,290 @@
+"""`Fleet`: the ssh connections to the machines of a cluster, and what each machine has last reported."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import IO, Any, NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from depalma.config import ClusterConfig
+from depalma.deploy import joined_agents, release_upload
+from depalma.deploy.messages import (
+    Action,
+    DaemonReport,
+    DaemonSpec,
+    Findings,
+    KeeperRequest,
+    Needs,
+    Role,
+    decode_reply,
+    encode,
+)
+from depalma.deploy.plan import Machine
+from depalma.deploy.release_upload import RemotePython, Uploads
+from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh, SshResult
+from depalma.errors import DepalmaError
+
+AT_ONCE = 16
+LOOK_S = 90.0
+#: How much longer than its own timeouts the keeper may take.
+SPARE_S = 60.0
+
+
+class Options(Struct, frozen=True, kw_only=True):
+    """Options of all operations."""
+
+    ssh: tuple[str, ...] = ()  #: arguments for ssh, before the machine's name
+    wheelhouse: Path | None = None  #: wheels of the dependencies, for machines without a package index
+    offline: bool = False  #: do not use the machines' package indexes
+    python: str = ""  #: interpreter to try first on the machines
+    wait_s: float = 60.0  #: how long a daemon may take to come up
+    patience_s: float = 30.0  #: how long a daemon may take to stop
+    drain_s: float = 300.0  #: how long an upgrade waits for the tasks of a host
+    move_tasks: bool = False  #: after that time they are ended and run again; otherwise the host is left as it is
+    autostart: bool = True  #: daemons start when their machine boots
+
+
+class MachineOutcome(Struct, kw_only=True):
+    """The state of one machine, and what was done there."""
+
+    machine: str
+    reports: list[DaemonReport] = []
+    installed: bool = False
+    version: str = ""
+    executable: str = ""  #: the interpreter of the release that answered
+    bare_python: RemotePython | None = None  #: the machine's Python, if this release is not installed there yet
+    problem: str = ""
+    note: str = ""  #: information that is no failure
+
+    @property
+    def failed(self) -> bool:
+        """Whether anything is wrong."""
+        return bool(self.problem) or any(report.problem for report in self.reports)
+
+    @property
+    def changed(self) -> bool:
+        """Whether anything was done."""
+        return self.installed or any(report.did for report in self.reports)
+
+    def take(self, reports: Iterable[DaemonReport]) -> None:
+        """Replaces earlier reports on the same daemons, but keeps what was done."""
+        kept = {report.name: report for report in self.reports}
+        for report in reports:
+            earlier = kept.get(report.name, report)
+            kept[report.name] = replace(report, did=report.did or earlier.did, note=report.note or earlier.note)
+        self.reports = list(kept.values())
+
+
+class Placed(NamedTuple):
+    """A daemon and its machine."""
+
+    machine: Machine
+    daemon: DaemonSpec
+
+
+class Fleet:
+    """Asks machines, in parallel. Use it as a context: all calls within share the ssh connections."""
+
+    def __init__(self, config: ClusterConfig, release: str, options: Options, tell: Callable[[str], None]) -> None:
+        self.release = release
+        self.options = options
+        self.tell = tell
+        self.machines: dict[str, Machine] = {}  #: those that the cluster file does not name have no daemons
+        self.outcomes: dict[str, MachineOutcome] = {}
+        self._config = config
+        self._connections: dict[str, Ssh] = {}
+
+    def __enter__(self) -> Fleet:
+        self._stack = contextlib.ExitStack()
+        self._sockets = self._stack.enter_context(ControlSockets())
+        self._pool = ThreadPoolExecutor(AT_ONCE, thread_name_prefix="ssh")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        list(self._pool.map(Ssh.close, list(self._connections.values())))
+        self._pool.shutdown(cancel_futures=True)
+        self._stack.close()
+
+    def add(self, machine: Machine) -> Machine:
+        """Takes a machine in, and returns it."""
+        self.machines[machine.target] = machine
+        self.outcomes[machine.target] = MachineOutcome(machine=machine.target)
+        return machine
+
+    # ------------------------------------------------------------ what is known
+
+    def healthy(self, machines: Iterable[Machine] | None = None) -> list[Machine]:
+        """Returns those of these machines, or of all, that have not failed."""
+        among = self.machines.values() if machines is None else machines
+        return [machine for machine in among if not self.outcomes[machine.target].problem]
+
+    def placed(self, role: Role) -> list[Placed]:
+        """Returns the masters or agents of the cluster file on machines that have not failed."""
+        return [Placed(machine, daemon) for machine in self.healthy() for daemon in machine.only(role)]
+
+    def report(self, machine: Machine, daemon: DaemonSpec) -> DaemonReport:
+        """Returns the last report on a daemon."""
+        found = (report for report in self.outcomes[machine.target].reports if report.name == daemon.name)
+        return next(found, DaemonReport(role=daemon.role, id=daemon.id, running=False))
+
+    def problem(self, machine: Machine, daemon: DaemonSpec) -> str:
+        """Returns what is wrong with a daemon or its machine."""
+        return self.outcomes[machine.target].problem or self.report(machine, daemon).problem
+
+    def amend(self, machine: Machine, daemon: DaemonSpec, **fields: Any) -> None:
+        """Changes the last report on a daemon."""
+        self.outcomes[machine.target].take([replace(self.report(machine, daemon), **fields)])
+
+    # ------------------------------------------------------------ asking
+
+    def each(self, machines: Iterable[Machine], work: Callable[[Machine], object]) -> None:
+        """Runs `work` for these machines in parallel; notes failures and continues with the others."""
+
+        def guarded(machine: Machine) -> None:
+            try:
+                work(machine)
+            except DepalmaError as error:
+                self.outcomes[machine.target].problem = str(error)
+
+        list(self._pool.map(guarded, machines))
+
+    def send(self, action: Action, daemons: Sequence[Placed]) -> None:
+        """Sends each machine one request about its daemons among these, and about no others."""
+        machines = {machine.target: machine for machine, _ in daemons}.values()
+        self.each(machines, lambda m: self.ask(m, action, [d for at, d in daemons if at is m], named_only=True))
+
+    def ask(
+        self,
+        machine: Machine,
+        action: Action = "look",
+        daemons: Sequence[DaemonSpec] | None = None,
+        *,
+        only: Role | None = None,
+        named_only: bool = False,
+        any_release: bool = False,
+    ) -> None:
+        """Sends a request about these daemons, or all, and notes the reply. Errors: HostFailed."""
+        outcome = self.outcomes[machine.target]
+        daemons = machine.daemons if daemons is None else daemons
+        if action != "start":  # secrets are sent only when they are needed
+            daemons = [replace(daemon, files={}) for daemon in daemons]
+        patience_s = self.options.wait_s if action == "verify" else self.options.patience_s
+        request = KeeperRequest(
+            action=action,
+            cluster=self._config.cluster,
+            daemons=tuple(daemons),
+            patience_s=patience_s,
+            only=only,
+            named_only=named_only,
+        )
+        timeout_s = LOOK_S if action == "look" else max(1, len(daemons)) * (patience_s + SPARE_S) + SPARE_S
+        words = (self.release, self.options.python, "any" if any_release else "")
+        done = self._ssh(machine).run(release_upload.KEEPER, *words, stdin=encode(request), timeout_s=timeout_s)
+        if bare_python := release_upload.bare_python(done):
+            outcome.bare_python = bare_python
+            return
+        reply = decode_reply(done.output)
+        if reply is None or done.code:
+            raise HostFailed(f"the keeper failed: {done.last_error()}")
+        outcome.version, outcome.executable = reply.version, reply.executable
+        in_file, named = ({daemon.name for daemon in some} for some in (machine.daemons, daemons))
+        outcome.take(
+            replace(r, asked_for=r.name in in_file) for r in reply.reports if r.name in named or not named_only
+        )
+
+    def run_module(self, machine: Machine, module: str, stdin: bytes | IO[bytes], timeout_s: float) -> SshResult:
+        """Runs a module of this release on a prepared machine. Errors: HostFailed."""
+        python = self.outcomes[machine.target].executable
+        return self._ssh(machine).run('cd && exec "$1" -I -m "$2"', python, module, stdin=stdin, timeout_s=timeout_s)
+
+    def _ssh(self, machine: Machine) -> Ssh:
+        return self._connections.setdefault(machine.target, Ssh(machine.target, self._sockets, self.options.ssh))
+
+    # ------------------------------------------------------------ checking and installing
+
+    def look(self, machine: Machine) -> None:
+        """Learns whether this release is on a machine and what runs there, if need be from another release."""
+        self.ask(machine)
+        if self.outcomes[machine.target].bare_python:
+            with contextlib.suppress(HostFailed):  # the other release is gone or broken, which this one will mend
+                self.ask(machine, any_release=True)
+
+    def prepare(self, machines: Sequence[Machine], *, dry_run: bool = False) -> None:
+        """Names all that these machines lack, and only then installs this release on the others. After `look`."""
+        with Uploads(self.options.wheelhouse, offline=self.options.offline) as uploads:
+            self._check(self.healthy(machines), uploads)
+            if dry_run:
+                return
+            for machine in machines:
+                if machine.daemons and (problem := self.outcomes[machine.target].problem):
+                    self.tell(f"{machine.target} is left out: {problem}")
+            if bare := [machine for machine in self.healthy(machines) if self.outcomes[machine.target].bare_python]:
+                self.tell(f"installing {self.release} on {', '.join(machine.target for machine in bare)}")
+                self.each(bare, lambda machine: self._install(machine, uploads))
+
+    def _check(self, machines: Sequence[Machine], uploads: Uploads) -> None:
+        found: dict[str, Findings] = {}
+
+        def check(machine: Machine) -> None:
+            outcome = self.outcomes[machine.target]
+            bare = outcome.bare_python
+            python = bare.python if bare else outcome.executable
+            findings = release_upload.preflight(self._ssh(machine), python, self._needs(machine))
+            if not machine.daemons and not findings.has_daemons:
+                raise HostFailed("the account that ssh reaches has no agent of this cluster")
+            found[machine.target] = findings
+            if bare:
+                findings.missing += uploads.lacking(bare)
+                if bare.tag != sys.implementation.cache_tag and machine.only("agent"):
+                    outcome.note = f"it has Python {bare.version}, and runs functions only for clients that have it too"
+
+        self.each(machines, check)
+        for target, missing in with_shared_folders(found).items():
+            self.outcomes[target].problem = "; ".join(missing)
+
+    def _needs(self, machine: Machine) -> Needs:
+        config, outcome = self._config, self.outcomes[machine.target]
+        masters = [config.master(daemon.id) for daemon in machine.only("master")]
+        hosts = [config.host(daemon.id) for daemon in machine.only("agent")]
+        ports = [(master.host, port) for master in masters for port in (master.port, master.raft_port)]
+        return Needs(
+            now=time.time(),
+            release=outcome.bare_python is not None,
+            masters=list(dict.fromkeys(master.host for master in config.masters)),
+            folders={f"master {m.id}": m.dir for m in masters} | {f"host {h.name}": h.dir for h in hosts if h.dir},
+            ports=ports,
+            cluster_folders=[f"clusters/{config.cluster}", f"joined/{joined_agents.folder_name(config.cluster)}"],
+        )
+
+    def _install(self, machine: Machine, uploads: Uploads) -> None:
+        outcome = self.outcomes[machine.target]
+        assert outcome.bare_python is not None
+        release_upload.install(self._ssh(machine), outcome.bare_python, self.release, uploads)
+        outcome.bare_python, outcome.installed = None, True
+        self.ask(machine)
+        if outcome.bare_python:
+            raise HostFailed(f"the installed release does not run: delete ~/.local/state/depalma/env/{self.release}-*")
+
+
+def with_shared_folders(found: dict[str, Findings]) -> dict[str, list[str]]:
+    """Returns what each machine lacks, including a folder of its own for each daemon."""
+    users: dict[str, list[str]] = {}
+    for findings in found.values():
+        for daemon, place in findings.on_servers.items():
+            users.setdefault(place, []).append(daemon)
+    shared = {
+        place: f"{' and '.join(sorted(daemons))} would share {place}: give each its own `dir`, best on a local disk"
+        for place, daemons in users.items()
+        if len(daemons) > 1
+    }
+    return {
+        target: findings.missing + [shared[place] for place in findings.on_servers.values() if place in shared]
+        for target, findings in found.items()
+    }

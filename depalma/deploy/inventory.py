@@ -1,0 +1,54 @@
+"""Remembers on which machine each daemon was seen, in a file among the secrets.
+
+The cluster file forgets a machine with its line, and the masters know neither the names for ssh nor anything while they
+are down.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from depalma.deploy.messages import Role
+from depalma.errors import ConfigError
+
+FILE = "machines.json"
+
+
+class Seen(Struct, frozen=True, order=True, omit_defaults=True):
+    """A daemon on a machine."""
+
+    machine: str  #: the name for `ssh`
+    role: Role
+    id: str
+    joined: bool = False  #: with an invitation
+    config: str = ""  #: the cluster file of a joined agent that `down` has stopped, and that `up` starts again
+    python: str = ""  #: and its interpreter, if that is somebody's own installation
+
+
+def read(secrets: Path) -> list[Seen]:
+    """Returns what is remembered. Errors: ConfigError."""
+    try:
+        return msgspec.json.decode((secrets / FILE).read_bytes(), type=list[Seen])
+    except FileNotFoundError:
+        return []
+    except (OSError, msgspec.DecodeError) as error:
+        raise ConfigError(f"{secrets / FILE}: {error}; delete it, and `cluster up` writes it anew") from error
+
+
+def write(secrets: Path, seen: Iterable[Seen]) -> None:
+    """Replaces the file as a whole. Errors: OSError."""
+    handle, name = tempfile.mkstemp(dir=secrets, prefix=f".{FILE}.")
+    try:
+        with os.fdopen(handle, "wb") as file:
+            file.write(msgspec.json.format(msgspec.json.encode(sorted(seen))) + b"\n")
+            file.flush()
+            os.fsync(handle)
+        os.replace(name, secrets / FILE)
+    finally:
+        Path(name).unlink(missing_ok=True)

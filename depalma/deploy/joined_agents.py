@@ -1,0 +1,63 @@
+"""Finds the agents on this machine that joined with an invitation. One that was started by hand has no record."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from depalma import config as cluster_file
+from depalma.errors import ConfigError
+
+
+class JoinedAgent(NamedTuple):
+    """An agent that runs."""
+
+    host: str
+    config: Path
+    python: str
+    process: psutil.Process
+
+    def stop(self, patience_s: float) -> None:
+        """Stops it, by force after the time; its monitor ends the tasks."""
+        with contextlib.suppress(psutil.NoSuchProcess):
+            self.process.terminate()
+            try:
+                self.process.wait(patience_s)
+            except psutil.TimeoutExpired:
+                self.process.kill()
+
+
+def folder_name(cluster: str) -> str:
+    """Returns the name that `depalma-agent --join` gives the cluster's folder."""
+    return re.sub(r"[^A-Za-z0-9_-]", "_", cluster)
+
+
+def running(cluster: str) -> Iterator[JoinedAgent]:
+    """Yields the agents of a cluster that run here."""
+    state = Path.home() / ".local/state/depalma"
+    for file in sorted((state / "joined" / folder_name(cluster)).glob("*/cluster.yaml")):
+        host = file.parent.name
+        try:
+            config = cluster_file.load(file)
+            lock = (Path(config.host(host).dir or state / f"agent-{host}").expanduser() / "lock").resolve()
+            process = psutil.Process(int(lock.read_text().split()[0]))
+            # The pid may be from before a reboot, or from another machine.
+            if config.cluster == cluster and any(opened.path == str(lock) for opened in process.open_files()):
+                yield JoinedAgent(host, file, _interpreter(process), process)
+        except (OSError, ValueError, IndexError, ConfigError, psutil.Error):
+            continue  # it does not run here
+
+
+def _interpreter(process: psutil.Process) -> str:
+    """Returns it as it was called: behind its links, the virtual environment is unknown."""
+    called = process.cmdline()[0]
+    if "/" not in called:
+        called = shutil.which(called, path=process.environ().get("PATH")) or process.exe()
+    return os.path.join(process.cwd(), called)

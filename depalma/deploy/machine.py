@@ -1,0 +1,170 @@
+"""What `depalmactl cluster` runs on a machine: a request on stdin, the reply on stdout.
+
+The keeper starts and stops daemons. This adds what upgrades need: which release each one runs, whether it stays up,
+agents without a record, and the removal of old releases.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from depalma import __version__
+from depalma.client.connections import FAILURES, HttpConnection
+from depalma.deploy import joined_agents, keeper, launch, old_releases, wheels
+from depalma.deploy.joined_agents import JoinedAgent
+from depalma.deploy.keeper import RecordedDaemon
+from depalma.deploy.messages import (
+    REPLY_MARK,
+    DaemonReport,
+    DaemonSpec,
+    KeeperReply,
+    KeeperRequest,
+    decode_request,
+    encode,
+)
+from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.trust import Trust
+
+#: A master has come up when it has served for so long without a break.
+STEADY_S = 2.0
+_PRINT_DIGEST = "from depalma.deploy.wheels import own_digest; print(own_digest())"
+
+
+def handle(request: KeeperRequest) -> KeeperReply:
+    """Carries out a request."""
+    reports = []
+    if request.action == "prune":
+        old_releases.remove_unused(Path.home())
+    elif request.action == "verify":
+        reports = [_verified(request, master) for master in request.daemons]
+    else:
+        reports = _keep(request)
+    here = f"{launch.boot_id()} {Path.home()}"
+    reports = [replace(report, machine_id=here) for report in reports]
+    return KeeperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
+
+
+def _keep(request: KeeperRequest) -> list[DaemonReport]:
+    named = {daemon.name for daemon in request.daemons}
+    stops = request.action in ("stop", "kill")
+    by_hand = {}
+    for agent in joined_agents.running(request.cluster) if request.only != "master" else ():
+        name = f"agent-{agent.host}"
+        if RecordedDaemon(request.cluster, name).identity:
+            continue
+        if request.action == "look":
+            by_hand[name] = _of_joined(agent)
+        elif name in named or (stops and not request.named_only):
+            agent.stop(request.patience_s)
+            if stops:
+                by_hand[name] = replace(_of_joined(agent), running=False, pid=0, did="stopped", differs="")
+    folder = keeper.clusters_folder() / request.cluster
+    records = _records(folder)  # `stop` deletes them
+    if stops and request.named_only:
+        daemons = [RecordedDaemon(request.cluster, name) for name in named]
+        reports = [daemon.stop(request.patience_s) or daemon.report() for daemon in daemons]
+    else:
+        reports = list(keeper.handle(request).reports)
+    records |= _records(folder)
+    recorded = {report.name: _with_release(report, folder, records) for report in reports}
+    return list((recorded | by_hand).values())
+
+
+def _records(folder: Path) -> dict[str, tuple[list[str], str]]:
+    """Returns the command and the fingerprint with which each daemon was last started, also before a reboot."""
+    found = {}
+    for file in folder.glob("*/process.json"):
+        try:
+            record = json.loads(file.read_bytes())
+        except (OSError, ValueError):  # a power cut may leave it empty
+            continue
+        found[file.parent.name] = record["argv"], record["fingerprint"]
+    return found
+
+
+def _with_release(report: DaemonReport, folder: Path, records: dict[str, tuple[list[str], str]]) -> DaemonReport:
+    if report.name not in records:
+        return report
+    argv, fingerprint = records[report.name]
+    file = Path(argv[argv.index("--config") + 1])
+    own = file.parent == folder / report.name
+    other = not _is_this_release(argv[0])
+    return replace(
+        report,
+        python=argv[0],
+        other_release=other,
+        fingerprint=fingerprint,
+        config="" if own else str(file),
+        cluster_file=file.read_bytes() if own and other and file.exists() else b"",
+    )
+
+
+def _of_joined(agent: JoinedAgent) -> DaemonReport:
+    return DaemonReport(
+        role="agent",
+        id=agent.host,
+        running=True,
+        pid=agent.process.pid,
+        differs="restart",
+        python=agent.python,
+        other_release=not _is_this_release(agent.python),
+        config=str(agent.config),
+    )
+
+
+def _is_this_release(python: str) -> bool:
+    if Path(python).is_relative_to(Path(sys.prefix).parent):
+        return Path(python).is_relative_to(sys.prefix)
+    try:  # somebody's own installation
+        done = subprocess.run([python, "-P", "-c", _PRINT_DIGEST], capture_output=True, text=True, check=False)
+    except OSError:
+        return False
+    return done.stdout.strip() == wheels.own_digest()
+
+
+def _verified(request: KeeperRequest, master: DaemonSpec) -> DaemonReport:
+    """Waits until a master serves steadily; the report has a problem if it ends or the time is over."""
+    daemon = RecordedDaemon(request.cluster, master.name)
+    since = time.monotonic()
+    deadline, problem = since + request.patience_s, ""
+    while not problem and time.monotonic() < since + STEADY_S:
+        if not daemon.identity:
+            problem = daemon.look(master).problem or "ended"
+        elif not _serves(daemon.folder, master.url):
+            since = time.monotonic()
+            if since > deadline:
+                problem = f"does not serve at {master.url}/readyz after {request.patience_s:g} s"
+        time.sleep(0.1)
+    folder = daemon.folder.parent
+    return _with_release(replace(daemon.look(master), problem=problem), folder, _records(folder))
+
+
+def _serves(folder: Path, url: str) -> bool:
+    trust = Trust(folder / "secrets" / AUTHORITY_FILE) if url.startswith("https:") else None
+    connection = HttpConnection.to(url, trust, timeout_s=5.0)
+    try:
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status == 200
+    except FAILURES:
+        return False
+    finally:
+        connection.close()
+
+
+def main() -> None:
+    """Reads the request from stdin and prints the reply."""
+    os.umask(0o077)
+    reply = replace(handle(decode_request(sys.stdin.buffer.read())), executable=sys.executable)
+    sys.stdout.buffer.write(b"\n" + REPLY_MARK.encode() + encode(reply) + b"\n")
+
+
+if __name__ == "__main__":
+    main()

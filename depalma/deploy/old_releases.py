@@ -1,0 +1,34 @@
+"""Removes the releases that nothing uses any more, on this machine or on another with the same home folder."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+
+def remove_unused(home: Path) -> None:
+    """Deletes each release that no daemon's record, unit or link names, and from which no process was started."""
+    releases = home / ".local/state/depalma/env"
+    with (releases / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # that of install.py
+        uses = b"\n".join(_uses(home))
+        for release in releases.iterdir():
+            if release.is_dir() and os.fsencode(f"/{release.name}/") not in uses:
+                (release / "complete").unlink(missing_ok=True)
+                shutil.rmtree(release, ignore_errors=True)  # NFS keeps files that are open: these go the next time
+
+
+def _uses(home: Path) -> Iterator[bytes]:
+    state = home / ".local/state/depalma"
+    for link in state.glob("current-*"):
+        yield os.fsencode(f"{os.readlink(link)}/")
+    records = state.glob("clusters/*/*/*.json")
+    units = home.glob(".config/systemd/user/depalma-*.service")
+    processes = (Path("/proc", name, "cmdline") for name in os.listdir("/proc") if name.isdigit())
+    for file in (*records, *units, *processes):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+            yield file.read_bytes()

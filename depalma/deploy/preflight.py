@@ -1,0 +1,119 @@
+"""Finds everything that a machine lacks for its daemons, and leaves nothing behind. Runs there; standard library only.
+
+The question follows this program on stdin, the answer goes to stdout, both as JSON (messages.py: `Needs`, `Findings`).
+"""
+
+import errno
+import fcntl
+import importlib
+import json
+import os
+import shutil
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+#: A Python that was compiled without the headers of their libraries lacks them.
+MODULES = ("ssl", "sqlite3", "ctypes", "zlib", "venv")
+RELEASE_BYTES = 150 * 1024**2  #: the release, and its wheels while it is installed
+#: Certificates are valid from an hour before they are made.
+BEHIND_S = 3600
+NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "fuse.sshfs", "fuse.glusterfs")
+
+
+def findings(needs: dict[str, Any]) -> dict[str, Any]:
+    """Returns the answer."""
+    state = Path.home() / ".local/state/depalma"
+    missing = [*_modules(), *_kernel(), *_clock(needs["now"]), *_names(needs["masters"])]
+    missing += _folder(state, RELEASE_BYTES if needs["release"] else 0)
+    folders = {name: Path.home() / os.path.expanduser(folder) for name, folder in needs["folders"].items()}
+    for folder in folders.values():
+        missing += _folder(folder, 0)
+    own = [state / folder for folder in needs["cluster_folders"]]
+    if not any(any(folder.glob("master-*/process.json")) for folder in own):  # else the ports may be a master's own
+        for port in needs["ports"]:
+            missing += _port(*port)
+    mounts = Path("/proc/self/mounts").read_text(errors="replace")
+    return {
+        "missing": list(dict.fromkeys(missing)),
+        "on_servers": {name: place for name, folder in folders.items() if (place := on_server(folder, mounts))},
+        "has_daemons": any(map(os.path.isdir, own)),
+    }
+
+
+def _modules() -> Iterator[str]:
+    for name in MODULES:
+        try:
+            importlib.import_module(name)
+        except ImportError:
+            yield f"{sys.executable} has no module {name}: name a complete Python with --python"
+
+
+def _kernel() -> Iterator[str]:
+    system = os.uname()
+    version = tuple(int(part) for part in system.release.replace("-", ".").split(".")[:2] if part.isdigit())
+    if version < (5, 3):
+        yield f"it runs Linux {system.release}: 5.3 or newer is needed"
+
+
+def _clock(now: float) -> Iterator[str]:
+    if (behind_s := now - time.time()) > BEHIND_S:
+        yield f"its clock is {behind_s / 3600:.1f} hours behind, so new certificates are not valid there: set it"
+
+
+def _names(masters: list[str]) -> Iterator[str]:
+    """One name is enough: that of a master which is switched off may have left the name server."""
+    for name in masters:
+        try:
+            socket.getaddrinfo(name, None)
+        except (OSError, UnicodeError):
+            continue
+        return
+    if masters:
+        yield f"it cannot look up {', '.join(masters)}: give the masters' full names or addresses as `host`"
+
+
+def _folder(folder: Path, needed_bytes: int) -> Iterator[str]:
+    nearest = next(place for place in (folder, *folder.parents) if os.path.exists(place))
+    try:
+        with tempfile.TemporaryFile(dir=nearest, buffering=0) as file:
+            file.write(b"x")
+            os.fsync(file.fileno())  # an NFS server tells of a used-up quota only now
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        if error.errno == errno.ENOLCK:
+            yield f"files in {nearest} cannot be locked: start the lock service of NFS (rpc.statd), or use NFS 4"
+        else:
+            yield f"cannot write in {nearest}: {error.strerror}"
+        return
+    if (free_bytes := shutil.disk_usage(nearest).free) < needed_bytes:
+        yield f"{nearest} has {free_bytes >> 20} MiB free, and a release needs {needed_bytes >> 20}"
+    if needed_bytes and os.statvfs(nearest).f_flag & os.ST_NOEXEC:
+        yield f"{nearest} is mounted with noexec: make {folder} a link to a folder where programs may run"
+
+
+def _port(host: str, port: int) -> Iterator[str]:
+    try:
+        socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+    except OSError as error:
+        if error.errno in (errno.EADDRINUSE, errno.EACCES):
+            yield f"port {port}: {os.strerror(error.errno)}: choose another in the cluster file"
+
+
+def on_server(folder: Path, mounts: str) -> str:
+    """Returns `server:/path` for a folder on a network file system, else nothing. `mounts`: as in /proc."""
+    folder, place, depth = Path(os.path.realpath(folder)), "", 0
+    for line in mounts.splitlines():
+        source, point, kind = (word.replace("\\040", " ") for word in line.split(" ")[:3])
+        if folder.is_relative_to(point) and len(point) >= depth:
+            depth = len(point)
+            place = str(source / folder.relative_to(point)) if kind in NETWORK_FILE_SYSTEMS else ""
+    return place
+
+
+if __name__ == "__main__":
+    sys.stdout.write(json.dumps(findings(json.load(sys.stdin.buffer))) + "\n")

@@ -1,0 +1,153 @@
+"""The daemons that the cluster file does not name: joined with an invitation, renamed, moved, or taken out of it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from depalma.client.client import Client
+from depalma.config import ClusterConfig
+from depalma.deploy import draining, inventory, plan
+from depalma.deploy.fleet import Fleet, MachineOutcome, Placed
+from depalma.deploy.inventory import Seen
+from depalma.deploy.messages import DaemonReport, DaemonSpec
+from depalma.deploy.plan import Machine
+from depalma.deploy.upgrade import may_stop
+from depalma.errors import NotFound
+from depalma.model import HostView
+
+
+class Unlisted:
+    """Finds them by the machines' reports, the inventory and the masters' list of hosts. Errors: ConfigError."""
+
+    def __init__(self, fleet: Fleet, config: ClusterConfig, secrets: Path) -> None:
+        self._fleet = fleet
+        self._secrets = secrets
+        self._seen = inventory.read(secrets)
+        self._names_in_file = {host.name for host in config.hosts}
+        self._listed = {d.name: Placed(machine, d) for machine in fleet.machines.values() for d in machine.daemons}
+        self._autostart = any(daemon.autostart for _, daemon in self._listed.values())
+        self.hosts: Sequence[HostView] | None = None  #: as the masters list them; None: they do not answer
+
+    def find_machines(self) -> list[Machine]:
+        """Adds to the fleet, and returns, the other machines on which a daemon of this cluster may run."""
+        targets = [seen.machine for seen in self._seen]
+        remembered = {seen.id for seen in self._seen if seen.role == "agent"}
+        for host in self._unreported():
+            # The address of a host that is away may be another machine's by now.
+            if host.name not in remembered and host.state not in draining.ABSENT and plan.is_remote(host.address):
+                targets.append(host.address)
+        return [self._fleet.add(Machine(t, ())) for t in dict.fromkeys(targets) if t not in self._fleet.machines]
+
+    def agents(self) -> list[Placed]:
+        """Returns those that run, each as it should with this release and the files that it has."""
+        found = [(m, report) for m, report in self._reports() if report.role == "agent" and report.running]
+        return [self._placed(machine, report.id, report.config) for machine, report in found]
+
+    def stopped_by_down(self) -> list[Placed]:
+        """Returns the joined agents that are to be started again."""
+        away = {host.name for host in self.hosts or () if host.state in draining.ABSENT}
+        stopped = [s for s in self._seen if s.config and s.id in away and f"agent-{s.id}" not in self._listed]
+        found = [self._placed(self._fleet.machines[s.machine], s.id, s.config, s.python) for s in stopped]
+        return [agent for agent in found if not (self._fleet.problem(*agent) or self._fleet.report(*agent).running)]
+
+    def replaced(self) -> list[Placed]:
+        """Returns the agents whose machine has another name in the file now, or whose name another machine."""
+        found = []
+        for machine, daemon in self.agents():
+            if listed := self._listed.get(daemon.name):
+                if self._fleet.healthy([listed.machine]):
+                    found.append(Placed(machine, daemon))
+            elif not daemon.config and self._is_renamed(machine, daemon.id):
+                found.append(Placed(machine, daemon))
+        return found
+
+    def retire(self, client: Client) -> None:
+        """Stops replaced agents when their tasks have ended, and removes former names from the cluster."""
+        fleet = self._fleet
+        by_name = {agent.daemon.id: agent for agent in self.replaced()}
+        with contextlib.closing(draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell)) as batches:
+            for batch in batches:
+                fleet.send("stop", [by_name[n] for n, tasks in batch.items() if may_stop(fleet, by_name[n], tasks)])
+        away = {host.name for host in self.hosts or () if host.state in draining.ABSENT}
+        idle = [seen for seen in self._seen if seen.role == "agent" and seen.id in away and not seen.joined]
+        former = {seen.id: self._placed(fleet.machines[seen.machine], seen.id) for seen in idle} | by_name
+        for name, agent in former.items():
+            if self._is_renamed(agent.machine, name) and not (fleet.problem(*agent) or fleet.report(*agent).running):
+                if name not in by_name:
+                    fleet.send("stop", [agent])  # or it would start at the next boot
+                with contextlib.suppress(NotFound):
+                    client.remove_host(name, force=True)
+                fleet.amend(*agent, did="removed")
+
+    def remember(self) -> None:
+        """Writes the inventory. A daemon leaves it when it is no host any more, unless it is known to run."""
+        fleet = self._fleet
+        kept = {(seen.machine, seen.role, seen.id): seen for seen in self._seen if self._still_matters(seen)}
+        listed = [(machine, fleet.report(machine, daemon)) for machine, daemon in self._listed.values()]
+        for machine, report in (*listed, *self._reports()):
+            key = machine.target, report.role, report.id
+            if report.running:
+                kept[key] = Seen(*key, joined=bool(report.config))
+            elif report.config and report.did in ("stopped", "killed"):
+                kept[key] = Seen(*key, True, report.config, "" if plan.RELEASES in report.python else report.python)
+        if set(kept.values()) != set(self._seen):
+            try:
+                inventory.write(self._secrets, kept.values())
+            except OSError as error:
+                fleet.tell(f"{self._secrets / inventory.FILE} cannot be written: {error.strerror}")
+
+    def outcomes(self, advice: str) -> list[MachineOutcome]:
+        """Returns all machines, with each host once. `advice`: what to do about one that ssh does not reach."""
+        fleet = self._fleet
+        shown = {t: replace(o, reports=[r for r in o.reports if r.asked_for]) for t, o in fleet.outcomes.items()}
+        for machine, report in self._reports(failed_too=True):
+            shown[machine.target].reports.append(report)
+        for target, outcome in shown.items():
+            if not fleet.machines[target].daemons and not outcome.changed:  # nobody has said that ssh reaches it
+                outcome.problem, outcome.note = "", outcome.problem
+        remembered = {seen.id: seen.machine for seen in self._seen if seen.role == "agent"}
+        for host in self._unreported():
+            target = remembered.get(host.name) or host.address or host.name
+            outcome = shown.setdefault(target, MachineOutcome(machine=target))
+            outcome.version = outcome.version or host.version
+            runs = host.state not in draining.ABSENT
+            note = f"{host.state}, say the masters" + (f"; {advice}" if runs and advice else "")
+            in_file = host.name in self._names_in_file
+            outcome.reports.append(DaemonReport(role="agent", id=host.name, running=runs, asked_for=in_file, note=note))
+        in_file_targets = {machine.target for machine, _ in self._listed.values()}
+        return [o for target, o in shown.items() if target in in_file_targets or o.reports or o.note]
+
+    def _reports(self, *, failed_too: bool = False) -> Iterator[tuple[Machine, DaemonReport]]:
+        """Yields each of them once, although ssh may reach a machine under several names."""
+        fleet = self._fleet
+        known = {(r.name, r.machine_id) for outcome in fleet.outcomes.values() for r in outcome.reports if r.asked_for}
+        machines = fleet.machines.values() if failed_too else fleet.healthy()
+        for machine in sorted(machines, key=lambda machine: not machine.only("agent")):
+            for report in fleet.outcomes[machine.target].reports:
+                if not report.asked_for and (report.name, report.machine_id) not in known:
+                    known.add((report.name, report.machine_id))
+                    yield machine, report
+
+    def _unreported(self) -> list[HostView]:
+        reported = {report.name for outcome in self._fleet.outcomes.values() for report in outcome.reports}
+        reported.update(self._listed)
+        return [host for host in self.hosts or () if f"agent-{host.name}" not in reported]
+
+    def _is_renamed(self, machine: Machine, host: str) -> bool:
+        return bool(machine.only("agent")) and host not in self._names_in_file
+
+    def _still_matters(self, seen: Seen) -> bool:
+        if listed := self._listed.get(f"{seen.role}-{seen.id}"):
+            return not self._fleet.report(*listed).running
+        if self.hosts is None:
+            return True
+        return seen.role == "agent" and any(host.name == seen.id for host in self.hosts)
+
+    def _placed(self, machine: Machine, host: str, config: str = "", python: str = "") -> Placed:
+        fingerprint = python or self._fleet.release
+        daemon = DaemonSpec(role="agent", id=host, fingerprint=fingerprint, config=config, python=python)
+        return Placed(machine, replace(daemon, autostart=self._autostart))

@@ -1,0 +1,170 @@
+"""Changes the release of running daemons: the masters one at a time, then the agents, and back if it does not come up."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from depalma.client.client import Client
+from depalma.deploy import draining
+from depalma.deploy.fleet import Fleet, Placed
+from depalma.deploy.messages import DaemonReport, DaemonSpec, digest
+
+#: If the release fails on so many agents before it works on one, it is at fault, not their hosts.
+CANARIES = 2
+
+
+class ReleaseFailed(Exception):
+    """The new release does not come up; the message says where and why."""
+
+
+class Upgrade:
+    """One upgrade. It remembers how each daemon ran before."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet = fleet
+        self._before = {placed.daemon.name: fleet.report(*placed) for placed in fleet.placed("master")}
+        self._masters: list[Placed] = []  #: those that were changed, in that order
+        self._failures: dict[str, str] = {}
+        self._proven = False
+
+    def masters(self, outdated: Sequence[Placed]) -> None:
+        """Restarts these masters in turn, each when the previous one serves. Errors: ReleaseFailed."""
+        fleet = self._fleet
+        for master in outdated:
+            fleet.tell(f"upgrading {master.daemon.id}")
+            self._masters.append(master)
+            fleet.send("start", [master])
+            # All so far: one may end only when it has to lead.
+            if failures := self._unsteady(self._masters):
+                self._failures |= failures
+                raise self._failure()
+
+    def started(self, masters: Sequence[Placed]) -> None:
+        """Notes masters that did not run and were started with the new release. Errors: ReleaseFailed."""
+        self._masters += [master for master in masters if self._before[master.daemon.name].other_release]
+        self._failures |= {m.daemon.name: why for m in self._masters if (why := self._fleet.problem(*m))}
+        if self._failures:
+            raise self._failure()
+
+    def agents(self, client: Client, outdated: Sequence[Placed]) -> None:
+        """Restarts each agent when its tasks have ended. Errors: ReleaseFailed, those of the client."""
+        fleet = self._fleet
+        by_name = {agent.daemon.id: agent for agent in outdated}
+        connected = {host.name for host in client.hosts() if host.state not in draining.ABSENT}
+        self._proven = any(
+            agent.daemon.id in connected and not fleet.report(*agent).other_release for agent in fleet.placed("agent")
+        )
+        with contextlib.closing(draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell)) as batches:
+            for batch in batches:
+                ready = [by_name[name] for name, tasks in batch.items() if may_stop(fleet, by_name[name], tasks)]
+                while ready:
+                    at_once = len(ready) if self._proven else 1
+                    self._switch(client, ready[:at_once], connected)
+                    ready = ready[at_once:]
+                    if not self._proven and len(self._failures) >= CANARIES:
+                        raise self._failure()
+        if self._failures and not self._proven:
+            raise self._failure()
+
+    def roll_back(self) -> bool:
+        """Returns the masters to their former release, the failed ones first. Returns whether all are back."""
+        fleet = self._fleet
+        for master in sorted(reversed(self._masters), key=lambda master: master.daemon.name not in self._failures):
+            if fleet.outcomes[master.machine.target].problem:
+                return False  # it may be down, and the restart of another would then cost the majority
+            former = self._go_back(master)
+            pid = fleet.report(*master).pid
+            why = self._unsteady([former]).get(master.daemon.name)
+            # One that runs without serving may just lack a leader until the others are back, too.
+            if why and not (pid and fleet.report(*master).pid == pid):
+                fleet.send("start", [master])
+                fleet.amend(*master, problem=f"cannot go back to its former release: {why}")
+                return False
+            fleet.amend(*master, did="rolled back", problem=self._failures.get(master.daemon.name, ""))
+        return True
+
+    def _switch(self, client: Client, agents: Sequence[Placed], connected: set[str]) -> None:
+        fleet = self._fleet
+        fleet.tell(f"upgrading {', '.join(agent.daemon.id for agent in agents)}")
+        self._before |= {agent.daemon.name: fleet.report(*agent) for agent in agents}
+        fleet.send("start", agents)
+        await_agents(fleet, client, agents)
+        for agent in agents:
+            if not (why := fleet.problem(*agent)):
+                self._proven = True
+                fleet.amend(*agent, did="restarted")
+            elif fleet.healthy([agent.machine]):
+                former = self._go_back(agent)
+                if agent.daemon.id in connected:  # otherwise this says nothing about the release
+                    self._failures[agent.daemon.name] = why
+                    await_agents(fleet, client, [former])
+                again = fleet.problem(*agent)
+                fleet.amend(*agent, did="rolled back", problem=f"{why}; the former release: {again}" if again else why)
+
+    def _go_back(self, placed: Placed) -> Placed:
+        self._fleet.tell(f"rolling {placed.daemon.id} back")
+        former = Placed(placed.machine, as_before(placed.daemon, self._before[placed.daemon.name]))
+        self._fleet.send("start", [former])
+        return former
+
+    def _unsteady(self, masters: Sequence[Placed]) -> dict[str, str]:
+        """Returns those that do not serve steadily, each with the reason."""
+        fleet = self._fleet
+        pids = {master.daemon.name: fleet.report(*master).pid for master in masters}
+        fleet.send("verify", [master for master in masters if pids[master.daemon.name]])
+        _note_crashes(fleet, masters, pids)
+        return {master.daemon.name: why for master in masters if (why := fleet.problem(*master))}
+
+    def _failure(self) -> ReleaseFailed:
+        return ReleaseFailed("; ".join(f"{name.replace('-', ' ', 1)}: {why}" for name, why in self._failures.items()))
+
+
+def as_before(daemon: DaemonSpec, before: DaemonReport) -> DaemonSpec:
+    """Returns the daemon with its former release, and with the cluster file that this release has read."""
+    files = {**daemon.files, "cluster.yaml": before.cluster_file} if daemon.files and before.cluster_file else {}
+    return replace(
+        daemon,
+        python=before.python,
+        fingerprint=before.fingerprint,
+        config=before.config,
+        files=files,
+        files_digest=digest(files),
+    )
+
+
+def may_stop(fleet: Fleet, agent: Placed, tasks: int) -> bool:
+    """Returns whether an agent with so many tasks may be stopped; if not, its report says so."""
+    if tasks and not fleet.options.move_tasks:
+        advice = "run `cluster up` again later, with a longer --drain, or with --move-tasks"
+        fleet.amend(*agent, problem=f"left as it is, as it still runs {draining.count(tasks)}: {advice}")
+        return False
+    return True
+
+
+def await_agents(fleet: Fleet, client: Client, agents: Sequence[Placed]) -> None:
+    """Waits until agents that were just started have connected; the reports of the others get a problem."""
+    agents = [agent for agent in agents if not fleet.problem(*agent)]
+    pids = {agent.daemon.name: fleet.report(*agent).pid for agent in agents}
+    deadline = time.monotonic() + fleet.options.wait_s
+    while agents:
+        states = {host.name: host.state for host in client.hosts()}
+        fleet.send("look", agents)
+        _note_crashes(fleet, agents, pids)
+        agents = [a for a in agents if states.get(a.daemon.id, "down") in draining.ABSENT and not fleet.problem(*a)]
+        if time.monotonic() >= deadline:
+            for agent in agents:
+                state = states.get(agent.daemon.id, "unknown")
+                fleet.amend(*agent, problem=f"runs, but its state in the cluster is {state}; see its log")
+            return
+        time.sleep(1.0 if agents else 0)
+
+
+def _note_crashes(fleet: Fleet, daemons: Sequence[Placed], pids: dict[str, int]) -> None:
+    """A daemon that crashes is started again by itself, so only its pid tells."""
+    for placed in daemons:
+        if not fleet.problem(*placed) and fleet.report(*placed).pid != pids[placed.daemon.name]:
+            fleet.amend(*placed, problem="ended soon after its start; see its log")
