@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 
@@ -26,9 +28,13 @@ class SshMachines:
     """An sshd on each host of the network; `config` is for `ssh -F`. Use it as a context.
 
     With `environments` all machines share one folder of installed releases, so that a test installs each only once.
+    `shells` are login shells by machine, which only its sshd sees.
     """
 
-    def __init__(self, network: Network, directory: Path, *, environments: Path | None = None) -> None:
+    def __init__(
+        self, network: Network, directory: Path, *, environments: Path | None = None, shells: Mapping[str, str] = {}
+    ) -> None:
+        self._shells = shells
         self._network = network
         self._directory = directory
         self._environments = environments
@@ -91,16 +97,24 @@ class SshMachines:
         ]
         file = self._directory / f"sshd_config-{name}"
         file.write_text("\n".join(lines) + "\n")
-        program = shutil.which("sshd")  # sshd must be started by its full path
-        assert program is not None
         with (self._directory / f"sshd-{name}.log").open("ab") as log:
             self._daemons[name] = subprocess.Popen(
-                self._network.inside(name, program, "-D", "-e", "-f", str(file)),
+                self._network.inside(name, *self._program(name), "-D", "-e", "-f", str(file)),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
             )
+
+    def _program(self, name: str) -> list[str]:
+        program = shutil.which("sshd")  # sshd must be started by its full path
+        assert program is not None
+        if name not in self._shells:
+            return [program]
+        accounts = self._directory / f"passwd-{name}"
+        shell = shutil.which(self._shells[name])
+        accounts.write_text(re.sub(r"(?m)^(root:.*:).*$", rf"\1{shell}", Path("/etc/passwd").read_text()))
+        return ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/passwd && exec "$@"', str(accounts), program]
 
     def wait(self, name: str) -> None:
         """Returns when the machine's sshd answers."""

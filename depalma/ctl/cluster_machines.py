@@ -78,7 +78,7 @@ _COLUMNS = (
 @click.option("--no-autostart", is_flag=True, help="Do not start the daemons when their machines boot.")
 @click.pass_obj
 def up(
-    session: CliSession, file: Path, ssh_config: Path | None, dry_run: bool, no_autostart: bool, **settings: Any
+    session: CliSession, /, file: Path, ssh_config: Path | None, dry_run: bool, no_autostart: bool, **settings: Any
 ) -> None:
     """Install this release on all machines of the cluster file and start its masters and agents.
 

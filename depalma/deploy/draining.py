@@ -13,8 +13,6 @@ from depalma.model import HostView
 
 #: Tells our drains from those of administrators, which stay.
 REASON = "cluster up replaces its agent"
-#: States of a host whose agent is not connected.
-ABSENT = ("down", "lost", "suspect")
 POLL_S = 0.2
 
 
@@ -37,7 +35,7 @@ def emptied(
                 undrain(client, (host for host in client.hosts() if host.name in batch))
                 deadlines = {name: at for name, at in deadlines.items() if name not in batch}
                 continue
-            at_once = math.ceil(max(len(names), sum(host.state not in ABSENT for host in hosts.values())) / 3)
+            at_once = math.ceil(max(len(names), sum(map(is_connected, hosts.values()))) / 3)
             for name in sorted(waiting, key=lambda name: (tasks[name], name))[: max(0, at_once - len(deadlines))]:
                 waiting.remove(name)
                 deadlines[name] = time.monotonic() + limit_s
@@ -59,12 +57,17 @@ def undrain(client: Client, hosts: Iterable[HostView]) -> None:
             client.undrain_host(host.name)
 
 
+def is_connected(host: HostView) -> bool:
+    """Returns whether the leader hears the host's agent."""
+    return host.state not in ("down", "lost") and (host.state != "suspect" or host.reason.startswith("unhealthy"))
+
+
 def count(tasks: int) -> str:
     """Returns `1 task` or `2 tasks`."""
     return f"{tasks} task{'' if tasks == 1 else 's'}"
 
 
 def _is_drained(host: HostView) -> bool:
-    if host.state in ABSENT:  # then only the reason shows it
+    if host.state in ("down", "lost", "suspect"):  # then only the reason shows it
         return "(by " in host.reason or host.reason.endswith("drained")
     return host.state in ("draining", "drained")

@@ -194,10 +194,8 @@ class Fleet:
         if reply is None or done.code:
             raise HostFailed(f"the keeper failed: {done.last_error()}")
         outcome.version, outcome.executable = reply.version, reply.executable
-        in_file, named = ({daemon.name for daemon in some} for some in (machine.daemons, daemons))
-        outcome.take(
-            replace(r, asked_for=r.name in in_file) for r in reply.reports if r.name in named or not named_only
-        )
+        in_file = {daemon.name for daemon in machine.daemons}
+        outcome.take(replace(report, asked_for=report.name in in_file) for report in reply.reports)
 
     def run_module(self, machine: Machine, module: str, stdin: bytes | IO[bytes], timeout_s: float) -> SshResult:
         """Runs a module of this release on a prepared machine. Errors: HostFailed."""

@@ -6,6 +6,7 @@ import contextlib
 import os
 import re
 import shutil
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -28,10 +29,10 @@ class JoinedAgent(NamedTuple):
         """Stops it, by force after the time; its monitor ends the tasks."""
         with contextlib.suppress(psutil.NoSuchProcess):
             self.process.terminate()
-            try:
-                self.process.wait(patience_s)
-            except psutil.TimeoutExpired:
-                self.process.kill()
+            deadline = time.monotonic() + patience_s
+            while self.process.status() != psutil.STATUS_ZOMBIE and time.monotonic() < deadline:
+                time.sleep(0.05)
+            self.process.kill()
 
 
 def folder_name(cluster: str) -> str:

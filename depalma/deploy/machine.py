@@ -68,11 +68,7 @@ def _keep(request: KeeperRequest) -> list[DaemonReport]:
                 by_hand[name] = replace(_of_joined(agent), running=False, pid=0, did="stopped", differs="")
     folder = keeper.clusters_folder() / request.cluster
     records = _records(folder)  # `stop` deletes them
-    if stops and request.named_only:
-        daemons = [RecordedDaemon(request.cluster, name) for name in named]
-        reports = [daemon.stop(request.patience_s) or daemon.report() for daemon in daemons]
-    else:
-        reports = list(keeper.handle(request).reports)
+    reports = keeper.handle(request).reports
     records |= _records(folder)
     recorded = {report.name: _with_release(report, folder, records) for report in reports}
     return list((recorded | by_hand).values())

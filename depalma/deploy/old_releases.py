@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 def remove_unused(home: Path) -> None:
-    """Deletes each release that no daemon's record, unit or link names, and from which no process was started."""
+    """Deletes each release that no daemon's record and no unit names, and from which no process was started."""
     releases = home / ".local/state/depalma/env"
     with (releases / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # that of install.py
@@ -24,8 +24,6 @@ def remove_unused(home: Path) -> None:
 
 def _uses(home: Path) -> Iterator[bytes]:
     state = home / ".local/state/depalma"
-    for link in state.glob("current-*"):
-        yield os.fsencode(f"{os.readlink(link)}/")
     records = state.glob("clusters/*/*/*.json")
     units = home.glob(".config/systemd/user/depalma-*.service")
     processes = (Path("/proc", name, "cmdline") for name in os.listdir("/proc") if name.isdigit())

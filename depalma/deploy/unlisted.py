@@ -16,7 +16,7 @@ from depalma.deploy.inventory import Seen
 from depalma.deploy.messages import DaemonReport, DaemonSpec
 from depalma.deploy.plan import Machine
 from depalma.deploy.upgrade import may_stop
-from depalma.errors import NotFound
+from depalma.errors import Rejected
 from depalma.model import HostView
 
 
@@ -38,7 +38,7 @@ class Unlisted:
         remembered = {seen.id for seen in self._seen if seen.role == "agent"}
         for host in self._unreported():
             # The address of a host that is away may be another machine's by now.
-            if host.name not in remembered and host.state not in draining.ABSENT and plan.is_remote(host.address):
+            if host.name not in remembered and draining.is_connected(host) and plan.is_remote(host.address):
                 targets.append(host.address)
         return [self._fleet.add(Machine(t, ())) for t in dict.fromkeys(targets) if t not in self._fleet.machines]
 
@@ -49,7 +49,7 @@ class Unlisted:
 
     def stopped_by_down(self) -> list[Placed]:
         """Returns the joined agents that are to be started again."""
-        away = {host.name for host in self.hosts or () if host.state in draining.ABSENT}
+        away = {host.name for host in self.hosts or () if not draining.is_connected(host)}
         stopped = [s for s in self._seen if s.config and s.id in away and f"agent-{s.id}" not in self._listed]
         found = [self._placed(self._fleet.machines[s.machine], s.id, s.config, s.python) for s in stopped]
         return [agent for agent in found if not (self._fleet.problem(*agent) or self._fleet.report(*agent).running)]
@@ -72,15 +72,14 @@ class Unlisted:
         with contextlib.closing(draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell)) as batches:
             for batch in batches:
                 fleet.send("stop", [by_name[n] for n, tasks in batch.items() if may_stop(fleet, by_name[n], tasks)])
-        away = {host.name for host in self.hosts or () if host.state in draining.ABSENT}
+        away = {host.name for host in self.hosts or () if not draining.is_connected(host)}
         idle = [seen for seen in self._seen if seen.role == "agent" and seen.id in away and not seen.joined]
         former = {seen.id: self._placed(fleet.machines[seen.machine], seen.id) for seen in idle} | by_name
         for name, agent in former.items():
             if self._is_renamed(agent.machine, name) and not (fleet.problem(*agent) or fleet.report(*agent).running):
                 if name not in by_name:
                     fleet.send("stop", [agent])  # or it would start at the next boot
-                with contextlib.suppress(NotFound):
-                    client.remove_host(name, force=True)
+                _remove(client, name)
                 fleet.amend(*agent, did="removed")
 
     def remember(self) -> None:
@@ -114,7 +113,7 @@ class Unlisted:
             target = remembered.get(host.name) or host.address or host.name
             outcome = shown.setdefault(target, MachineOutcome(machine=target))
             outcome.version = outcome.version or host.version
-            runs = host.state not in draining.ABSENT
+            runs = draining.is_connected(host)
             note = f"{host.state}, say the masters" + (f"; {advice}" if runs and advice else "")
             in_file = host.name in self._names_in_file
             outcome.reports.append(DaemonReport(role="agent", id=host.name, running=runs, asked_for=in_file, note=note))
@@ -151,3 +150,11 @@ class Unlisted:
         fingerprint = python or self._fleet.release
         daemon = DaemonSpec(role="agent", id=host, fingerprint=fingerprint, config=config, python=python)
         return Placed(machine, replace(daemon, autostart=self._autostart))
+
+
+def _remove(client: Client, host: str) -> None:
+    try:
+        client.remove_host(host, force=True)
+    except Rejected as error:
+        if error.code != "unknown_host":
+            raise

@@ -1,4 +1,4 @@
-"""Changes the release of running daemons: the masters one at a time, then the agents, and back if it does not come up."""
+"""Upgrades running daemons: masters one at a time, then agents, and back again if the release does not come up."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Upgrade:
         """Restarts each agent when its tasks have ended. Errors: ReleaseFailed, those of the client."""
         fleet = self._fleet
         by_name = {agent.daemon.id: agent for agent in outdated}
-        connected = {host.name for host in client.hosts() if host.state not in draining.ABSENT}
+        connected = {host.name for host in client.hosts() if draining.is_connected(host)}
         self._proven = any(
             agent.daemon.id in connected and not fleet.report(*agent).other_release for agent in fleet.placed("agent")
         )
@@ -73,7 +73,7 @@ class Upgrade:
     def roll_back(self) -> bool:
         """Returns the masters to their former release, the failed ones first. Returns whether all are back."""
         fleet = self._fleet
-        for master in sorted(reversed(self._masters), key=lambda master: master.daemon.name not in self._failures):
+        for master in sorted(self._masters[::-1], key=lambda master: master.daemon.name not in self._failures):
             if fleet.outcomes[master.machine.target].problem:
                 return False  # it may be down, and the restart of another would then cost the majority
             former = self._go_back(master)
@@ -151,13 +151,14 @@ def await_agents(fleet: Fleet, client: Client, agents: Sequence[Placed]) -> None
     pids = {agent.daemon.name: fleet.report(*agent).pid for agent in agents}
     deadline = time.monotonic() + fleet.options.wait_s
     while agents:
-        states = {host.name: host.state for host in client.hosts()}
+        hosts = client.hosts()
+        connected = {host.name for host in hosts if draining.is_connected(host)}
         fleet.send("look", agents)
         _note_crashes(fleet, agents, pids)
-        agents = [a for a in agents if states.get(a.daemon.id, "down") in draining.ABSENT and not fleet.problem(*a)]
+        agents = [a for a in agents if a.daemon.id not in connected and not fleet.problem(*a)]
         if time.monotonic() >= deadline:
             for agent in agents:
-                state = states.get(agent.daemon.id, "unknown")
+                state = next((host.state for host in hosts if host.name == agent.daemon.id), "unknown")
                 fleet.amend(*agent, problem=f"runs, but its state in the cluster is {state}; see its log")
             return
         time.sleep(1.0 if agents else 0)

@@ -41,6 +41,7 @@ class Lab:
     def __init__(self, network: Network, ssh: SshMachines, directory: Path, temporary: str) -> None:
         self.network = network
         self.ssh = ssh
+        self.python = sys.executable
         self.file = directory / "lab.yaml"
         self.secrets = directory / "secrets"
         #: a short one, for the sockets of ssh, which a killed depalmactl leaves behind
@@ -67,7 +68,7 @@ class Lab:
     def ctl(self, *words: str, code: int = 0) -> tuple[Any, str]:
         """Returns what `depalmactl cluster …` printed: data, and what it said to people."""
         own = ["-F", str(self.ssh.config)] if words[0] != "init" else []
-        argv = [sys.executable, "-m", "depalma.ctl", "cluster", *words, *own, "-f", str(self.file), "-o", "json"]
+        argv = [self.python, "-P", "-m", "depalma.ctl", "cluster", *words, *own, "-f", str(self.file), "-o", "json"]
         done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=300, env=self.environ)
         assert done.returncode == code, done.stdout + done.stderr
         return json.loads(done.stdout), done.stderr
@@ -102,12 +103,12 @@ class Lab:
 
 
 @contextmanager
-def lab(machines: str, directory: Path, environments: Path) -> Iterator[Lab]:
+def lab(machines: str, directory: Path, environments: Path, **shells: str) -> Iterator[Lab]:
     names = machines.split()
     with (
         tempfile.TemporaryDirectory(prefix="dps-") as temporary,
         Network(names) as network,
-        SshMachines(network, directory / "ssh", environments=environments) as ssh,
+        SshMachines(network, directory / "ssh", environments=environments, shells=shells) as ssh,
     ):
         made = Lab(network, ssh, directory, temporary)
         try:
@@ -116,6 +117,13 @@ def lab(machines: str, directory: Path, environments: Path) -> Iterator[Lab]:
         finally:
             made.clear()
         assert left == {name: [] for name in names}
+
+
+def make_talkative(home: Path) -> None:
+    """Gives each shell a login script that prints on both streams, without a line end."""
+    for script in (home / ".bashrc", home / ".cshrc", home / ".config/fish/config.fish"):
+        script.parent.mkdir(parents=True, exist_ok=True)
+        script.write_text("printf Welcome\nsh -c 'printf stty >&2'\n")
 
 
 def pids(rows: list[dict[str, Any]]) -> dict[str, int]:
@@ -138,8 +146,10 @@ def secrets_on(ssh: SshMachines, machine: str) -> dict[str, set[str]]:
 
 
 def test_from_nothing_to_a_cluster_and_back(needs: Callable[..., None], tmp_path: Path, environments: Path) -> None:
-    needs("sshd", "ssh", "ssh-keygen")
-    with lab("a b c d", tmp_path, environments) as made:
+    needs("sshd", "ssh", "ssh-keygen", "tcsh", "fish")
+    with lab("a b c d", tmp_path, environments, a="tcsh", b="fish", c="bash") as made:
+        for name in "abc":
+            make_talkative(made.ssh.home(name))
         made.write({"m1": "a", "m2": "b", "m3": "c"}, {"h1": "b", "h2": "c", "h3": "d"})
         made.ctl("init")
 
@@ -303,3 +313,67 @@ def test_what_a_killed_down_leaves_is_found_by_its_record(
         assert f"{made.network.address('a')}: master m1 ended" in said
         assert [made.processes(name) for name in "ab"] == [[], []]
         assert kill_cluster(made) == "nothing was left on 2 machines\n"
+
+
+def test_all_that_is_missing_is_named_before_anything_is_changed(needs: Callable[..., None], tmp_path: Path) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    (environments := tmp_path / "environments").mkdir()
+    with lab("a b", tmp_path, environments, b="nologin") as made:
+        made.write({"m1": "a"}, {"h1": "b"})
+        made.change(lambda config: config["masters"][0].update(port=22))
+        (made.ssh.home("a") / "state").touch()
+        made.ctl("init")
+
+        (a, b), said = made.ctl("up", "--offline", code=1)
+
+        assert "state: Not a directory" in a["reason"]
+        assert "port 22: Address already in use" in a["reason"]
+        assert "its login shell runs no command (This account is currently not available.)" in b["reason"]
+        assert said.count(" is left out: ") == 2
+        assert not list(environments.iterdir())
+
+
+@contextmanager
+def joined(made: Lab, client: Client, machine: str, host: str) -> Iterator[None]:
+    """Somebody joins the machine with an invitation, in a terminal."""
+    invitation = client.post("/v1/invitations", {"host": host})["join"]
+    argv = made.network.inside(machine, sys.executable, "-P", "-m", "depalma.remote", "--join", invitation)
+    with subprocess.Popen(argv, env={**made.environ, "HOME": str(made.ssh.home(machine))}) as agent:
+        try:
+            wait_until(lambda: states(client).get(host) == "up", within_s=60, what=f"{host} has joined")
+            yield
+        finally:
+            agent.terminate()
+
+
+def states(client: Client) -> dict[str, str]:
+    return {host.name: host.state for host in client.hosts()}
+
+
+def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path: Path, environments: Path) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    with lab("a b c", tmp_path, environments) as made:
+        made.write({"m1": "a"}, {"old": "a", "dropped": "b"})
+        made.ctl("init")
+        made.ctl("up", "--offline")
+        with made.client() as client, joined(made, client, "c", "guest"):
+            made.write({"m1": "a"}, {"new": "a"})
+            rows, _ = made.ctl("up")
+            assert actions(rows) == {"m1": "updated", "old": "removed", "new": "started"}
+            assert states(client) == dict.fromkeys(("new", "dropped", "guest"), "up")
+
+            made.ssh.stop("c")
+            rows, _ = made.ctl("status")
+            listed = [(daemon["id"], daemon["in_file"]) for row in rows for daemon in row["daemons"]]
+            assert listed == [("m1", True), ("new", True), ("dropped", False), ("guest", False)]
+            assert "guest: up, say the masters" in rows[-1]["reason"]
+            made.ssh.start("c")
+            made.ssh.wait("c")
+
+            rows, _ = made.ctl("down")
+            assert actions(rows) == dict.fromkeys(("m1", "new", "dropped", "guest"), "stopped")
+
+            made.write({"m1": "a"}, {"newer": "a"})
+            made.ctl("up")
+            assert states(client) == {"newer": "up", "dropped": "down", "guest": "up"}
+            made.ctl("down")
