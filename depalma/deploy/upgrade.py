@@ -73,7 +73,8 @@ class Upgrade:
     def roll_back(self) -> bool:
         """Returns the masters to their former release, the failed ones first. Returns whether all are back."""
         fleet = self._fleet
-        for master in sorted(self._masters[::-1], key=lambda master: master.daemon.name not in self._failures):
+        latest_first = self._masters[::-1]
+        for master in sorted(latest_first, key=lambda master: master.daemon.name not in self._failures):
             if fleet.outcomes[master.machine.target].problem:
                 return False  # it may be down, and the restart of another would then cost the majority
             former = self._go_back(master)

@@ -73,6 +73,16 @@ class Lab:
         assert done.returncode == code, done.stdout + done.stderr
         return json.loads(done.stdout), done.stderr
 
+    def use(self, *words: str) -> str:
+        """Returns what another command of `depalmactl` printed, which asks the first master."""
+        master = msgspec.yaml.decode(self.file.read_bytes())["masters"][0]
+        access = {
+            "DEPALMA_MASTERS": f"https://{master['host']}:7070",
+            "DEPALMA_TOKEN_FILE": str(self.secrets / "token"),
+            "DEPALMA_CA": str(self.secrets / "ca.crt"),
+        }
+        return subprocess.check_output([self.python, "-m", "depalma.ctl", *words], text=True, env=self.environ | access)
+
     def begin(self, *words: str) -> subprocess.Popen[bytes]:
         """Starts `depalmactl cluster …` in a process group of its own."""
         argv = [sys.executable, "-m", "depalma.ctl", "cluster", *words, "-f", str(self.file)]
@@ -336,7 +346,7 @@ def test_all_that_is_missing_is_named_before_anything_is_changed(needs: Callable
 @contextmanager
 def joined(made: Lab, client: Client, machine: str, host: str) -> Iterator[None]:
     """Somebody joins the machine with an invitation, in a terminal."""
-    invitation = client.post("/v1/invitations", {"host": host})["join"]
+    invitation = made.use("host", "invite", host).strip()
     argv = made.network.inside(machine, sys.executable, "-P", "-m", "depalma.remote", "--join", invitation)
     with subprocess.Popen(argv, env={**made.environ, "HOME": str(made.ssh.home(machine))}) as agent:
         try:
