@@ -6,6 +6,8 @@ import http.client
 import os
 import signal
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -106,6 +108,17 @@ class ChaosCluster:
             daemon = self.daemons.setdefault(name, Daemon(name, self.directory / "log" / f"{name}.log"))
             environ = {**os.environ, **self._sizes, **self.environ.get(name, {})}
             daemon.start(self.network.inside(name, *self.command(name)), self.folder(name), environ)
+
+    @contextmanager
+    def started(self) -> Iterator[Client]:
+        """Runs all processes meanwhile, and yields a patient client."""
+        try:
+            self.start()
+            self.wait_ready()
+            with self.client(deadline_s=60.0) as client:
+                yield client
+        finally:
+            self.stop()
 
     def command(self, name: str) -> list[str]:
         """Returns the command line of a process."""

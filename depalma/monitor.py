@@ -29,6 +29,7 @@ if __name__ == "__main__":  # started isolated (-I -S): the package is found bes
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 from depalma.agent.supervisor import namespaces, process_tree, sandbox
+from depalma.agent.supervisor.alarm import Alarm
 from depalma.agent.supervisor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.supervisor.channel import MonitorChannel
 from depalma.agent.supervisor.fork_exec import SpawnError
@@ -47,8 +48,9 @@ from depalma.agent.supervisor.spool_labels import SpoolLabels
 from depalma.agent.supervisor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.supervisor.unkillable import UnkillableProcesses
 
-#: The clock may jump over a deadline while the machine sleeps; this is how soon it is looked at again.
 _LOOK_S = 0.2
+#: A little longer than between two pings of the agent, which wake this process anyway.
+_CALM_S = 1.1
 _KILL_AGAIN_S = 0.05
 #: /proc may show too few children while some of them end: it is read again, whether there is a reason or not.
 _SWEEP_S = 1.0
@@ -155,7 +157,8 @@ class Monitor:
             return LOOK_S
         now = boottime()
         if self.lease_until:
-            return min(_LOOK_S, self.suspender.wait_s(now), max(0.0, self.lease_until - now))
+            look_s = _LOOK_S if self.unattributed else _CALM_S
+            return min(look_s, self.suspender.wait_s(now), max(0.0, self.lease_until - now))
         return _LOOK_S if self.unattributed else 5.0
 
     def tick(self) -> None:
@@ -561,12 +564,17 @@ def serve(monitor: Monitor, wakeup: socket.socket) -> str:
     poller = select.poll()
     poller.register(wakeup, select.POLLIN)
     poller.register(channel.sock, select.POLLIN)
+    alarm = Alarm()
+    poller.register(alarm.fd, select.POLLIN)
     pending = waits = False
     while not monitor.stopping:
         if pending != waits:
             poller.modify(channel.sock, select.POLLIN | (select.POLLOUT if pending else 0))
             waits = pending
+        alarm.set(monitor.lease_until)
         ready = {fd for fd, _ in poller.poll(monitor.wait_s() * 1000)}
+        if alarm.fd in ready:
+            alarm.silence()
         try:
             if channel.sock.fileno() in ready:
                 for message in channel.receive():

@@ -39,11 +39,13 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
+from depalma.agent.pace import TickPace, round_s, until_round_s
 from depalma.agent.people.account_risks import keys_in_reach
 from depalma.agent.people.monitor_router import MonitorRouter
 from depalma.agent.people.sandboxes import Sandboxes
 from depalma.agent.runner import Runner
 from depalma.agent.session import LeaderSession
+from depalma.agent.slow_links import RoamingConnector
 from depalma.agent.supervisor import process_tree
 from depalma.agent.supervisor.death_notice import TELL_S
 from depalma.agent.supervisor.messages import ProcessExit
@@ -58,8 +60,7 @@ from depalma.security.trust import Trust
 log = logging.getLogger(__name__)
 
 EXIT_FAULT, EXIT_REFUSED, EXIT_CUT_OFF = 1, 3, 4
-_TICK_S = 0.1
-_UPKEEP_S = 1.0
+_UPKEEP_S = 0.95  # a calm agent ticks once a second
 _MONITOR_SILENT_PINGS = 10  # one a second
 _STOP_GRACE_S = 2.0
 _LOCK_WAIT_S = 15.0
@@ -90,6 +91,7 @@ class Agent:
         self._root = Path(host.dir or f"~/.local/state/depalma/agent-{host.name}").expanduser().absolute()
         self._facts = facts(slots, host.gpus, host.host)
         self._core = AgentCore(slots=slots, python=python_version(), incarnation=secrets.token_hex(8))
+        self._pace = TickPace(self._core)
         self._events: deque[ev.AnyEvent] = deque()
         self._handling = True  #: events are only collected, at first until all parts exist
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -130,7 +132,7 @@ class Agent:
         keep = settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
         self._output_retention = OutputRetention(self._runner.output, *keep)
         headers = headers_of(self._token, self._host.name)
-        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=30)
+        connector = RoamingConnector(limit=0, keepalive_timeout=30)
         async with aiohttp.ClientSession(headers=headers, connector=connector) as http:
             self._finder = LeaderFinder(
                 http,
@@ -139,11 +141,20 @@ class Agent:
                 trust=self._trust,
                 learned=known_masters.read(self._root),
                 on_learned=partial(known_masters.write, self._root),
+                election_s=settings.election_s[0],
             )
             self._meter = meter = LoadMeter(str(self._root), lambda: self._link.pid)
             deliver, receive, name = self.deliver, self._receive, self._host.name
             self._session = LeaderSession(
-                self._finder, self._core, self._facts, name, deliver, receive, lambda: meter.latest, self._incarnations
+                self._finder,
+                self._core,
+                self._facts,
+                name,
+                deliver,
+                receive,
+                lambda: meter.latest,
+                self._incarnations,
+                settings.election_s[0],
             )
             self._blobs = BlobTransfer(
                 self._root, http, self._finder.ordered, self._settings.max_blob_bytes, self._trust
@@ -314,6 +325,7 @@ class Agent:
         finally:
             self._handling = False
         self._exec_sessions.look()
+        self._pace.look()
         self._link.flush()
 
     def _action_table(self) -> dict[type, Callable[[Any], object]]:
@@ -463,6 +475,7 @@ class Agent:
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
+                self._meter.period_s = round_s(frame.heartbeat_s)
                 self._tell_identity()
 
     # ------------------------------------------------------------ time
@@ -481,7 +494,7 @@ class Agent:
     async def _tick_forever(self) -> None:
         upkeep_s = 0.0
         while True:
-            await asyncio.sleep(_TICK_S)
+            await self._pace.wait()
             now = boottime()
             self.deliver(ev.Tick())
             if now >= upkeep_s:
@@ -495,12 +508,15 @@ class Agent:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""
         told_pem = ""
         while True:
-            await asyncio.sleep(_UPKEEP_S)
+            await asyncio.sleep(until_round_s(self._meter.period_s))
             self._runner.folders.sweep(self._core.attempts.values(), self._link.has_sandbox)
-            await asyncio.to_thread(empty_folder, self._root / "trash")
-            if self._trust is not None:
-                await asyncio.to_thread(self._trust.refresh)
-                if self._trust.pem != told_pem:
-                    told_pem = self._trust.pem
-                    self._link.send(("identity", {"authority": told_pem}))
-            await asyncio.to_thread(self._staging.sweep, self._core.attempts)
+            await asyncio.to_thread(self._clean_up)
+            if self._trust is not None and self._trust.pem != told_pem:
+                told_pem = self._trust.pem
+                self._link.send(("identity", {"authority": told_pem}))
+
+    def _clean_up(self) -> None:
+        empty_folder(self._root / "trash")
+        if self._trust is not None:
+            self._trust.refresh()
+        self._staging.sweep(self._core.attempts)

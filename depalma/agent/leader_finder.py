@@ -11,9 +11,11 @@ import asyncio
 import itertools
 import logging
 import random
+import time
 from collections.abc import Callable, Iterable
 
 import aiohttp
+import msgspec
 
 from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES
 from depalma.security.trust import Trust, verifying
@@ -27,8 +29,15 @@ _FIRST_PAUSE_S = 0.02
 _EAGER_PAUSE_S = 0.05
 _EAGER_TRIES = 25
 _LONGEST_PAUSE_S = 0.5
-_TRY_S = 2.0
+#: Short tries notice soon that a link is back; once one has run out, long ones go beside them, for a slow link.
+_TRY_S, _LONG_TRY_S = 2.0, 20.0
+#: The election timeout for which the pauses are meant.
+ELECTION_S = 0.3
 _COMPLAIN_AFTER_S = 2.0
+
+
+class _Renewed(msgspec.Struct):
+    term: int
 
 
 def headers_of(token: str, host: str) -> dict[str, str]:
@@ -39,7 +48,8 @@ def headers_of(token: str, host: str) -> dict[str, str]:
 class LeaderFinder:
     """Asks masters until one accepts. `masters` are base URLs; those that a leader named last are asked too.
 
-    `on_learned` is called when a leader names other ones than before.
+    `on_learned` is called when a leader names other ones than before. `election_s`: the cluster's shortest election
+    timeout; a longer one is for slow networks and busy masters, which hundreds of eager agents would keep from voting.
     """
 
     def __init__(
@@ -51,7 +61,10 @@ class LeaderFinder:
         learned: Iterable[str] = (),
         trust: Trust | None = None,
         on_learned: Callable[[tuple[str, ...]], None] = lambda urls: None,
+        election_s: float = ELECTION_S,
     ) -> None:
+        self._host = host
+        self._slower = min(max(1.0, election_s / ELECTION_S), 10.0)
         self._session = session
         self._headers = {HOST_HEADER: host}
         self._given = [url.rstrip("/") for url in masters]
@@ -91,12 +104,12 @@ class LeaderFinder:
         Each master is asked independently, so that one that hangs does not delay the others. `avoid` is not asked.
         """
         found: asyncio.Future[tuple[str, Socket]] = asyncio.get_running_loop().create_future()
-        hunts: dict[str, asyncio.Task[None]] = {}
+        hunts: dict[tuple[str, float], asyncio.Task[None]] = {}
 
-        def hunt(url: str) -> None:
-            if url != avoid and url not in hunts:
-                hunts[url] = asyncio.create_task(self._hunt(url, found, hunt))
-                hunts[url].add_done_callback(ended)
+        def hunt(url: str, try_s: float) -> None:
+            if url != avoid and (url, try_s) not in hunts:
+                hunts[url, try_s] = asyncio.create_task(self._hunt(url, try_s, found, hunt))
+                hunts[url, try_s].add_done_callback(ended)
 
         def ended(task: asyncio.Task[None]) -> None:
             error = None if task.cancelled() else task.exception()
@@ -104,7 +117,7 @@ class LeaderFinder:
                 found.set_exception(error)
 
         for url in self.masters:
-            hunt(url)
+            hunt(url, _TRY_S)
         try:
             if not avoid:
                 await asyncio.wait([found], timeout=_COMPLAIN_AFTER_S)
@@ -116,11 +129,15 @@ class LeaderFinder:
                 task.cancel()
             await asyncio.gather(*hunts.values(), return_exceptions=True)
 
-    async def _hunt(self, url: str, found: asyncio.Future[tuple[str, Socket]], named: Callable[[str], None]) -> None:
+    async def _hunt(
+        self, url: str, try_s: float, found: asyncio.Future[tuple[str, Socket]], hunt: Callable[[str, float], None]
+    ) -> None:
         """Asks one master until it accepts."""
         pause_s = _FIRST_PAUSE_S
         for number in itertools.count():
-            socket, leader = await self._try(url)
+            began_s = time.monotonic()
+            socket, leader = await self._try(url, try_s)
+            took_s = time.monotonic() - began_s
             if socket is not None:
                 if not found.done():
                     found.set_result((url, socket))
@@ -128,14 +145,34 @@ class LeaderFinder:
                     await socket.close()
                 return
             if leader:
-                named(leader)
-            await asyncio.sleep(pause_s * random.uniform(0.7, 1.3))
+                hunt(leader, _TRY_S)
+            if took_s >= try_s:
+                hunt(url, _LONG_TRY_S)
+            elif try_s == _LONG_TRY_S:
+                pause_s = _TRY_S
+            else:
+                pause_s = min(_LONGEST_PAUSE_S, max(pause_s, took_s))  # a master that is slow to refuse is busy
+            await asyncio.sleep(self._slower * pause_s * random.uniform(0.7, 1.3))
             pause_s = min(_LONGEST_PAUSE_S if number > _EAGER_TRIES else _EAGER_PAUSE_S, pause_s * 1.3)
 
-    async def _try(self, url: str) -> tuple[Socket | None, str]:
+    async def renew(self, incarnation: str, within_s: float) -> int | None:
+        """Sends the leader a heartbeat by a connection of its own; returns its term if it has renewed the lease."""
+        body = {"host": self._host, "incarnation": incarnation}
+        try:
+            async with (
+                asyncio.timeout(within_s),
+                self._session.post(f"{self.leader}/v1/agent/lease", json=body, ssl=verifying(self._trust)) as answer,
+            ):
+                text = await answer.read()
+            return msgspec.json.decode(text, type=_Renewed).term if answer.status == 200 else None
+        except (aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
+            log.debug("%s has not renewed the lease: %r", self.leader, error)
+            return None
+
+    async def _try(self, url: str, try_s: float) -> tuple[Socket | None, str]:
         """Returns a connection, or the leader that the master names instead."""
         try:
-            async with asyncio.timeout(_TRY_S):
+            async with asyncio.timeout(try_s):
                 socket = await self._session.ws_connect(
                     f"{url}/v1/agent",
                     headers=self._headers,

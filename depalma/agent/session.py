@@ -14,11 +14,13 @@ import msgspec
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AnyEvent, Connected, Disconnected, HeartbeatSent
 from depalma.agent.host.incarnations import Incarnations
-from depalma.agent.leader_finder import LeaderFinder, Socket
+from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
+from depalma.agent.slow_links import LinkProgress
 from depalma.model import HostFacts, Load, Report
 from depalma.model.protocol import (
     FromAgent,
     Heartbeat,
+    HeartbeatAnswer,
     MastersChanged,
     Reports,
     ToAgent,
@@ -35,8 +37,8 @@ _BATCH_BYTES = 1024 * 1024
 _BACKLOG_TASKS = 64
 _COLLECT_S = 0.008
 _HELLO_WAIT_S = 2.0
-#: A leader that has not answered for so long may be frozen: the other masters are asked whether one of them leads.
-_PATIENCE_S = 0.3
+#: Heartbeats that may be under way beside the connection.
+_BYPASSES = 2
 _LOOK_S = 0.05
 
 
@@ -95,7 +97,10 @@ class LeaderSession:
         on_frame: Callable[[str, ToAgent], None],
         load: Callable[[], Load],
         incarnations: Incarnations,
+        election_s: float = ELECTION_S,
     ) -> None:
+        #: A leader that has not answered for so long may be replaced: the others are asked whether one of them leads.
+        self._patience_s = max(ELECTION_S, election_s)
         self.finder = finder
         self.allowed = asyncio.Event()  #: clear between a cut-off and the rejoin
         self.allowed.set()
@@ -108,9 +113,11 @@ class LeaderSession:
         self._reports: list[Report] = []
         self._socket: Socket | None = None
         self._welcomed = False
-        self._heartbeat = 0
+        self._heartbeat = self._answered_heartbeat = 0
         self._heartbeat_s = 1.0
         self._unanswered_s: float | None = None  #: when the first frame was sent that still needs an answer
+        self._asked = asyncio.Event()
+        self._progress = LinkProgress()
         self._closing: set[asyncio.Task[Any]] = set()
         self._load = load
         self._incarnations = incarnations
@@ -171,6 +178,7 @@ class LeaderSession:
     def _expect_answer(self, now: float) -> None:
         if self._unanswered_s is None:
             self._unanswered_s = now
+            self._asked.set()
 
     # ------------------------------------------------------------ connections
 
@@ -197,6 +205,8 @@ class LeaderSession:
         self._queue.clear()
         self._reports.clear()
         self._unanswered_s = None
+        self._answered_heartbeat = self._heartbeat
+        self._progress = LinkProgress(socket.get_extra_info("socket"))
         sent_s = boottime()
         tasks: list[asyncio.Task[Any]] = []
         try:
@@ -239,6 +249,8 @@ class LeaderSession:
                 log.error("%s sent a frame that is none: %s", url, error)
                 return
             self._unanswered_s = None
+            if isinstance(frame, HeartbeatAnswer):
+                self._answered_heartbeat = frame.sequence
             if isinstance(frame, Welcome):
                 log.info("connected to %s (%s), term %d, lease %g s", frame.leader, url, frame.term, frame.lease_s)
                 self._welcomed = True
@@ -250,9 +262,12 @@ class LeaderSession:
     async def _watch(self, url: str, since_s: float) -> tuple[str, Socket]:
         """Returns the connection of another leader, once this one is silent and another one accepts."""
         while True:
-            await asyncio.sleep(_LOOK_S)
+            if self._core.connected and self._unanswered_s is None:
+                self._asked.clear()
+                await self._asked.wait()
+            await asyncio.sleep(max(_LOOK_S, self._patience_s - self._silent_s(since_s)))
             silent_s = self._silent_s(since_s)
-            if silent_s < (_PATIENCE_S if self._core.connected else _HELLO_WAIT_S):
+            if silent_s < max(self._patience_s, 0.0 if self._core.connected else _HELLO_WAIT_S):
                 continue
             # After a while the same master is asked too: the connection may be dead without an error.
             again = silent_s > _HELLO_WAIT_S
@@ -275,17 +290,30 @@ class LeaderSession:
             return found
 
     def _silent_s(self, since_s: float) -> float:
-        """Returns how long a frame has been waiting for an answer; before the welcome that is the hello."""
+        """Returns for how long the answer to a frame is overdue; before the welcome that is the hello."""
         if not self._core.connected:
             return boottime() - since_s
-        return 0.0 if self._unanswered_s is None else boottime() - self._unanswered_s
+        if self._unanswered_s is None:
+            return 0.0
+        return self._progress.overdue_s(self._unanswered_s, boottime(), min(3.0, 3 * self._heartbeat_s))
 
     async def send_heartbeats(self) -> None:
-        """Sends heartbeats, for ever."""
-        while True:
-            await asyncio.sleep(self._heartbeat_s)
-            if self._core.connected:
-                self.send_heartbeat()
+        """Sends heartbeats, for ever; also beside the connection while they wait in it, as behind large frames."""
+        bypasses: list[asyncio.Task[None]] = []
+        async with asyncio.TaskGroup() as group:
+            while True:
+                await asyncio.sleep(self._heartbeat_s)
+                if self._core.connected:
+                    is_late = self._answered_heartbeat < self._heartbeat
+                    number = self.send_heartbeat()
+                    bypasses = [task for task in bypasses if not task.done()]
+                    if is_late and len(bypasses) < _BYPASSES:
+                        bypasses.append(group.create_task(self._bypass(number)))
+
+    async def _bypass(self, heartbeat: int) -> None:
+        term = await self.finder.renew(self._core.incarnation, self._core.lease_s)
+        if term is not None:
+            self._deliver(HeartbeatAnswer(heartbeat, 0.0, term))  # the core knows when it was sent
 
     def send_heartbeat(self) -> int:
         """Sends a heartbeat at once, which also says whether the agent stops; returns its number."""

@@ -16,6 +16,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from depalma.api.connection import HttpServerConnections
+from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint
@@ -124,9 +125,9 @@ class Listener:
         self._logged_s: dict[str, float] = {}
 
     async def start(self, host: str, port: int) -> None:
-        """Listens on all addresses of a name. Errors: OSError."""
+        """Listens on all addresses of a name that this machine has. Errors: OSError."""
         loop = asyncio.get_running_loop()
-        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        found = [socket.getaddrinfo(own, port, type=socket.SOCK_STREAM)[0] for own in await own_addresses(host)]
         try:
             for family, kind, protocol, _, address in dict.fromkeys(found):
                 self._sockets.append(_bind(family, kind, protocol, address))

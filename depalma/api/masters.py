@@ -17,6 +17,7 @@ from depalma.consensus import Member, MembershipRefused
 from depalma.leader.change_notifier import LEADER
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress
+from depalma.model.hosts import host_and_port
 from depalma.state.commands import ChangeMasters, encode
 from depalma.state.commands.origin import with_origin
 from depalma.state.handlers.validation import bad_name
@@ -150,7 +151,7 @@ def _is_host_name(host: str) -> bool:
 def _places(api: Api) -> MasterPlaces:
     return MasterPlaces(
         [
-            MasterPlace(m.id, api.services.config.url(m), f"{m.host}:{m.raft_port}")
+            MasterPlace(m.id, api.services.config.url(m), host_and_port(m.host, m.raft_port))
             for m in known_masters(api.state, api.services.config)
         ]
     )

@@ -11,6 +11,7 @@ import threading
 import time
 from urllib.parse import urlsplit
 
+from depalma.client import sockets
 from depalma.client.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import ConfigError, DepalmaError, NoLeader
 from depalma.security.trust import Trust
@@ -32,7 +33,7 @@ FAILURES = (OSError, http.client.HTTPException)
 
 
 class HttpConnection(http.client.HTTPConnection):
-    """`HTTPConnection` (which sets TCP_NODELAY) that sends headers and a small body together."""
+    """`HTTPConnection` that sends headers and a small body together."""
 
     _held: list[bytes] | None = None
     trust: Trust | None = None
@@ -52,12 +53,16 @@ class HttpConnection(http.client.HTTPConnection):
         """Sends data, or holds it back while headers and body are collected."""
         if self._held is not None and isinstance(data, bytes):
             self._held.append(data)
+        elif isinstance(data, bytes | bytearray | memoryview) and len(data) > sockets.LITTLE_BYTES:
+            if self.sock is None:
+                self.connect()
+            sockets.send_large(self.sock, data)
         else:
             super().send(data)  # type: ignore[arg-type]
 
     def connect(self) -> None:
         """Connects; with `trust`, returns after the other side has proved to be a master."""
-        super().connect()
+        self.sock = sockets.connect(self.host, self.port, self.timeout)
         if self.trust is not None:
             self.trust.refresh()
             self.sock = self.trust.context.wrap_socket(self.sock)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import cast
 
+from depalma.consensus.addresses import address_to_dial, own_addresses
 from depalma.consensus.credentials import CredentialStore
 from depalma.consensus.messages import MAX_FRAME_BYTES
 from depalma.consensus.settings import Member, ReplicaSettings
@@ -219,7 +220,7 @@ class PeerConnections:
         self._started_at = loop.time()
         me = self._settings.me
         self._tasks.append(self._begin(self._credential_store.watch()))
-        self._server = await loop.create_server(self._accept, me.host, me.raft_port)
+        self._server = await loop.create_server(self._accept, await own_addresses(me.host), me.raft_port)
         self._tasks.append(self._begin(self._keep_alive()))
         self._dial_others()
 
@@ -346,16 +347,18 @@ class PeerConnections:
     async def _dial(self, member: Member) -> None:
         """Connect to the member, again and again, until cancelled."""
         loop = asyncio.get_running_loop()
-        pause = RETRY_S[0]
+        pause, failures = RETRY_S[0], 0
         while True:
             channel = TlsChannel(self._credential_store.credentials, accepting=False)
             connection = PeerConnection(self, channel, member.id)
             try:
                 async with asyncio.timeout(DIAL_S):
-                    await loop.create_connection(partial(_itself, connection), member.host, member.raft_port)
+                    address = await address_to_dial(member.host, failures)
+                    await loop.create_connection(partial(_itself, connection), address, member.raft_port)
                 await asyncio.shield(connection.closed)  # cancelling this task leaves an open connection alone
             except (OSError, TimeoutError, UnicodeError) as error:  # UnicodeError: an invalid host name
                 logger.debug("cannot reach %s: %s", member.id, error)
+                failures += 1
             pause = RETRY_S[0] if connection.authenticated else min(pause * 2, RETRY_S[1])
             await asyncio.sleep(pause)
 

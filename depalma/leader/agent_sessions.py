@@ -325,13 +325,31 @@ class AgentSessions:
                 term = self._context.term
                 for session, frame in beats:
                     session.send(HeartbeatAnswer(frame.sequence, frame.sent_s, term))
-                    host = self._context.state.hosts.get(session.host)
-                    if host is not None and host.state == "suspect":
-                        # It was frozen for less than its lease and kept its connection, so there is no new hello.
-                        back = HostRecovered(session.host, session.incarnation, self._context.wall())
-                        self._spawn(self._propose(session, back))
+                    self._recover(session)
         finally:
             self._heartbeat_task = None
+
+    async def renew(self, host: str, incarnation: str) -> int | None:
+        """Takes a heartbeat from beside the agent's connection; returns the term, or None without that connection.
+
+        Errors: NotLeader, OutcomeUnknown.
+        """
+        session = self.by_host.get(host)
+        if session is None or session.incarnation != incarnation:
+            return None
+        self._leases.heard(host, self._context.clock())
+        await self._context.barrier()
+        if self.by_host.get(host) is not session:
+            return None
+        self._recover(session)
+        return self._context.term
+
+    def _recover(self, session: AgentSession) -> None:
+        host = self._context.state.hosts.get(session.host)
+        if host is not None and host.state == "suspect":
+            # It was frozen for less than its lease and kept its connection, so there is no new hello.
+            back = HostRecovered(session.host, session.incarnation, self._context.wall())
+            self._spawn(self._propose(session, back))
 
     def _code_acknowledged(self, session: AgentSession, frame: CodeAcknowledged) -> None:
         secrets = self._context.secrets

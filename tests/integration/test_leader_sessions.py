@@ -157,6 +157,18 @@ async def test_heartbeats_are_answered_while_leading_only(tmp_path: Path) -> Non
         assert master.sessions.load_of("h1").load1 == 0.5
 
 
+async def test_only_the_connected_agent_renews_its_lease_beside_the_connection(tmp_path: Path) -> None:
+    async with running_master(tmp_path) as master, agent(master) as one:
+        await one.next(Welcome)
+        sessions = master.sessions
+        incarnation = sessions.by_host["h1"].incarnation
+        assert await sessions.renew("h1", incarnation) == master.term
+        assert await sessions.renew("h1", "another") is None
+        assert await sessions.renew("h2", incarnation) is None
+        sessions.close_all()
+        assert await sessions.renew("h1", incarnation) is None
+
+
 async def test_an_agent_that_leaves_gets_no_more_work(tmp_path: Path) -> None:
     async with running_master(tmp_path) as master, agent(master, host="h1") as one:
         await one.next(Welcome)

@@ -22,6 +22,8 @@ _CHUNK_BYTES = 256 * 1024
 _FIRST_PAUSE_S = 0.05
 _LONGEST_PAUSE_S = 1.0
 _STALL_S = 10.0
+#: The time to connect is short at first, to get past a dead master, and then long enough for a slow link.
+_CONNECT_S, _SLOW_CONNECT_S = 2.0, 10.0
 _OFFER_S = 5.0
 _REMEMBERED = 10_000
 
@@ -90,21 +92,26 @@ class BlobTransfer:
         """Returns the problem after trying for so long; empty = it was fetched."""
         end = asyncio.get_running_loop().time() + for_s
         pause_s, problem = _FIRST_PAUSE_S, "no master is known"
+        connect_s, most_bytes = _CONNECT_S, 0
         while True:
             for url in self._masters():
                 try:
-                    await self._fetch_from(url, digest, target)
+                    await self._fetch_from(url, digest, target, connect_s)
                     return ""
                 except (aiohttp.ClientError, OSError, TimeoutError, BlobUnavailable) as error:
                     problem = f"{url}: {error or type(error).__name__}"
+            connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
+            if (have_bytes := _fetched_bytes(target)) > most_bytes:  # it may take longer as long as it gets on
+                most_bytes = have_bytes
+                end = asyncio.get_running_loop().time() + for_s
             if asyncio.get_running_loop().time() + pause_s > end:
                 return f"blob {digest[:12]} cannot be fetched: {problem}"
             await asyncio.sleep(pause_s)
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
-    async def _fetch_from(self, url: str, digest: str, target: Path) -> None:
-        part = target.with_name(target.name + ".part")
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=2, sock_read=_STALL_S)
+    async def _fetch_from(self, url: str, digest: str, target: Path, connect_s: float) -> None:
+        part = _part_of(target)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=_STALL_S)
         seen, have_bytes = await asyncio.to_thread(_begun, part)
         headers = {"Range": f"bytes={have_bytes}-"} if have_bytes else {}
         # A master that sent wrong bytes is asked to check its own copy first.
@@ -155,10 +162,11 @@ class BlobTransfer:
         Errors: BlobUnavailable if the file is gone.
         """
         path = self._out / digest
-        pause_s = _FIRST_PAUSE_S
+        pause_s, connect_s = _FIRST_PAUSE_S, _CONNECT_S
         async with self._uploading.setdefault(digest, asyncio.Lock()):
             # Equal results of several tasks are one file: the first one uploads it for all.
-            while path.exists() and not await self._upload_once(path, digest):
+            while path.exists() and not await self._upload_once(path, digest, connect_s):
+                connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
                 await asyncio.sleep(pause_s)
                 pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
             if path.exists():
@@ -186,8 +194,8 @@ class BlobTransfer:
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
         return problem
 
-    async def _upload_once(self, path: Path, digest: str) -> bool:
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=2, sock_read=30)
+    async def _upload_once(self, path: Path, digest: str, connect_s: float) -> bool:
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=15 * connect_s)
         try:
             size_bytes = path.stat().st_size
         except FileNotFoundError:
@@ -238,6 +246,17 @@ def _drop_doubtful(cache: Path, marker: Path) -> None:
         left.unlink()
     if not known:
         marker.write_text(boot)
+
+
+def _part_of(target: Path) -> Path:
+    return target.with_name(target.name + ".part")
+
+
+def _fetched_bytes(target: Path) -> int:
+    try:
+        return _part_of(target).stat().st_size
+    except OSError:
+        return 0
 
 
 def _begun(part: Path) -> tuple[hashlib._Hash, int]:

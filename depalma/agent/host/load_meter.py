@@ -1,4 +1,4 @@
-"""Measures the load of the whole host once a second, in a thread of its own, and keeps the last hour.
+"""Measures the load of the whole host every 1 to 5 s, in a thread of its own, and keeps the last hour.
 
 Nothing waits for the thread: a file system that hangs delays the measurements, and nothing else.
 """
@@ -42,6 +42,7 @@ class LoadMeter:
 
     def __init__(self, folder: str, tasks_below: Callable[[], int], gpus: GpuMeter | None = None) -> None:
         self.latest = Load()
+        self.period_s = PERIOD_S
         self._folder = folder
         self._tasks_below = tasks_below
         self._gpus = gpus or GpuMeter()
@@ -80,7 +81,7 @@ class LoadMeter:
                 if works:
                     log.warning("the load of this host cannot be measured: %s", error)
                 works = False
-            self._stop.wait(PERIOD_S)
+            self._stop.wait(self.period_s)
 
     def sample(self) -> None:
         """Takes one sample (blocks: it reads the kernel's files)."""

@@ -1,12 +1,13 @@
 """Watches whether the owner of the machine uses it, and tells the core and the leader when that changes.
 
-The pause file is looked at ten times a second; input and load twice a second, and only if the policy needs them. This
-works without a leader too, by the last policy that one has sent.
+The pause file is looked at when it changes, and once a second; input and load twice a second, and only if the policy
+needs them. This works without a leader too, by the last policy that one has sent.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -20,8 +21,9 @@ import msgspec
 from depalma.agent.core.agent_core import OWNER
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
-from depalma.agent.host import owner_activity
-from depalma.host_pause import PauseFile
+from depalma.agent.host import file_watch, owner_activity
+from depalma.agent.pace import until_round_s
+from depalma.host_pause import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import OwnerReport, Welcome
 from depalma.monitor import boottime
@@ -41,6 +43,8 @@ class OwnerWatch:
     ) -> None:
         self._deliver = deliver
         self._send = send
+        self._root = root
+        self._watches = asyncio.Event()  #: there has been a policy that needs readings
         self._pause_file = PauseFile(root)
         self._pause_by_leader: HostPause | None = None
         self._input = owner_activity.InputActivity()
@@ -76,19 +80,20 @@ class OwnerWatch:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat(_LOOK_S, self._read_desktop))
             group.create_task(self._repeat(_GPU_S, self._read_gpu))
-            while True:
-                await self.look()
-                self._wake.clear()
-                try:
-                    async with asyncio.timeout(_PAUSE_S):
-                        await self._wake.wait()
-                except TimeoutError:
-                    continue
+            with file_watch.watching(self._root / FILE, self._wake.set) as is_told:
+                while True:
+                    self._wake.clear()
+                    await self.look()
+                    is_calm = is_told and not self._state.reason and not self._policy.watches
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(until_round_s() if is_calm else _PAUSE_S):
+                            await self._wake.wait()
 
     async def look(self) -> None:
         """Takes those readings that are due, and applies the rules."""
         now = boottime()
         if self._policy.watches and now >= self._look_s:
+            self._watches.set()
             self._look_s = now + _LOOK_S
             self._reading = await asyncio.get_running_loop().run_in_executor(self._thread, self._read, now)
         elif not self._policy.watches:
@@ -133,6 +138,7 @@ class OwnerWatch:
             self._send(news)
 
     async def _repeat(self, every_s: float, work: Callable[[], Awaitable[None]]) -> None:
+        await self._watches.wait()
         while True:
             await work()
             await asyncio.sleep(every_s)

@@ -63,7 +63,7 @@ class ProcessSuspender:
 
     def wait_s(self, now: float) -> float:
         """Returns how long there is nothing to do here."""
-        return max(0.0, self._look_s - now) if self._has_work else _SETTLED_S
+        return max(0.0, self._look_s - now) if self._has_work else float("inf")
 
     @property
     def suspends_all(self) -> bool:

@@ -14,6 +14,7 @@ from depalma import host_pause
 from depalma.agent.core.events import OwnerChanged, Tick
 from depalma.agent.driver import Agent
 from depalma.agent.host.owner_watch import OwnerWatch
+from depalma.agent.pace import TickPace
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.testing.fake_leader import wait_until
 
@@ -47,7 +48,8 @@ async def test_time_limits_are_looked_at_while_files_take_long(tmp_path: Path) -
     agent.deliver = events.append
     agent._check_monitor = lambda: None
     agent._runner = SimpleNamespace(cut_output=lambda: None)
-    agent._core = SimpleNamespace(pending={}, provisional={}, attempts={})
+    agent._core = SimpleNamespace(pending={}, provisional={}, attempts={}, owner=OwnerChanged(end=True))
+    agent._pace = TickPace(agent._core)
     agent._journal = SimpleNamespace(committed=lambda left: None)
     agent._staging = SimpleNamespace(sweep=lambda live: None)
     ticking = asyncio.create_task(agent._tick_forever())

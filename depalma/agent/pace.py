@@ -1,0 +1,61 @@
+"""Lets an agent rest while nothing is due. Waking a process costs more than all that its timers then do."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import random
+
+from depalma.agent.core.agent_core import AgentCore
+from depalma.monitor import boottime
+
+_TICK_S = 0.1
+_LONGEST_ROUND_S = 5
+
+
+def until_round_s(every_s: float = 1.0) -> float:
+    """Returns the time until the next multiple of whole seconds: timers that use it wake the process together."""
+    early_s = 0.002  # a timer may fire this much too early, and must not run twice then
+    return every_s + early_s - (asyncio.get_running_loop().time() + early_s + _phase_s()) % every_s
+
+
+@functools.cache
+def _phase_s() -> float:
+    """Keeps the agents of one machine from waking all at once."""
+    return random.uniform(0, 60)
+
+
+def round_s(heartbeat_s: float) -> int:
+    """Returns how often to measure the load and to clean up: a leader learns of it only with heartbeats."""
+    return min(max(1, int(heartbeat_s)), _LONGEST_ROUND_S)
+
+
+class TickPace:
+    """Ticks ten times a second while the core may act on time, and otherwise once."""
+
+    def __init__(self, core: AgentCore) -> None:
+        self._core = core
+        self._stirred = asyncio.Event()
+
+    async def wait(self) -> None:
+        """Returns when the next tick is due."""
+        if self._is_calm():
+            self._stirred.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(until_round_s()):
+                    await self._stirred.wait()
+            if not self._stirred.is_set():
+                return
+        await asyncio.sleep(_TICK_S)
+
+    def look(self) -> None:
+        """Ends the rest if the core has got something to watch; to be called after its events."""
+        if not self._stirred.is_set() and not self._is_calm():
+            self._stirred.set()
+
+    def _is_calm(self) -> bool:
+        core = self._core
+        if core.owner.end or 0 < core.lease_until < boottime() + 1 + _TICK_S:
+            return False
+        return all(attempt.announced and not attempt.job.spec.timeout_s for attempt in core.attempts.values())

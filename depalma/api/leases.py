@@ -1,0 +1,43 @@
+"""/v1/agent/lease: renews the lease of an agent whose heartbeats wait behind large frames on a slow link."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec import Struct
+
+from depalma.api.context import Api
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Right, Route
+
+
+class LeaseToRenew(Struct, frozen=True, forbid_unknown_fields=True):
+    """An agent that is connected."""
+
+    host: str
+    incarnation: str
+
+
+class LeaseRenewed(Struct, frozen=True):
+    """The lease runs from when the request was sent."""
+
+    term: int
+
+
+_BODY = BodyDecoder(LeaseToRenew)
+
+
+async def renew(api: Api, request: web.Request) -> web.StreamResponse:
+    """Counts as a heartbeat of the agent's connection, and answers it."""
+    agent: LeaseToRenew = _BODY.decode(request, await api.body(request))
+    api.authentication.check_host(request, agent.host)
+    term = await api.services.sessions.renew(agent.host, agent.incarnation)
+    if term is None:
+        raise bad_field("incarnation", agent.incarnation, "that of the host's connected agent")
+    return api.reply(request, LeaseRenewed(term))
+
+
+ROUTES = (
+    Route("POST", "/v1/agent/lease", Right.AGENT, renew, Mode.LEADER, "Renew the lease of a connected agent",
+          body=_BODY, returns=LeaseRenewed),
+)  # fmt: skip
