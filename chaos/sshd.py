@@ -17,6 +17,7 @@ from chaos.network import Network
 from chaos.shell import run
 from chaos.waiting import wait_until
 from depalma.local.processes import ProcessIdentity, descendants, send, stat
+from depalma.model.hosts import host_and_port
 
 #: The privilege separation folder of Debian's sshd.
 _SEPARATION = Path("/run/sshd")
@@ -30,6 +31,8 @@ class SshMachines:
     With `environments` all machines share one folder of installed releases, so that a test installs each only once.
     `shells` are login shells by machine, which only its sshd sees.
     """
+
+    user = "root"
 
     def __init__(
         self, network: Network, directory: Path, *, environments: Path | None = None, shells: Mapping[str, str] = {}
@@ -83,7 +86,7 @@ class SshMachines:
             _PASSED_ON: os.environ.get(_PASSED_ON, "-"),
         }
         lines = [
-            f"ListenAddress {self._network.address(name)}:22",
+            f"ListenAddress {host_and_port(self._network.address(name), 22)}",
             f"HostKey {self._directory / 'host_key'}",
             f"AuthorizedKeysFile {self._directory / authorized_keys}",
             "StrictModes no",
@@ -135,7 +138,7 @@ class SshMachines:
         known.write_text("".join(f"{self._network.address(name)} {key[0]} {key[1]}\n" for name in self._network.names))
         lines = [
             "Host *",
-            "User root",
+            f"User {self.user}",
             f"IdentityFile {self._directory / 'user_key'}",
             "IdentitiesOnly yes",
             "IdentityAgent none",

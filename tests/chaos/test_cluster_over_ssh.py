@@ -21,6 +21,7 @@ from chaos.shell import run
 from chaos.sshd import SshMachines
 from chaos.waiting import wait_until
 from depalma.client.client import Client
+from depalma.model.hosts import host_and_port
 
 CLUSTER = "lab"
 #: Each starts some twenty processes, several times, and installs once.
@@ -77,7 +78,7 @@ class Lab:
         """Returns what another command of `depalmactl` printed, which asks the first master."""
         master = msgspec.yaml.decode(self.file.read_bytes())["masters"][0]
         access = {
-            "DEPALMA_MASTERS": f"https://{master['host']}:7070",
+            "DEPALMA_MASTERS": f"https://{host_and_port(master['host'], 7070)}",
             "DEPALMA_TOKEN_FILE": str(self.secrets / "token"),
             "DEPALMA_CA": str(self.secrets / "ca.crt"),
         }
@@ -108,16 +109,16 @@ class Lab:
 
     def client(self) -> Client:
         config = msgspec.yaml.decode(self.file.read_bytes())
-        urls = [f"https://{master['host']}:7070" for master in config["masters"]]
+        urls = [f"https://{host_and_port(master['host'], 7070)}" for master in config["masters"]]
         return Client(urls, token=(self.secrets / "token").read_text().strip(), ca=self.secrets / "ca.crt")
 
 
 @contextmanager
-def lab(machines: str, directory: Path, environments: Path, **shells: str) -> Iterator[Lab]:
+def lab(machines: str, directory: Path, environments: Path, ip_version: int = 4, **shells: str) -> Iterator[Lab]:
     names = machines.split()
     with (
         tempfile.TemporaryDirectory(prefix="dps-") as temporary,
-        Network(names) as network,
+        Network(names, (ip_version,)) as network,
         SshMachines(network, directory / "ssh", environments=environments, shells=shells) as ssh,
     ):
         made = Lab(network, ssh, directory, temporary)
@@ -362,7 +363,7 @@ def states(client: Client) -> dict[str, str]:
 
 def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path: Path, environments: Path) -> None:
     needs("sshd", "ssh", "ssh-keygen")
-    with lab("a b c", tmp_path, environments) as made:
+    with lab("a b c", tmp_path, environments, ip_version=6) as made:
         made.write({"m1": "a"}, {"old": "a", "dropped": "b"})
         made.ctl("init")
         made.ctl("up", "--offline")
@@ -385,5 +386,5 @@ def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path:
 
             made.write({"m1": "a"}, {"newer": "a"})
             made.ctl("up")
-            assert states(client) == {"newer": "up", "dropped": "down", "guest": "up"}
+            assert states(client) == {"newer": "up", "dropped": "lost", "guest": "up"}
             made.ctl("down")

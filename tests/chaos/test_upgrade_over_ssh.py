@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from chaos.waiting import wait_until
-from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, lab, pids, states
+from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, joined, lab, pids, states
 from tests.compat.releases import released
 
 pytestmark = pytest.mark.timeout(900)
@@ -103,14 +103,17 @@ def test_an_upgrade_goes_back_or_through_and_tasks_go_on(
             assert states(client) == {"h1": "up", "h2": "up"}
             assert old.exists()
 
-            # The drain of an administrator stays.
+            # The drain of an administrator stays, and a host that has joined from its own installation comes along.
             client.drain_host(busy, reason="new fan")
             gate.touch()
-            rows, _ = made.ctl("up")
-            assert actions(rows) == {busy: "restarted"}
-            assert states(client) == {busy: "drained", other: "up"}
+            made.environ["PYTHONPATH"] = str(released("3de037e", tmp_path_factory).source)
+            with joined(made, client, "c", "guest"):
+                made.environ["PYTHONPATH"] = str(tmp_path / "new")
+                rows, _ = made.ctl("up")
+            assert actions(rows) == {busy: "restarted", "guest": "restarted"}
+            assert states(client) == {busy: "drained", other: "up", "guest": "up"}
             assert [(task.state, task.attempt) for task in long.wait(60).tasks()] == [("succeeded", 1)]
             (new,) = environments.glob("*/")
             assert new != old
-            assert on_release(made, rows, new) == everybody
+            assert on_release(made, rows, new) == {*everybody, "guest"}
         made.ctl("down")
