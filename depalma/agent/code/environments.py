@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import importlib.util
 import os
 import platform
 import shutil
@@ -88,6 +89,7 @@ class Environments:
         async with self._locks.setdefault(name, asyncio.Lock()):
             if (path / _COMPLETE).exists():
                 os.utime(path / _COMPLETE)
+                _link_own_packages(path)
                 return
             at, error = self._failed.get(name, (0.0, None))
             if error is not None and time.monotonic() < at + _FAILED_FOR_S:
@@ -115,6 +117,11 @@ class Environments:
                 [uv, "venv", "--quiet", "--python", sys.executable, str(path)],
                 [uv, "pip", "install", "--compile-bytecode", "--python", python, *files],  # sandboxes cannot write
             ]
+        elif importlib.util.find_spec("ensurepip") is None:  # Debian and Ubuntu without python3-venv
+            steps = [
+                [sys.executable, "-m", "venv", "--without-pip", str(path)],
+                [sys.executable, "-m", "pip", "--python", python, "install", "--no-input", *files],
+            ]
         else:
             steps = [
                 [sys.executable, "-m", "venv", str(path)],
@@ -126,8 +133,7 @@ class Environments:
             if done.exit_code:
                 lines = "\n".join(done.output.strip().splitlines()[-_LAST_LINES:])
                 raise EnvironmentFailed(f"the requirements cannot be installed: {done.reason}\n{lines}".strip())
-        site = next(path.glob("lib/python*/site-packages"))
-        (site / "zz_depalma.pth").write_text("".join(f"{line}\n" for line in _own_path()))
+        _link_own_packages(path)
         (path / _COMPLETE).touch()
 
     def evict(self, in_use: Collection[str]) -> list[str]:
@@ -163,6 +169,15 @@ class Environments:
 def _uv() -> str:
     beside = Path(sys.executable).parent / "uv"
     return str(beside) if beside.exists() else shutil.which("uv") or ""
+
+
+def _link_own_packages(environment: Path) -> None:
+    """Lets the environment import what the agent does. After an upgrade that is in another folder."""
+    text = "".join(f"{line}\n" for line in _own_path())
+    for site in environment.glob("lib/python*/site-packages"):
+        file = site / "zz_depalma.pth"
+        if not file.exists() or file.read_text() != text:
+            file.write_text(text)
 
 
 def _own_path() -> list[str]:

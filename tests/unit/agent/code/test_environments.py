@@ -51,3 +51,13 @@ def test_what_was_not_finished_is_removed_at_the_start(folder: CodeFolder) -> No
 def test_equal_requirements_are_one_environment() -> None:
     assert Environments.lock_of(("a", "b")) == Environments.lock_of(("a", "b"))
     assert len({Environments.lock_of(needs) for needs in ((), ("a",), ("b",), ("a", "b"))}) == 4
+
+
+async def test_an_environment_follows_the_agent_to_a_new_release(folder: CodeFolder) -> None:
+    site = folder.root / "envs" / made(folder, "a", used_s=1.0) / "lib/python3.11/site-packages"
+    site.mkdir(parents=True)
+    (site / "zz_depalma.pth").write_text("/a/release/that/was/removed\n")
+
+    await environments(folder, 1).have(("a",))
+
+    assert any(Path(line, "depalma").is_dir() for line in (site / "zz_depalma.pth").read_text().splitlines())
