@@ -17,9 +17,10 @@ set -e
 userland=$1 own=$2 common=$3 user=$4 id=$5 shell=$6; shift 6
 mount -t tmpfs none "$own/layers"; cd "$own/layers"; mkdir upper work root
 mount -t overlay -o "lowerdir=$userland,upperdir=upper,workdir=work" none root; cd root
+mount --bind /dev dev; mount -t tmpfs none dev/shm
 mkdir -p "./$common" "home/$user" run/sshd
 mount --bind "$common" "./$common"; mount --bind "$common/home" "home/$user"
-mount --rbind /dev dev; mount -t sysfs -o ro none sys; mount -t proc none proc
+mount -t sysfs -o ro none sys; mount -t proc none proc
 mount --bind "$own/boot_id" proc/sys/kernel/random/boot_id
 tr -d - <"$own/boot_id" >etc/machine-id; hostname "${own##*/}"; : >etc/resolv.conf
 chroot . useradd --uid "$id" --password '*' --shell "/usr/bin/$shell" "$user"
