@@ -34,6 +34,18 @@ make_venv() {
   die "$python -m venv $folder failed (see above)"
 }
 
+# install_checkout PYTHON EXTRAS: within the constraints of the file DEPALMA_CONSTRAINTS, if that is set. With DEPALMA_UV,
+# the place of `uv` in the first environment, that is tried first: it is five times as fast, but reads no pip.conf.
+install_checkout() {
+  local pip=("$1" -m pip install --quiet --disable-pip-version-check --no-input)
+  local wanted=(${DEPALMA_CONSTRAINTS:+--constraint "$DEPALMA_CONSTRAINTS"} --editable "$root${2:+[$2]}")
+  if [ -n "${DEPALMA_UV:-}" ] && { [ -x "$DEPALMA_UV" ] || "${pip[@]}" uv; }; then
+    "$DEPALMA_UV" pip install --quiet --python "$1" "${wanted[@]}" && return
+  fi
+  # Most of what the extras bring is never imported, and compiling it takes longer than installing it.
+  "${pip[@]}" ${2:+--no-compile} "${wanted[@]}"
+}
+
 # ensure_venv FOLDER EXTRAS [PYTHON]: the environment holds this checkout and these extras. Nothing is done when a stamp
 # says that the same pyproject.toml was installed with them before, from the same place (scripts name their folder).
 ensure_venv() {
@@ -50,9 +62,7 @@ ensure_venv() {
     make_venv "$python" "$folder"
   fi
   say "installing depalma${extras:+ with the extras $extras} into ${folder#"$root"/}"
-  # Most of what the extras bring is never imported, and compiling it takes longer than installing it.
-  if ! log=$("$folder/bin/python" -m pip install --quiet --disable-pip-version-check --no-input ${extras:+--no-compile} \
-    --editable "$root${extras:+[$extras]}" 2>&1 </dev/null); then
+  if ! log=$(install_checkout "$folder/bin/python" "$extras" 2>&1 </dev/null); then
     say "$log"
     die "pip could not install depalma (see above); is a package index reachable?"
   fi
