@@ -31,7 +31,7 @@ from depalma.consensus.journal import Journal
 from depalma.consensus.log import FIRST_INDEX
 from depalma.consensus.membership import Members, Membership
 from depalma.consensus.membership_changes import MembershipChanges
-from depalma.consensus.messages import BadMessage, MembersAnnounced, Message, decode, encode
+from depalma.consensus.messages import Append, BadMessage, MembersAnnounced, Message, decode, encode
 from depalma.consensus.peer_discovery import PeerDiscovery
 from depalma.consensus.reads import Reads
 from depalma.consensus.settings import MIB, Callback, MemberList, ReplicaSettings, StateMachine
@@ -51,7 +51,7 @@ SNAPSHOT_RETRY_S = 30.0
 class Core:
     """One replica. Not thread safe; call `open` before any other method but `close`.
 
-    After an exception from `tick` the replica must stop. It has then sent and answered nothing that is not on disk;
+    After an exception from `tick` the replica must stop. It has then acknowledged nothing that is not on disk;
     `fail_all` tells the waiting callers that the outcome is unknown.
     """
 
@@ -169,6 +169,16 @@ class Core:
         entries = (self.journal.log.entry(index)[0] for index in range(first, last + 1))
         return self.applied_index + sum(len(envelope.unpack(entry)) for entry in entries)
 
+    @property
+    def is_quiet(self) -> bool:
+        """Whether this replica leads, and a command proposed now would be the next one to be applied."""
+        return self.leads_term is not None and not self._queue and not self._pending
+
+    @property
+    def due_at(self) -> float:
+        """When the driver has to tick if no event comes before; each tick may change it."""
+        return self.engine.schedule.due_at
+
     # -- input from the driver -----------------------------------------------------------------------------------
 
     def connected(self, peer: str) -> None:
@@ -248,21 +258,26 @@ class Core:
                 self._peer_discovery.receive(message)
             else:
                 self.engine.receive(peer, message)
-        applied = self.applied_index
-        self._reads.start_round()
-        self.engine.tick()
+        engine, reads, applied, due_at = self.engine, self._reads, self.applied_index, self.due_at
+        if reads.count:
+            reads.start_round()
+        engine.tick(busy=bool(self._writing or self._snapshot_requests) or self._membership_changes.defers_proposals)
         self._announce_members()
+        if self._outbox and self.may_send_before_flush():
+            self._send_outbox()
         self.journal.flush()
         # Everything up to here is on disk; only now may it be sent and answered.
         self._send_outbox()
         self._update_peers()
-        self._answers.extend((callback, self.applied_index, None) for callback in self._reads.finished())
+        if reads.count:
+            self._answers.extend((callback, self.applied_index, None) for callback in reads.finished())
         self._notify_leadership()
         self._run_callbacks()
         if self.applied_index != applied:
             self.on_applied(self.applied_index)
-        self._maintain_snapshots()
-        return self.engine.needs_tick or self._reads.can_start_round
+        if self.due_at != due_at or self._snapshot_requests:
+            self._maintain_snapshots()
+        return engine.needs_tick or reads.can_start_round
 
     def fail_all(self, reason: str) -> None:
         """Answer all waiting callers that the outcome is unknown, including answers that are ready but not on disk."""
@@ -367,6 +382,16 @@ class Core:
         """Make the journal continue after the snapshot that was found at the start; tests override it."""
         reconcile(self.journal, snapshot)
 
+    def may_send_before_flush(self) -> bool:
+        """Whether the outbox holds only a leader's new commands, which all then write at once (Raft thesis, 10.2.1).
+
+        The leader counts its own copy in a later tick, and there is none unless the flush succeeds.
+        """
+        for _, message in self._outbox:
+            if type(message) is not Append:
+                return False
+        return self.journal.only_commands_pending
+
     def _update_peers(self) -> None:
         """Report the peers to connect to. Raises Removed if the cluster has removed this replica."""
         changes = self._membership_changes
@@ -389,7 +414,7 @@ class Core:
             self._send_frame(peer, encode(message))
 
     def _notify_leadership(self) -> None:
-        if self.engine.established and self.leads_term is None:
+        if self.leads_term is None and self.engine.established:
             self.leads_term = self.engine.term
             self._leadership_changes.append((True, self.leads_term))
         changes, self._leadership_changes = self._leadership_changes, []

@@ -28,20 +28,19 @@ from depalma.consensus.messages import (
 )
 from depalma.consensus.pysyncobj_adapter import ELECTION_DUE, Raft
 from depalma.consensus.snapshot import Snapshot, SnapshotStore, reconcile
+from depalma.consensus.tick_schedule import LATE_S, TickSchedule
 
 logger = logging.getLogger(__name__)
 
 #: committed entries are applied for at most this long at a time, so that the event loop is not blocked
 APPLY_S = 0.02
-#: a longer gap between two ticks means that this process was not scheduled
-LATE_TICK_S = 0.08
 
 
 class EngineCallbacks(Protocol):
     """What the engine needs from the replica that owns it."""
 
     def send(self, peer: str, message: Message) -> None:
-        """Put the message into the outbox, which is sent after the journal has been flushed."""
+        """Put the message into the outbox, which is sent at the end of the tick."""
         ...
 
     def append_proposals(self) -> None:
@@ -65,7 +64,7 @@ class Engine:
     """Raft for one replica, driven by `receive` (messages) and `tick` (time).
 
     It changes the journal in memory and hands messages to `callbacks`; the owner flushes the journal before it sends
-    any of them.
+    one that depends on it, and before the next tick.
     """
 
     #: replaced by tests that plant a bug
@@ -106,7 +105,12 @@ class Engine:
         self._connected_since_election: set[str] = set()
         self._heartbeat_due = False
         self._leader_heard_at = float("-inf")
-        self._ticked_at = clock.monotonic()
+        self.schedule = TickSchedule(timing.heartbeat_s, clock.monotonic())
+        #: since the last tick: a leader has sent entries; a follower has answered
+        self._got_entries = self._got_reply = False
+        #: whether another tick has work to do at once, without a new message or a timeout
+        self.needs_tick = False
+        self._indexes_seen = (0, 0)
         self._grace_given = False
         self._warned_not_joined = False
         self._reply_round = 0
@@ -175,12 +179,6 @@ class Engine:
         """Whether a snapshot is being sent to a connected follower."""
         return self.leader_state is not None and self.leader_state.transferring(self.connected_peers)
 
-    @property
-    def needs_tick(self) -> bool:
-        """Whether another tick has work to do at once, without a new message or a timeout."""
-        can_commit = self._majority == 1 and self.leading and self.commit_index < self._log.last_index
-        return can_commit or self.applied < self.commit_index
-
     # -- events --------------------------------------------------------------------------------------------------
 
     def connected(self, peer: str) -> None:
@@ -219,26 +217,46 @@ class Engine:
         self.leader_state.round += 1
         return self.leader_state.round
 
-    def tick(self) -> None:
-        """Run elections, commit and apply entries, and replicate to the followers."""
-        now = self._raft.enter()
-        if now - self._ticked_at > LATE_TICK_S:
+    def tick(self, *, busy: bool = False) -> None:
+        """Run elections, commit and apply entries, and replicate to the followers.
+
+        `busy`: the owner waits for something that no event will tell.
+        """
+        raft = self._raft
+        now = raft.enter()
+        periodic = now >= self.schedule.due_at
+        if periodic and now > self.schedule.due_at + LATE_S:
             self._allow_for_late_tick(now)
-        self._ticked_at = now
-        if not self.leading and ELECTION_DUE < self._raft.deadline < now:
-            self._start_pre_vote(now)
-        was_candidate = self._raft.is_candidate
-        self._raft.tick()
-        self._asked_by_leader = False
-        if self._raft.is_candidate and not was_candidate:
-            self._raft.deadline = now + self._timing.retry()
+        self.needs_tick = False
         if self.leader_state is not None:
-            if self.commit_index >= self.leader_state.first_index:
-                self._journal.set_joined()
-            if self.leader_state.needs_no_op(self.connected_peers, self.commit_index):
-                self.append(bytes([NO_OP]))
-            heartbeat, self._heartbeat_due = self._heartbeat_due, False
-            self.leader_state.replicate(self.connected_peers, self.commit_index, heartbeat=heartbeat, now=now)
+            if periodic or self._got_reply or self._majority == 1 or raft.applied < raft.commit_index:
+                raft.tick()
+            else:
+                self.append_proposals()
+        elif raft.deadline < now:
+            self._run_election(now)
+        elif periodic or not self._got_entries:
+            # A leader that waits for an acknowledgement does not wait for this too, and it costs less in batches.
+            self.on_commit()
+        self._got_entries = self._got_reply = self._asked_by_leader = False
+        commit_index = raft.commit_index
+        if self.leader_state is not None:
+            self._lead(self.leader_state, commit_index, now, to_all=periodic or busy)
+            # With a silent follower it may have to step down.
+            busy = busy or (periodic and raft.all_heard_at < now - 2 * self._timing.heartbeat_s)
+        seen, self._indexes_seen = self._indexes_seen, (self._log.last_index, commit_index)
+        deadline = raft.deadline if self.leader_state is None else raft.heartbeat_at
+        self.schedule.plan(now, deadline, busy=busy or seen != self._indexes_seen)
+
+    def _lead(self, leader: LeaderState, commit_index: int, now: float, *, to_all: bool) -> None:
+        if not self._journal.joined and commit_index >= leader.first_index:
+            self._journal.set_joined()
+        if leader.needs_no_op(self.connected_peers, commit_index):
+            self.append(bytes([NO_OP]))
+        heartbeat, self._heartbeat_due = self._heartbeat_due, False
+        leader.replicate(self.connected_peers, commit_index, heartbeat=heartbeat, to_all=to_all, now=now)
+        if self._majority == 1 and commit_index < self._log.last_index:
+            self.needs_tick = True
 
     def receive(self, peer: str, message: Message) -> None:
         """Handle a message from an authenticated member."""
@@ -267,6 +285,14 @@ class Engine:
 
     # -- elections -----------------------------------------------------------------------------------------------
 
+    def _run_election(self, now: float) -> None:
+        if self._raft.deadline != ELECTION_DUE:
+            self._start_pre_vote(now)
+        was_candidate = self._raft.is_candidate
+        self._raft.tick()
+        if self._raft.is_candidate and not was_candidate:
+            self._raft.deadline = now + self._timing.retry()
+
     def _start_pre_vote(self, now: float) -> None:
         """Ask the others whether they would vote for this replica, without raising the term yet."""
         self._raft.deadline = now + self._timing.retry()
@@ -293,6 +319,13 @@ class Engine:
         if granted:
             self._raft.deadline = max(self._raft.deadline, now + self._timing.yield_to_other())
         self._callbacks.send(peer, PreVoteReply(self.term, message.round, granted))
+        if not granted and candidate.joined == self._journal.joined and self._is_only_successor(now):
+            self._start_pre_vote(now)
+
+    def _is_only_successor(self, now: float) -> bool:
+        """After refusing a shorter log: whether the leader of three is gone, so that waiting avoids no collision."""
+        waits = self.is_member and not self._pre_vote_round.open and self._raft.deadline != ELECTION_DUE
+        return waits and self._majority == 2 and self._raft.leader is not None and not self._sticks_to_leader(now)
 
     def _warn_not_joined(self, peer: str) -> None:
         """Log once why there is no leader although a majority runs: nothing else shows it."""
@@ -367,6 +400,8 @@ class Engine:
             self._callbacks.send(peer, refusal)
             return
         self._reply_match = found.matched
+        if found.entries:
+            self._got_entries = True
         if 0 < message.join_index <= found.matched:
             self._journal.set_joined()
         self._raft.receive_append(peer, message.term, message.commit_index, found)
@@ -406,6 +441,7 @@ class Engine:
         self._raft.adopt_term(message.term)
         # An acknowledgement from an earlier term does not count: the follower may have replaced entries since.
         if self.leader_state is not None and message.term == self.leader_state.term:
+            self._got_reply = True
             self._raft.note_response(peer, self.leader_state.on_reply(peer, message, now), now)
 
     # -- members -------------------------------------------------------------------------------------------------
@@ -446,12 +482,12 @@ class Engine:
 
     def on_commit(self) -> None:
         """Apply committed entries in order, but stop before heartbeats would be late."""
-        started = self._clock.monotonic()
-        while self.applied < self.commit_index:
-            index = self.applied + 1
+        raft, started = self._raft, self._clock.monotonic()
+        for index in range(raft.applied + 1, raft.commit_index + 1):
             self._callbacks.apply_entry(index, self._log.entry(index)[0])
-            self._raft.applied = index
+            raft.applied = index
             if self._clock.monotonic() - started > APPLY_S:
+                self.needs_tick = True
                 return
 
     def on_role(self, leads: bool) -> None:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from depalma.consensus.disk import AppendFile, Disk, disk_errors
+from depalma.consensus.envelope import COMMANDS
 from depalma.consensus.errors import DiskFailed, JournalDamaged
 from depalma.consensus.log import FIRST_INDEX, FIRST_TERM, Log
 
@@ -174,6 +175,11 @@ class Journal:
         if not self.joined:
             self.joined = True
             self._pending.append(JoinedRecord())
+
+    @property
+    def only_commands_pending(self) -> bool:
+        """Whether all that is not on disk yet are appended commands: no term, vote, truncation or member list."""
+        return all(type(record) is EntryRecord and record.command[0] == COMMANDS for record in self._pending)
 
     def flush(self) -> None:
         """Return when all changes are on disk, with one write and one sync, or none if nothing changed."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from depalma.consensus.log import Log
 from depalma.consensus.messages import AppendReply, Install, InstallReply, Message
-from depalma.consensus.replication import LOST_AFTER_HEARTBEATS, Follower, next_append
+from depalma.consensus.replication import LOST_AFTER_HEARTBEATS, Follower, ReplicationMode, next_append
 from depalma.consensus.settings import MIB
 from depalma.consensus.snapshot import SnapshotStore
 
@@ -16,6 +16,8 @@ logger = logging.getLogger(__name__)
 INSTALL_BYTES = 1 * MIB
 #: a follower learns of a commit with the next entries, or after this time
 COMMIT_NOTICE_S = 0.015
+#: a follower that the majority does not need gets entries at once only if it has got nothing for this long
+BATCH_S = 0.03
 
 
 class LeaderState:
@@ -45,6 +47,8 @@ class LeaderState:
         #: everyone who gets entries: the other members, and learners
         self._followers: dict[str, Follower] = {}
         self._voters: tuple[str, ...] = ()
+        #: the voters that were first to acknowledge lately, as many as a majority needs
+        self._quickest: list[str] = []
         self._learners: frozenset[str] = frozenset()
         #: in a new cluster, the peers that voted for this leader and have stayed connected; they count before they join
         self._founders = set(founders or ())
@@ -67,6 +71,7 @@ class LeaderState:
     def set_voters(self, peers: tuple[str, ...], now: float) -> None:
         """Set the other members, whose acknowledgements count."""
         self._voters = peers
+        self._quickest = list(peers[: (len(peers) + 1) // 2])
         self._keep_followers(now)
 
     def set_learners(self, peers: Iterable[str], now: float) -> None:
@@ -117,16 +122,31 @@ class LeaderState:
             self._on_install_reply(follower, message, now)
         elif message.accepted:
             follower.accepted(message.match, now)
+            if peer not in self._quickest and peer in self._voters:
+                self._replace_slower(peer, follower.match)
         elif follower.refused(message.refused, message.hint, now):
             logger.error("%s has lost entries that it had acknowledged; was its directory replaced?", peer)
         return follower.match if counts else None
 
-    def needs_no_op(self, connected: Iterable[str], commit_index: int) -> bool:
+    def _replace_slower(self, peer: str, match: int) -> None:
+        for position, other in enumerate(self._quickest):
+            if self._followers[other].match < match:
+                self._quickest[position] = peer
+                return
+
+    def _quickest_suffice(self, connected: Collection[str]) -> bool:
+        for peer in self._quickest:
+            follower = self._followers[peer]
+            if not (follower.joined and follower.mode is ReplicationMode.STREAM and peer in connected):
+                return False
+        return True
+
+    def needs_no_op(self, connected: Collection[str], commit_index: int) -> bool:
         """Whether only a new entry is missing for a follower to join."""
-        return commit_index == self._log.last_index and any(
-            self._followers[peer].join_after == commit_index <= self._followers[peer].match
-            for peer in self._followers.keys() & set(connected)
-        )
+        for peer, follower in self._followers.items():
+            if follower.join_after == commit_index == self._log.last_index <= follower.match and peer in connected:
+                return True
+        return False
 
     def _set_join_index(self, peer: str, follower: Follower, commit_index: int) -> bool:
         """Determine the index at which a follower joins. Returns whether it has to be told.
@@ -142,10 +162,17 @@ class LeaderState:
             follower.join_index = commit_index
         return follower.join_index > 0
 
-    def replicate(self, connected: Iterable[str], commit_index: int, *, heartbeat: bool, now: float) -> None:
-        """Send each connected follower the entries or the piece of a snapshot that it needs now."""
-        for peer in sorted(self._followers.keys() & set(connected)):
-            follower = self._followers[peer]
+    def replicate(
+        self, connected: Collection[str], commit_index: int, *, heartbeat: bool, to_all: bool, now: float
+    ) -> None:
+        """Send each connected follower the entries or the piece of a snapshot that it needs now.
+
+        Unless `to_all`, entries in quick succession go to the quickest followers only: the others get them in a batch
+        with the next periodic tick, for one wake-up and one sync.
+        """
+        for peer, follower in self._followers.items():
+            if peer not in connected or (not (heartbeat or to_all) and self._can_wait(peer, follower, connected, now)):
+                continue
             can_join = self._set_join_index(peer, follower, commit_index)
             if follower.awaits_reply() and now - follower.progress_at > LOST_AFTER_HEARTBEATS * self._heartbeat_s:
                 follower.timed_out()
@@ -158,6 +185,13 @@ class LeaderState:
                 self._send_install(peer, follower, heartbeat)
             else:
                 self._send_appends(peer, follower, commit_index, heartbeat or can_join, now)
+
+    def _can_wait(self, peer: str, follower: Follower, connected: Collection[str], now: float) -> bool:
+        if not follower.joined or follower.mode is not ReplicationMode.STREAM or follower.round_sent < self.round:
+            return False
+        if follower.next > self._log.last_index:
+            return True
+        return peer not in self._quickest and now - follower.sent_at < BATCH_S and self._quickest_suffice(connected)
 
     def _send_appends(self, peer: str, follower: Follower, commit_index: int, heartbeat: bool, now: float) -> None:
         notice = follower.commit_sent < commit_index and now - follower.sent_at >= COMMIT_NOTICE_S
@@ -173,6 +207,8 @@ class LeaderState:
             empty = False
             follower.sent_at = now
             self._send(peer, message)
+            if follower.next > self._log.last_index:
+                return
 
     def _send_install(self, peer: str, follower: Follower, heartbeat: bool) -> None:
         newest, transfer = self._snapshots.newest, follower.transfer

@@ -7,7 +7,7 @@ announced list only opens connections; who votes is decided by the log alone. Re
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 from depalma.consensus.membership import Members, Membership
 from depalma.consensus.messages import MembersAnnounced
@@ -51,8 +51,10 @@ class PeerDiscovery:
         peers.pop(self._me, None)
         return tuple(peers.values())
 
-    def announcements(self, term: int, to: Collection[str], new: Iterable[str]) -> list[tuple[str, MembersAnnounced]]:
+    def announcements(self, term: int, to: Collection[str], new: Collection[str]) -> list[tuple[str, MembersAnnounced]]:
         """The messages to send now: to all peers after a new list is committed, else to newly connected ones."""
+        if not (new or self._unannounced):
+            return []
         receivers = sorted(to) if self._unannounced else sorted(set(new) & set(to))
         self._unannounced = False
         return [(peer, MembersAnnounced(term, self._committed)) for peer in receivers if self._committed.number]

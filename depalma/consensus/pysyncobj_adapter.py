@@ -9,7 +9,6 @@ from __future__ import annotations
 import _socket
 import socket
 import time
-import zlib
 from collections.abc import Collection, Iterable
 from typing import Any, Protocol
 
@@ -91,14 +90,12 @@ class RaftCallbacks(Protocol):
         ...
 
 
-class _Peer(Node):  # type: ignore[misc]
-    """A member. Its hash is the same in every process, so that sets of members have one order."""
+class _Peer(int, Node):  # type: ignore[misc]
+    """A member. It is hashed and compared as the number that its id spells: that is fast, and the same in every
+    process, so that sets of members have one order."""
 
-    def __hash__(self) -> int:
-        return zlib.crc32(self.id.encode())
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Peer) and bool(self.id == other.id)
+    def __new__(cls, name: str) -> _Peer:
+        return int.__new__(cls, int.from_bytes(name.encode()))
 
 
 class _Wire(Transport):  # type: ignore[misc]
@@ -355,6 +352,16 @@ class Raft:
     @deadline.setter
     def deadline(self, at: float) -> None:
         self._raft._SyncObj__raftElectionDeadline = at if self._raft.member else NEVER
+
+    @property
+    def heartbeat_at(self) -> float:
+        """As the leader: when the next heartbeat is due."""
+        return float(self._raft._SyncObj__newAppendEntriesTime)
+
+    @property
+    def all_heard_at(self) -> float:
+        """As the leader: since when every follower has answered."""
+        return float(min(self._raft._SyncObj__lastResponseTime.values(), default=NEVER))
 
     def connected(self, peer: str) -> None:
         if peer in self._peers:

@@ -11,6 +11,8 @@ class Reads:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+        #: how many reads have not been returned yet
+        self.count = 0
         #: reads without a round yet, the round in progress (number, commit index, reads), and confirmed reads that wait
         #: until their commit index is applied
         self._waiting: list[Callback] = []
@@ -25,6 +27,7 @@ class Reads:
     def ask(self, callback: Callback) -> None:
         """Add a read."""
         self._waiting.append(callback)
+        self.count += 1
 
     def start_round(self) -> None:
         """Begin a round if reads wait. A majority of answers proves that there was no newer leader when it began."""
@@ -40,6 +43,7 @@ class Reads:
         done: list[Callback] = []
         while self._confirmed and self._confirmed[0][0] <= self._engine.applied:
             done += self._confirmed.pop(0)[1]
+        self.count -= len(done)
         return done
 
     def give_up(self) -> list[Callback]:
@@ -47,5 +51,5 @@ class Reads:
         readers = [*self._waiting, *(self._round[2] if self._round else [])]
         for _, callbacks in self._confirmed:
             readers += callbacks
-        self._waiting, self._round, self._confirmed = [], None, []
+        self._waiting, self._round, self._confirmed, self.count = [], None, [], 0
         return readers

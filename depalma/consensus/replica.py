@@ -1,13 +1,13 @@
-"""A replica on an asyncio event loop: drives the core, every 20 ms and when data arrives, and its connections."""
+"""A replica on an asyncio event loop: drives the core, by a timer and when data arrives, and its connections."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from random import SystemRandom
+from random import Random
 
 from depalma.clock import SystemClock
 from depalma.consensus.core import Core
@@ -26,12 +26,15 @@ from depalma.consensus.membership import Members
 from depalma.consensus.settings import Callback, ReplicaSettings, StateMachine
 from depalma.consensus.snapshot import Snapshot
 from depalma.consensus.snapshotter import ForkedSnapshots
+from depalma.consensus.tick_schedule import SLACK_S
 from depalma.consensus.transport import PeerConnections
 from depalma.security.certificates import CertificateFiles
 
 logger = logging.getLogger(__name__)
 
-TICK_S = 0.02
+
+def _time_out(callback: Callback, timeout_s: float) -> None:
+    callback(None, OutcomeUnknown(f"no answer within {timeout_s} s"))
 
 
 class Replica:
@@ -62,6 +65,7 @@ class Replica:
             on_disconnected=self._disconnected,
         )
         self._machine = machine
+        self._clock = SystemClock()
         self._core = self._make_core(settings)
         self._leadership_listeners: list[Callable[[bool, int], None]] = []
         self._applied_listeners: list[Callable[[int], None]] = []
@@ -69,6 +73,7 @@ class Replica:
         self._running = False
         self._tick_is_due = False
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at: float | None = None
 
     async def start(self) -> None:
         """Open the directory, restore the state and listen. Returns without waiting for a leader.
@@ -92,7 +97,7 @@ class Replica:
             self._running = True  # so that _shut closes what was opened
             self._shut("the replica could not start")
             raise
-        self._timer = self._loop.call_later(0, self._on_timer)
+        self._wake()
 
     async def stop(self) -> None:
         """Transfer leadership if this replica leads, then close everything. Calling it twice is harmless.
@@ -107,13 +112,29 @@ class Replica:
         self._shut("the replica was stopped")
         await self._connections.wait_closed()
 
-    async def propose(self, command: bytes, *, timeout_s: float = 10.0) -> object:
+    async def propose(
+        self, command: bytes, *, timeout_s: float = 10.0, followed_by: Sequence[tuple[bytes, Callback]] = ()
+    ) -> object:
         """Replicate the command; returns the state machine's answer once a majority has the command on disk.
+
+        `followed_by`: small commands that come right after it in the log. Their callbacks are called within a tick,
+        also if this call is cancelled or times out.
 
         Raises NotLeader if it was not appended, OutcomeUnknown if leadership was lost or `timeout_s` has passed,
         CommandTooLarge, ReplicaStopped.
         """
-        return await self._ask(lambda callback: self._core.propose(command, callback), timeout_s)
+
+        def ask(callback: Callback) -> None:
+            self._core.propose(command, callback)
+            for proposal in followed_by:
+                self._core.propose(*proposal)
+
+        return await self._ask(ask, timeout_s)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether this replica leads, and a command proposed now would be the next one to be applied."""
+        return self._core.is_quiet
 
     async def barrier(self, *, timeout_s: float = 10.0) -> int:
         """Return the applied index once reading the local state is linearizable.
@@ -233,8 +254,8 @@ class Replica:
             settings,
             self._machine,
             disk=self._disk,
-            clock=SystemClock(),
-            random=SystemRandom(),
+            clock=self._clock,
+            random=Random(),
             send=self._connections.send,
             snapshots=ForkedSnapshots(),
         )
@@ -258,8 +279,7 @@ class Replica:
 
         ask(answer)
         self._wake()
-        late = OutcomeUnknown(f"no answer within {timeout_s} s")
-        timer = self._loop.call_later(timeout_s, answer, None, late)
+        timer = self._loop.call_later(timeout_s, _time_out, answer, timeout_s)
         try:
             return await future
         finally:
@@ -284,9 +304,8 @@ class Replica:
             self._loop.call_soon(self._tick)
 
     def _on_timer(self) -> None:
-        if self._running:
-            self._timer = self._loop.call_later(TICK_S, self._on_timer)
-            self._tick()
+        self._timer_at = None
+        self._tick()
 
     def _tick(self) -> None:
         self._tick_is_due = False
@@ -302,6 +321,11 @@ class Replica:
             return
         if more:
             self._wake()
+        if (due_at := self._core.due_at) != self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_at = due_at
+            self._timer = self._loop.call_later(due_at - self._clock.monotonic() + SLACK_S, self._on_timer)
 
     def _shut(self, reason: str) -> None:
         was_running, self._running = self._running, False

@@ -49,7 +49,8 @@ class PeerConnection(asyncio.Protocol):
         self.peer = peer
         self.authenticated = False
         self.closed = asyncio.get_running_loop().create_future()
-        self.heard_at = self.sent_at = asyncio.get_running_loop().time()
+        self._now = asyncio.get_running_loop().time
+        self.heard_at = self.sent_at = self._now()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass of it
@@ -69,7 +70,7 @@ class PeerConnection(asyncio.Protocol):
             self.closed.set_result(None)
 
     def data_received(self, data: bytes) -> None:
-        self.heard_at = asyncio.get_running_loop().time()
+        self.heard_at = self._now()
         try:
             content = self._channel.receive(data)
             if not self.authenticated and self._channel.peer is not None:
@@ -120,7 +121,7 @@ class PeerConnection(asyncio.Protocol):
         if transport.get_write_buffer_size() > MAX_UNSENT_BYTES:
             self._drop("it does not read what it is sent")
             return
-        self.sent_at = asyncio.get_running_loop().time()
+        self.sent_at = self._now()
         self._channel.send(_LENGTH.pack(len(frame)) + frame)
         transport.write(self._channel.take())
 

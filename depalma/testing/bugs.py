@@ -83,6 +83,13 @@ class SkipsSync(Core):
     journal_class = _UnsyncedJournal
 
 
+class AcknowledgesEarly(Core):
+    """Followers, like the leader, send before they write."""
+
+    def may_send_before_flush(self) -> bool:
+        return self.journal.only_commands_pending
+
+
 class _Lease(Reads):
     """Answers reads without a new round as long as followers stick to the leader after the last one."""
 
@@ -95,6 +102,7 @@ class _Lease(Reads):
     def ask(self, callback: Callback) -> None:
         if self._core.leads_term == self._lease_term and self._core._clock.monotonic() < self._lease_until:
             self._confirmed.append((self._engine.commit_index, [callback]))
+            self.count += 1
         else:
             super().ask(callback)
 
@@ -130,6 +138,7 @@ class IgnoresJoined(Core):
 
 BUGS: dict[str, type[Core]] = {
     "no-sync": SkipsSync,
+    "acknowledged-before-sync": AcknowledgesEarly,
     "truncate-always": TruncatesAlways,
     "vote-not-stored": ForgetsVote,
     "snapshot-clears-journal": ClearsJournal,

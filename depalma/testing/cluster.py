@@ -33,10 +33,11 @@ from depalma.consensus.errors import (
 )
 from depalma.consensus.settings import Member, ReplicaSettings, StateMachine
 from depalma.consensus.snapshotter import InlineSnapshots
+from depalma.consensus.tick_schedule import TICK_S
 from depalma.testing.clock import ManualClock, SkewedClock, Timeline
 from depalma.testing.disk import SimDisk
 from depalma.testing.network import SimNetwork, Weather
-from depalma.testing.node import TICK_S, MachineT, SimNode
+from depalma.testing.node import MachineT, SimNode
 
 
 class Violation(AssertionError):

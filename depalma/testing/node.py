@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from depalma.consensus.core import Core
 from depalma.consensus.errors import JournalDamaged, OutcomeUnknown, Removed, SnapshotDamaged
 from depalma.consensus.settings import Callback, StateMachine
+from depalma.consensus.tick_schedule import SLACK_S
 from depalma.testing.clock import SkewedClock
 from depalma.testing.disk import PowerCut, SimDisk
 
@@ -16,7 +18,6 @@ if TYPE_CHECKING:
 
 MachineT = TypeVar("MachineT", bound=StateMachine)
 
-TICK_S = 0.02
 #: a tick follows this long after an event, and handles all events until then
 REACTION_S = 0.0003
 
@@ -40,6 +41,7 @@ class SimNode(Generic[MachineT]):
         self.frozen = False
         self._cluster = cluster
         self._tick_planned = False
+        self._timer_at: float | None = None
         #: the events that arrived while it was frozen, by source
         self._missed: dict[str, list[Callable[[], object]]] = {}
         #: number of requests; each is a source of its own, since clients do not wait for each other
@@ -76,10 +78,10 @@ class SimNode(Generic[MachineT]):
         self._cluster.network.start(
             self.name,
             on_frame=lambda peer, frame: self._run_or_hold(peer, lambda: self._on_frame(peer, frame)),
-            on_connected=lambda peer: self._run_or_hold(peer, lambda: self.attempt(lambda: core.connected(peer))),
-            on_disconnected=lambda peer: self._run_or_hold(peer, lambda: self.attempt(lambda: core.disconnected(peer))),
+            on_connected=partial(self._on_connection, core.connected),
+            on_disconnected=partial(self._on_connection, core.disconnected),
         )
-        self._on_timer(generation)
+        self._on_timer(generation, self._timer_at)
 
     def stop(self) -> Core | None:
         """Stop the replica at once; returns its core."""
@@ -162,14 +164,17 @@ class SimNode(Generic[MachineT]):
             action(self.core)
             self.plan_tick()
 
+    def _on_connection(self, tell: Callable[[str], None], peer: str) -> None:
+        self._run_or_hold(peer, lambda: self._take(lambda _: self.attempt(partial(tell, peer))))
+
     def _on_frame(self, peer: str, frame: bytes) -> None:
         if self.core is not None:
             self.core.deliver(peer, frame)
             self.plan_tick()
 
-    def _on_timer(self, generation: int) -> None:
-        if generation == self.generation and self.core is not None:
-            self._cluster.timeline.after(TICK_S, lambda: self._on_timer(generation))
+    def _on_timer(self, generation: int, due_at: float | None) -> None:
+        if generation == self.generation and due_at == self._timer_at:
+            self._timer_at = None
             self._tick(generation)
 
     def _tick(self, generation: int) -> None:
@@ -182,3 +187,7 @@ class SimNode(Generic[MachineT]):
         self.attempt(lambda: self.plan_tick() if core.tick() else None)
         if self.core is not None:
             self._cluster.check_node(self)
+            if (due_at := core.due_at) != self._timer_at:
+                self._timer_at = due_at
+                wait_s = max(0.0, due_at - self.clock.monotonic()) + SLACK_S
+                self._cluster.timeline.after(wait_s, lambda: self._on_timer(generation, due_at))

@@ -29,7 +29,7 @@ def test_runs_are_judged_by_enough_evidence() -> None:
     kinds: set[str] = set()
     states: set[str] = set()
     acknowledged = reads = unknown = asked_again = begun = 0
-    for seed in range(4):
+    for seed in range(5):
         _, load, machine = run_with_faults(seed)
         kinds |= {one.kind for one in load.history.operations if one.known}
         states |= {job.state() for job in machine.state.jobs.values()}
@@ -70,8 +70,9 @@ def test_a_stale_read_contradicts_the_history() -> None:
 
 
 def test_a_lost_write_is_found_out() -> None:
-    _, load, machine = run_with_faults(3)
-    lost = next(job for job in machine.state.jobs.values() if job.spec.name and job.spec.hold)
+    _, load, machine = run_with_faults(2)
+    acknowledged = {one.key for one in load.history.operations if one.kind == "submit" and one.known}
+    lost = next(job for job in machine.state.jobs.values() if job.spec.name in acknowledged and job.spec.hold)
     for node in load.cluster.nodes.values():
         del node.machine.state.jobs[lost.id]
 
