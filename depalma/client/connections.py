@@ -1,17 +1,19 @@
-"""HTTP for threads: keep-alive connections on stdlib `http.client`, and the loop that drives an `Exchange`."""
+"""HTTP for threads: keep-alive connections, and the loop that drives an `Exchange`."""
 
 from __future__ import annotations
 
 import encodings.idna  # noqa: F401 - or a thread imports it when it connects, and a fork meanwhile inherits the lock
-import http.client
 import os
+import re
 import socket
 import ssl
 import threading
 import time
+from io import BufferedReader
 from urllib.parse import urlsplit
 
 from depalma.client import sockets
+from depalma.client.http_response import HttpResponse
 from depalma.client.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import ConfigError, DepalmaError, NoLeader
 from depalma.security.trust import Trust
@@ -22,72 +24,88 @@ KEPT_PER_MASTER = 8
 #: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
 _JOIN_BYTES = 256 * 1024
 #: What a server that closed an idle connection looks like from here: most likely the request was not processed.
-_STALE = (
-    http.client.RemoteDisconnected,
-    ConnectionResetError,
-    BrokenPipeError,
-    ssl.SSLEOFError,
-    ssl.SSLZeroReturnError,
-)
-FAILURES = (OSError, http.client.HTTPException)
+_STALE = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
+FAILURES = (OSError,)
+_REQUEST_LINE = re.compile(r"[!-~]+ [!-~]+")
 
 
-class HttpConnection(http.client.HTTPConnection):
-    """`HTTPConnection` that sends headers and a small body together."""
+class HttpConnection:
+    """One connection, opened by its first request. Errors of all methods: FAILURES."""
 
-    _held: list[bytes] | None = None
-    trust: Trust | None = None
+    def __init__(self, host: str, port: int, trust: Trust | None, timeout_s: float) -> None:
+        self.sock: socket.socket | None = None
+        self._address = host, port
+        self._trust = trust
+        self._timeout_s = timeout_s
+        self._reader: BufferedReader | None = None
+        self._method = ""
+        name = host if host.isascii() else host.encode("idna").decode()
+        self._host = f"[{name.partition('%')[0]}]" if ":" in name else name
+        if port != (443 if trust else 80):
+            self._host += f":{port}"
 
     @classmethod
     def to(cls, url: str, trust: Trust | None, *, timeout_s: float) -> HttpConnection:
         """Returns a connection to a base URL, not yet opened. Errors: ConfigError, if it could not be verified."""
         parts = urlsplit(url)
-        self = cls(parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80), timeout=timeout_s)
-        if parts.scheme == "https":
-            if trust is None:
-                raise ConfigError(f"{url}: {NEEDS_AUTHORITY}")
-            self.trust = trust
-        return self
+        if parts.scheme != "https":
+            return cls(parts.hostname or "", parts.port or 80, None, timeout_s)
+        if trust is None:
+            raise ConfigError(f"{url}: {NEEDS_AUTHORITY}")
+        return cls(parts.hostname or "", parts.port or 443, trust, timeout_s)
 
-    def send(self, data: object) -> None:
-        """Sends data, or holds it back while headers and body are collected."""
-        if self._held is not None and isinstance(data, bytes):
-            self._held.append(data)
-        elif isinstance(data, bytes | bytearray | memoryview) and len(data) > sockets.LITTLE_BYTES:
-            if self.sock is None:
-                self.connect()
-            sockets.send_large(self.sock, data)
-        else:
-            super().send(data)  # type: ignore[arg-type]
+    def connect(self) -> socket.socket:
+        """Connects; with https, returns after the other side has proved to be a master."""
+        sock = sockets.connect(*self._address, self._timeout_s)
+        try:
+            if self._trust is not None:
+                self._trust.refresh()
+                sock = self._trust.context.wrap_socket(sock)
+        except BaseException:
+            sock.close()
+            raise
+        self.sock, self._reader = sock, sock.makefile("rb")
+        return sock
 
-    def connect(self) -> None:
-        """Connects; with `trust`, returns after the other side has proved to be a master."""
-        self.sock = sockets.connect(self.host, self.port, self.timeout)
-        if self.trust is not None:
-            self.trust.refresh()
-            self.sock = self.trust.context.wrap_socket(self.sock)
+    def request(self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None) -> None:
+        """Sends a request. Errors also: ValueError for a path or a header that would be read as something else."""
+        if not _REQUEST_LINE.fullmatch(f"{method} {path}"):
+            raise ValueError(f"{method} {path!r}: a path must be ASCII without spaces; percent-encode the rest")
+        fields = {"Host": self._host, "Accept-Encoding": "identity", **(headers or {})}
+        if body or method in ("POST", "PUT", "PATCH"):
+            fields["Content-Length"] = str(len(body))
+        head = "\r\n".join([f"{method} {path} HTTP/1.1", *map(": ".join, fields.items()), "", ""]).encode("latin-1")
+        if not head.count(b"\n") == head.count(b"\r") == len(fields) + 2:
+            raise ValueError("a header of the request, or the token, contains a line break")
+        sock, self._method = self.sock or self.connect(), method
+        for data in (head + body,) if len(body) <= _JOIN_BYTES else (head, body):
+            if len(data) > sockets.LITTLE_BYTES:
+                sockets.send_large(sock, data)
+            else:
+                sock.sendall(data)
 
-    def exchange(self, request: Request, headers: dict[str, str]) -> http.client.HTTPResponse:
+    def getresponse(self) -> HttpResponse:
+        """Returns the response to the last request, its body unread."""
+        assert self._reader is not None
+        return HttpResponse(self._reader, self._method)
+
+    def exchange(self, request: Request, headers: dict[str, str]) -> HttpResponse:
         """Sends the request and returns the response, its body unread."""
-        if len(request.body) <= _JOIN_BYTES:
-            self._held = []
-            try:
-                self.request(request.method, request.path, request.body or None, headers)
-                data = b"".join(self._held)
-            finally:
-                self._held = None
-            self.send(data)
-        else:
-            self.request(request.method, request.path, request.body, headers)
+        self.request(request.method, request.path, request.body, headers)
         return self.getresponse()
+
+    def close(self) -> None:
+        """Closes the connection, if it is open."""
+        for part in (self._reader, self.sock):
+            if part is not None:
+                part.close()
+        self._reader = self.sock = None
 
 
 class HttpStream:
     """An endless response: `read` it until it ends; `stop` from any thread ends it."""
 
-    def __init__(
-        self, url: str, answer: Response, connection: HttpConnection, response: http.client.HTTPResponse
-    ) -> None:
+    def __init__(self, url: str, answer: Response, connection: HttpConnection, response: HttpResponse) -> None:
         self.url = url  #: of the master that serves it
         self.answer = answer
         self._connection = connection
@@ -96,7 +114,7 @@ class HttpStream:
 
     def read(self) -> bytes:
         """Returns the next bytes, none at the end. Errors: TimeoutError and other FAILURES."""
-        return self._response.read1(262_144)
+        return self._response.read_piece()
 
     def read_timeout(self, seconds: float) -> None:
         """Sets how long a read may wait."""
@@ -114,7 +132,6 @@ class HttpStream:
 
     def close(self) -> None:
         """Frees the connection; for the reading thread."""
-        self._response.close()
         self._connection.close()
 
 
@@ -186,7 +203,7 @@ class ConnectionPool:
         while True:
             if connection is None:
                 connection = HttpConnection.to(attempt.url, self.trust, timeout_s=attempt.timeout_s)
-            elif connection.sock is not None:
+            elif connection.sock is not None and connection.sock.gettimeout() != attempt.timeout_s:
                 connection.sock.settimeout(attempt.timeout_s)
             try:
                 return self._converse(connection, attempt, request, headers)
@@ -204,10 +221,9 @@ class ConnectionPool:
         self, connection: HttpConnection, attempt: SendTo, request: Request, headers: dict[str, str]
     ) -> Response | HttpStream:
         response = connection.exchange(request, headers)
-        lowered = {name.lower(): value for name, value in response.getheaders()}
         if request.stream and response.status < 300:
-            return HttpStream(attempt.url, Response(response.status, lowered), connection, response)
-        answer = Response(response.status, lowered, response.read())
+            return HttpStream(attempt.url, Response(response.status, response.headers), connection, response)
+        answer = Response(response.status, response.headers, response.read())
         if response.will_close:
             connection.close()
         else:
