@@ -195,7 +195,10 @@ class Master:
 
     async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
-        outcome = await self.replica.propose(with_origin(encode(command), origin))
+        assignments = self._leader_duties.first_assignments(command) if self.replica.is_quiet else ()
+        outcome = await self.replica.propose(with_origin(encode(command), origin), followed_by=assignments)
+        if assignments:
+            await asyncio.sleep(0)  # agents get their orders before the caller its answer
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):

@@ -410,7 +410,7 @@ class Runner:
 
     def _readable(self, handle: WorkerHandle) -> None:
         now = time.monotonic()
-        if now - self._read_s > 2 * _COALESCE_S:
+        if now - self._read_s > 2 * _COALESCE_S or self._awaits_one_answer(handle):
             self._read_s = now
             self.read_answers(handle)
             return
@@ -419,6 +419,9 @@ class Runner:
         if not self._unread:
             loop.call_later(_COALESCE_S, self._read_collected)
         self._unread.append(handle)
+
+    def _awaits_one_answer(self, handle: WorkerHandle) -> bool:
+        return len(handle.sent) == 1 and not any(other.sent for other in self.workers.values() if other is not handle)
 
     def _read_collected(self) -> None:
         self._read_s = time.monotonic()

@@ -73,7 +73,7 @@ class CompletionStreams:
         stream = self._by_session.get(CALLER.get().scoped(session))
         if stream is None:
             return False
-        stream.add(job, 0)
+        stream.add_new(job)
         return True
 
     def close(self) -> None:
@@ -94,6 +94,7 @@ class CompletionStream:
         self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
         self._wake = asyncio.Event()
+        self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
         self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
         for job, cursor in cursors.items():
@@ -102,9 +103,21 @@ class CompletionStream:
     def add(self, job: int, cursor: int) -> None:
         """Adds a job of which the reader has the first `cursor` results."""
         if job not in self._jobs:
-            self._jobs[job] = cursor
-            self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
+            self._follow(job, cursor)
             self._changed(job)
+
+    def add_new(self, job_id: int) -> None:
+        """Adds a job that the reader has just submitted: a first batch without results waits for the next write."""
+        job = self._services.machine.state.jobs.get(job_id)
+        if job is None or job.is_final or len(job.finished_order) or job_id in self._jobs:
+            self.add(job_id, 0)
+        else:
+            self._follow(job_id, 0)
+            self._changed_jobs[job_id] = None
+
+    def _follow(self, job: int, cursor: int) -> None:
+        self._jobs[job] = cursor
+        self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
 
     def close(self) -> None:
         """Ends the stream at its next step."""
@@ -120,15 +133,33 @@ class CompletionStream:
 
         Errors: ConnectionError when the reader is gone or does not read.
         """
-        while not self._closed:
-            if self._changed_jobs:
-                await _write(response, self._collect())
-                # Lets other work run even if this reader takes everything at once.
-                await asyncio.sleep(0)
-            elif not follow:
-                return
-            elif not await self._woken():
-                await _write(response, KEEP_ALIVE)
+        try:
+            async with asyncio.timeout(None) as stuck:
+                while not self._closed and (follow or self._changed_jobs):
+                    await self._step(response, stuck)
+        except TimeoutError:
+            raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
+        finally:
+            if self._keep_alive is not None:
+                self._keep_alive.cancel()
+
+    async def _step(self, response: web.StreamResponse, stuck: asyncio.Timeout) -> None:
+        # Timers are set once a period, not for each result: they cost more than the write.
+        if self._keep_alive is None:
+            loop = asyncio.get_running_loop()
+            self._keep_alive = loop.call_later(KEEP_ALIVE_S, self._period_ended)
+            stuck.reschedule(loop.time() + KEEP_ALIVE_S + STUCK_S)
+        if self._changed_jobs:
+            await asyncio.sleep(0)  # lets other work run even if this reader takes everything at once
+        else:
+            self._wake.clear()
+            await self._wake.wait()
+        if not self._closed and (data := self._collect() or (b"" if self._keep_alive else KEEP_ALIVE)):
+            await response.write(data)
+
+    def _period_ended(self) -> None:
+        self._keep_alive = None
+        self._wake.set()
 
     def _changed(self, job: int) -> None:
         self._changed_jobs[job] = None
@@ -137,15 +168,6 @@ class CompletionStream:
     def _leader_changed(self) -> None:
         if not self._services.replica.is_leader:
             self.close()
-
-    async def _woken(self) -> bool:
-        self._wake.clear()
-        try:
-            async with asyncio.timeout(KEEP_ALIVE_S):
-                await self._wake.wait()
-        except TimeoutError:
-            return False
-        return True
 
     def _collect(self) -> bytes:
         """Returns frames for changed jobs, up to about the size of one batch."""
@@ -220,15 +242,6 @@ def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:
         if room <= 0:
             break
     return results
-
-
-async def _write(response: web.StreamResponse, data: bytes) -> None:
-    if data:
-        try:
-            async with asyncio.timeout(STUCK_S):
-                await response.write(data)
-        except TimeoutError:
-            raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
 
 
 async def stream(api: Api, request: web.Request) -> web.StreamResponse:

@@ -12,7 +12,7 @@ from aiohttp import WSCloseCode, web
 
 from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.protocol import Answer, Question, Refused, ToAgent
+from depalma.model.protocol import Answer, Question, Refused, ReportsCommitted, ToAgent
 
 log = logging.getLogger(__name__)
 
@@ -22,6 +22,8 @@ OUTBOX_LIMIT_BYTES = 64 * 1024 * 1024
 QUEUED_BYTES = 8 * 1024 * 1024
 #: Limit of queued bulk frames; more senders wait.
 BULK_FRAMES = 4
+#: Confirmations of reports are collected for this long.
+CONFIRM_S = 0.02
 
 
 class NotAdmitted(Exception):
@@ -60,6 +62,7 @@ class AgentSession:
         self._websocket = websocket
         self._outbox: list[bytes] = []
         self._outbox_bytes = 0
+        self._unconfirmed: list[AttemptRef] = []
         self._bulk: deque[bytes] = deque()  #: frames that are sent after those in the outbox
         self._bulk_room = asyncio.Event()
         self._bulk_room.set()
@@ -79,6 +82,19 @@ class AgentSession:
             self._outbox.clear()
             self.close()
         self._wake.set()
+
+    def confirm(self, refs: Iterable[AttemptRef], *, at_once: bool) -> None:
+        """Tells the agent that reports are committed: at once, or soon, in one frame with others."""
+        if not (at_once or self._unconfirmed):
+            asyncio.get_running_loop().call_later(CONFIRM_S, self._send_confirmations)
+        self._unconfirmed += refs
+        if at_once:
+            self._send_confirmations()
+
+    def _send_confirmations(self) -> None:
+        if self._unconfirmed:
+            self.send(ReportsCommitted(tuple(self._unconfirmed)))
+            self._unconfirmed.clear()
 
     async def has_written(self) -> None:
         """Returns when little is queued, so that sending much data does not disconnect the agent."""

@@ -46,7 +46,6 @@ from depalma.model.protocol import (
     Processes,
     Refused,
     Reports,
-    ReportsCommitted,
     Started,
     Welcome,
 )
@@ -299,7 +298,8 @@ class AgentSessions:
             if isinstance(outcome, FinishOutcome):
                 over = (*outcome.recorded, *outcome.stale)
                 session.forget_kills(over)
-                session.send(ReportsCommitted(over))
+                # Nothing waits for the confirmation of a success; a task that was returned may come again at once.
+                session.confirm(over, at_once=bool(outcome.stale) or any(one.outcome != "succeeded" for one in part))
 
     def _heartbeat(self, session: AgentSession, frame: Heartbeat) -> None:
         self._leases.heard(session.host, self._context.clock())

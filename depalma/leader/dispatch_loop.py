@@ -10,18 +10,21 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping
+from functools import partial
 
 from depalma import dispatcher
 from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.waiting_tasks import WaitingTasks
 from depalma.model import AttemptRef
+from depalma.scheduler.first_tasks import FirstTasks
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
-from depalma.state.commands import AssignNested, AssignOutcome, AssignTasks
+from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, SubmitJob, encode
 
 log = logging.getLogger(__name__)
 
@@ -47,11 +50,26 @@ class DispatchLoop:
         self._hosts_busy = False  #: a host or a GPU is busy with other programs
         self._sessions = sessions
         self._waiting = WaitingTasks(context, sessions)
+        self._first_tasks = FirstTasks()
         self._wake = asyncio.Event()
 
     def wake(self) -> None:
         """Starts a round: jobs, hosts or capacity have changed."""
-        self._wake.set()
+        if self._context.state.ready or self._waiting.need_a_look or not self._host_capacity.is_current:
+            self._wake.set()
+
+    def first_assignments(self, command: SubmitJob | AddTasks) -> list[tuple[bytes, Callback]]:
+        """Returns the assignments of a submission's first tasks, each with the callback that sends it to its agent."""
+        context = self._context
+        if context.state.ready:
+            return []
+        planned = self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term)
+        return [(encode(each), partial(self._first_committed, each)) for each in planned]
+
+    def _first_committed(self, command: AssignTasks, outcome: object, error: BaseException | None) -> None:
+        # An error means that leadership is over: the agent's hello to the next leader settles it.
+        if isinstance(outcome, Applied) and isinstance(outcome.value, AssignOutcome) and outcome.value.accepted:
+            self._send_to(command.host, command.incarnation, outcome.value.accepted, at_once=True)
 
     async def run(self) -> None:
         """Runs rounds until cancelled."""
@@ -71,7 +89,7 @@ class DispatchLoop:
             tasks = sum(len(refs) for command in commands for _, refs in dispatcher.parts(command))
             wasted_s = context.spent() - spent_s - TASK_S * tasks
             if commands and await self._commit(commands):
-                self._wake.set()  # for tasks beyond the round's limit, and those that came meanwhile
+                self.wake()  # for tasks beyond the round's limit, and those that came meanwhile
             if self._waiting.abandoned:
                 await self._waiting.cancel_abandoned()
             if self._waiting.need_newer_masters and await self._waiting.ask_masters():
@@ -141,13 +159,14 @@ class DispatchLoop:
                 self._send_to(*part)
         return bool(value.accepted)
 
-    def _send_to(self, host: str, incarnation: str, refs: tuple[AttemptRef, ...]) -> None:
+    def _send_to(self, host: str, incarnation: str, refs: tuple[AttemptRef, ...], *, at_once: bool = False) -> None:
         """Sends assignments without waiting: an argument may come from a master that hangs, and neither other jobs nor
         the other members of a gang should wait for it."""
         session = self._sessions.by_host.get(host)
         if session is not None and session.incarnation == incarnation:
             self._host_capacity.note_assigned(session)
-            self._sessions.assign(session, refs)
+            if not (at_once and len(refs) == 1 and self._sessions.orders.assign_at_once(session, refs[0])):
+                self._sessions.assign(session, refs)
 
     def _reconnect(self, host: str) -> None:
         """Closes the agent's connection: its next hello settles whether the assignment was committed."""

@@ -39,9 +39,9 @@ class HostCapacity:
         or when new loads are due: every round needs it, and most rounds are about a few tasks."""
         state = self._context.state
         state.host_index.begin(state.hosts)
-        now, made_of = self._context.clock(), (self._sessions.capacity_version, state.host_index.version)
-        if now < self._next_measurement_s and made_of == self._built_from:
+        if self.is_current:
             return self._by_host
+        now, made_of = self._context.clock(), (self._sessions.capacity_version, state.host_index.version)
         hosts = state.hosts
         connected = self._sessions.connected()
         sessions = [session for session in connected if session.host in hosts and not session.leaving]
@@ -65,6 +65,12 @@ class HostCapacity:
         }
         self.busy = any(room.foreign > 0 or room.busy_gpus for room in self._by_host.values())
         return self._by_host
+
+    @property
+    def is_current(self) -> bool:
+        """Whether `now` would return what it did the last time."""
+        made_of = self._sessions.capacity_version, self._context.state.host_index.version
+        return made_of == self._built_from and self._context.clock() < self._next_measurement_s
 
     def note_assigned(self, session: AgentSession) -> None:
         """Call this when a host has new attempts: a task may end before the next call of `now`, while its GPU is still

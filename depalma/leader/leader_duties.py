@@ -12,6 +12,7 @@ import msgspec
 
 from depalma.config import HostConfig
 from depalma.consensus import MembershipRefused, NotLeader, OutcomeUnknown
+from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.code_lag import LaggingHosts
@@ -27,7 +28,17 @@ from depalma.leader.webhook_delivery import WebhookDeliveries
 from depalma.model import AttemptRef
 from depalma.model.owner_policy import OwnerPolicy
 from depalma.state.cluster_state import Changes
-from depalma.state.commands import AddHost, AnyCommand, CloseJob, HostLost, HostSuspect, LagCode, SetOwner
+from depalma.state.commands import (
+    AddHost,
+    AddTasks,
+    AnyCommand,
+    CloseJob,
+    HostLost,
+    HostSuspect,
+    LagCode,
+    SetOwner,
+    SubmitJob,
+)
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import rest_of_gangs
 
@@ -93,6 +104,12 @@ class LeaderDuties:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": f"duty '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
+
+    def first_assignments(self, command: AnyCommand) -> list[tuple[bytes, Callback]]:
+        """Returns what to propose right after a command that will be the next one to be applied."""
+        if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
+            return []
+        return self._dispatch_loop.first_assignments(command)
 
     def changed(self, changes: Changes) -> None:
         """Reacts to the changes of the commands that were just applied."""

@@ -58,9 +58,8 @@ class TaskOrders:
                 continue
             job = ref[0]
             if job not in session.sent_jobs and job not in templates:
-                templates[job] = await self._template(job)
+                templates[job] = self._template(session, job)
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
-                self.data_locations.note(session.host, data_of(templates[job].spec))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
             size_bytes += 66 * len(assignment.own_code + assignment.attached)
@@ -70,6 +69,24 @@ class TaskOrders:
                 await session.has_written()
         if tasks:
             self._send(session, templates, tasks)
+
+    def assign_at_once(self, session: AgentSession, ref: AttemptRef) -> bool:
+        """Does the same for one attempt without a turn of the event loop. Returns False if it needs a blob for that."""
+        if (attempt := self._live(session, ref)) is None:
+            return True
+        job = self._context.state.jobs[ref[0]]
+        payload, position = job.argument_of(ref[1])
+        function = job.spec.function_pickle
+        if (payload and payload.digest) or (function and function.digest):
+            return False
+        assignment = _bare(job, ref, attempt)
+        if job.spec.kind == "function":
+            assignment = _with_attachments(assignment, _inline_table(function), _inline_table(payload), position)
+        if payload is not None:
+            assignment = replace(assignment, argument=items.read(payload.inline, position))
+        templates = {} if job.id in session.sent_jobs else {job.id: self._template(session, job.id)}
+        self._send(session, templates, [assignment])
+        return True
 
     def kill(self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str) -> None:
         """Tells the agent to end attempts, each only once for an outcome."""
@@ -96,9 +113,10 @@ class TaskOrders:
         session.sent_jobs.update(templates)
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
 
-    async def _template(self, job_id: int) -> JobTemplate:
+    def _template(self, session: AgentSession, job_id: int) -> JobTemplate:
         state = self._context.state
         job = state.jobs[job_id]
+        self.data_locations.note(session.host, data_of(job.spec))
         person = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         return JobTemplate(
@@ -113,15 +131,12 @@ class TaskOrders:
     async def _assignment(
         self, session: AgentSession, ref: AttemptRef, tables: dict[Payload | None, Table]
     ) -> Assignment | None:
-        job_id, task, number = ref
+        job_id, task, _ = ref
         job = self._context.state.jobs.get(job_id)
         attempt = self._live(session, ref)
         if job is None or attempt is None:
             return None
-        gang = job.gangs[gang_of(job, task)].hosts if job.gangs else ()
-        bare = Assignment(
-            job_id, task, number, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative
-        )
+        bare = _bare(job, ref, attempt)
         payload, position = job.argument_of(task)
         if job.spec.kind == "function":
             if (of_function := tables.get(job.spec.function_pickle)) is None:
@@ -129,9 +144,7 @@ class TaskOrders:
             if (of_calls := tables.get(payload)) is None:
                 of_calls = tables[payload] = await self._attachments(payload)
             if of_function or of_calls:
-                own, shared = attached_to(of_calls, position), attached_to(of_function, 0)
-                code = own.code if own.code == shared.code else own.code + shared.code
-                bare = replace(bare, own_code=code, attached=own.data + shared.data)
+                bare = _with_attachments(bare, of_function, of_calls, position)
         if payload is None:
             return bare
         if not payload.digest:
@@ -140,7 +153,7 @@ class TaskOrders:
 
     async def _attachments(self, payload: Payload | None) -> Table:
         if payload is None or not payload.digest:
-            return table_of(payload.inline) if payload else ()
+            return _inline_table(payload)
         try:
             return await self._context.blobs.attachments(payload)
         except (UnknownBlob, BadBlob, OSError) as error:  # as in `_from_blob`
@@ -159,6 +172,21 @@ class TaskOrders:
         if len(argument) <= _ARGUMENT_LIMIT_BYTES:
             return replace(bare, argument=argument)
         return replace(bare, argument_blob=payload.digest, argument_item=position)
+
+
+def _bare(job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
+    gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
+    return Assignment(*ref, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative)
+
+
+def _inline_table(payload: Payload | None) -> Table:
+    return table_of(payload.inline) if payload else ()
+
+
+def _with_attachments(bare: Assignment, of_function: Table, of_calls: Table, position: int) -> Assignment:
+    own, shared = attached_to(of_calls, position), attached_to(of_function, 0)
+    code = own.code if own.code == shared.code else own.code + shared.code
+    return replace(bare, own_code=code, attached=own.data + shared.data)
 
 
 def frames_of(entries: Iterable[CodeEntry]) -> Iterator[tuple[CodeEntry, ...]]:

@@ -45,6 +45,12 @@ class WaitingTasks:
         """Whether they would be, if it were known that all masters can apply that."""
         return self._limited and not self._masters_know
 
+    @property
+    def need_a_look(self) -> bool:
+        """Whether tasks wait, or did at the last look."""
+        state = self._context.state
+        return bool(self._hosts or self.abandoned or state.nested.waiting(state.jobs, state.hosts))
+
     def look(self, offers: Mapping[str, HostOffer]) -> None:
         """Call this before each round: an agent has to know that a slot is free before it gets a task for it."""
         state = self._context.state

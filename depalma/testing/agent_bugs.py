@@ -7,10 +7,12 @@ from dataclasses import dataclass
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
+from depalma.consensus.settings import Callback
 from depalma.leader.admission import Admission
 from depalma.leader.leader_duties import LeaderDuties
 from depalma.leader.leases import Leases
-from depalma.model.protocol import HeartbeatAnswer, Hello
+from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
+from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob, decode
 from depalma.state.hosts import Host
 from depalma.testing.sim_hosts import SimHosts
 
@@ -73,9 +75,25 @@ class _GullibleDuties(LeaderDuties):
         super().begin()
 
 
+class _HastyDuties(LeaderDuties):
+    """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
+
+    def first_assignments(self, command: AnyCommand) -> list[tuple[bytes, Callback]]:
+        proposals = super().first_assignments(command)
+        for data, _ in proposals:
+            planned, state = decode(data), self._context.state
+            if isinstance(command, SubmitJob) and isinstance(planned, AssignTasks):
+                job = JobTemplate(state.next_job, command.spec, 0, "")
+                tasks = tuple(Assignment(*ref, state.version + 2) for ref in planned.tasks)
+                order = Assign(self.sessions.orders.next_order(), planned.term, (job,), tasks)
+                self.sessions.by_host[planned.host].send(order)
+        return proposals
+
+
 AGENT_BUGS: dict[str, AgentBug] = {
     "lease-from-answer": AgentBug(core=_CountsFromAnswer),
     "moved-at-lease": AgentBug(duties=_NoMarginDuties),
+    "sent-before-commit": AgentBug(duties=_HastyDuties),
     "any-twin-taken": AgentBug(duties=_GullibleDuties),
     "new-leader-impatient": AgentBug(duties=_ImpatientDuties),
 }

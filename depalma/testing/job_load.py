@@ -221,10 +221,8 @@ class JobClient:
             spec = msgspec.structs.replace(spec, gpus=(0.5, 0.4, 1)[load.others % 4])
         if load.others % 4 == 1 and not spec.gang:
             spec = msgspec.structs.replace(spec, alternatives=(Alternative(gpus=0.3), Alternative(cpus=2)))
-        self._cluster.propose(
-            self._master,
-            c.encode(c.SubmitJob(f"other-{load.others}", spec, self._cluster.nodes[self._master].clock.time())),
-        )
+        at = self._cluster.nodes[self._master].clock.time()
+        load.hosts.masters.propose(self._master, c.SubmitJob(f"other-{load.others}", spec, at))
         self._cluster.timeline.after(PAUSE_S, self._next)
 
     def _change(self, kind: str, job: KnownJob) -> None:
@@ -263,9 +261,8 @@ class JobClient:
 
     def _send(self) -> Answer:
         if self._make is not None:
-            return self._cluster.propose(
-                self._master, c.encode(self._make(self._cluster.nodes[self._master].clock.time()))
-            )
+            command = self._make(self._cluster.nodes[self._master].clock.time())
+            return self._load.hosts.masters.propose(self._master, command)
         job = self._job
         assert job is not None
 

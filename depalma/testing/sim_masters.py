@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, cast
@@ -13,6 +14,7 @@ from aiohttp import web
 
 from depalma.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Settings
 from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.leader_duties import LeaderDuties
 from depalma.leader.rates import Rates
@@ -115,6 +117,23 @@ class SimMaster:
             self._masters.on_lost(command.host, command.incarnation)
         return outcome
 
+    def propose(self, command: c.AnyCommand) -> Answer:
+        """Does what Master does with a client's command: first assignments follow it in the log."""
+        assignments = self.duties.first_assignments(command) if self.is_quiet else []
+        answer = self._cluster.propose(self.master_id, c.encode(command))
+        for data, callback in assignments:
+            assigned = self._cluster.propose(self.master_id, data)
+            assigned.listen(partial(self._call_back, callback, assigned))
+        return answer
+
+    @property
+    def is_quiet(self) -> bool:
+        """See Replica."""
+        return self.node.core is not None and self.node.core.is_quiet
+
+    def _call_back(self, callback: Callback, answer: Answer) -> None:
+        self.loop.call_soon(callback, answer.value, answer.error)
+
     async def barrier(self) -> None:
         """See LeaderContext."""
         if not self.leading:
@@ -205,6 +224,13 @@ class SimMasters:
         """Closes the event loops at the end of the simulation."""
         for master in self._masters.values():
             master.loop.close()
+
+    def propose(self, name: str, command: c.AnyCommand) -> Answer:
+        """Gives a client's command to a master."""
+        master = self._masters.get(name)
+        if master is not None and master.accepts:
+            return master.propose(command)
+        return self.cluster.propose(name, c.encode(command))
 
     def leaders(self) -> list[SimMaster]:
         """Returns the masters that take themselves for the leader and can answer, the newest last."""
