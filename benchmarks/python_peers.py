@@ -123,13 +123,13 @@ def measure(only: list[str], rounds: int) -> None:
             print(json.dumps({"measure": name, "first_s": first, "median_s": medians, "disk_mb": disk_mb}), flush=True)
 
 
-def enter_environment() -> None:
+def enter_environment(venv: Path = VENV, extra: str = "peers") -> None:
     """Starts this program again in the environment of the peers, unless it runs there."""
-    if Path(sys.prefix).resolve() != VENV.resolve():
-        make = '. "$0"; ensure_venv "$1" peers'
-        subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", VENV], check=True)
+    if Path(sys.prefix).resolve() != venv.resolve():
+        make = '. "$0"; ensure_venv "$1" "$2"'
+        subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", venv, extra], check=True)
         os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
-        os.execv(VENV / "bin" / "python", [str(VENV / "bin" / "python"), *sys.argv])
+        os.execv(venv / "bin" / "python", [str(venv / "bin" / "python"), *sys.argv])
 
 
 def main() -> None:

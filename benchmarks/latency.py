@@ -1,0 +1,146 @@
+#!/usr/bin/env python3
+"""One call at a time: Depalma (three masters with synced disks, two slots) beside Ray (two CPUs), in turns.
+
+    benchmarks/latency.py
+    benchmarks/latency.py --release 3de037e    # that commit too
+    benchmarks/latency.py --trace              # each hop of `Client.submit(f).result()`, with its time
+
+Makes `.venv-ray`. Prints one JSON line a system and measure, in ms; `by_ray` divides by Ray's figure. While a system
+waits for its turn it runs idle. The masters' folders are in TMPDIR, which should be on a real disk.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from python_peers import ROOT, SLOTS, enter_environment, timed
+from releases import unpack
+
+Measures = dict[str, Callable[[], object]]
+CALLS = {"submit": 100, "executor": 100, "run": 3}  #: of one turn
+#: The second makes Ray listen on loopback only, on Linux too.
+RAY_SETTINGS = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
+
+
+def nothing() -> None:
+    pass
+
+
+@contextmanager
+def on_ray() -> Iterator[Measures]:
+    os.environ.update(RAY_SETTINGS)
+    import ray
+
+    with ray.init("local", num_cpus=SLOTS, include_dashboard=False, log_to_driver=False, logging_level="ERROR"):
+        remote = ray.remote(nothing)
+        yield {"submit": lambda: ray.get(remote.remote())}
+
+
+@contextmanager
+def on_depalma() -> Iterator[Measures]:
+    from depalma import LocalCluster
+
+    with LocalCluster(3, 1, slots=SLOTS) as cluster, cluster.client() as client, client.executor() as executor:
+        env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
+        run = [Path(sys.executable).with_name("depalmactl"), "run", "--", "true"]
+        yield {
+            "submit": lambda: client.submit(nothing).result(),
+            "executor": lambda: executor.submit(nothing).result(),
+            "run": lambda: subprocess.run(run, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=True),
+        }
+
+
+def take_turns(system: str) -> None:
+    """Answers each line of the input with the seconds of one turn's calls."""
+    with os.fdopen(os.dup(1), "w") as answers:
+        os.dup2(2, 1)
+        with on_ray() if system == "ray" else on_depalma() as measures:
+            for _ in sys.stdin:
+                taken = {name: [timed(call) for _ in range(1 + CALLS[name])][1:] for name, call in measures.items()}
+                print(json.dumps(taken), file=answers, flush=True)
+
+
+@contextmanager
+def started(system: str, source: Path, folder: Path) -> Iterator[Callable[[], dict[str, list[float]]]]:
+    """Runs a system in a process of its own; yields the function that gives it a turn."""
+    argv, env = [sys.executable, __file__, "--side", system], {**os.environ, "PYTHONPATH": str(source)}
+    with subprocess.Popen(argv, env=env, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as side:
+
+        def turn() -> dict[str, list[float]]:
+            assert side.stdout is not None
+            print(file=side.stdin, flush=True)
+            return dict(json.loads(side.stdout.readline() or sys.exit(f"{system} has ended; see above")))
+
+        turn()  # workers start
+        yield turn
+
+
+def syncs(folder: Path) -> list[float]:
+    with (folder / "synced").open("ab", buffering=0) as file:
+
+        def append() -> None:
+            file.write(bytes(300))
+            os.fdatasync(file)
+
+        return [timed(append) for _ in range(50)]
+
+
+def figures(seconds: list[float]) -> dict[str, float]:
+    ranks = {"median": len(seconds) // 2, "p99": len(seconds) * 99 // 100}
+    return {name: round(sorted(seconds)[rank] * 1e3, 2) for name, rank in ranks.items()}
+
+
+def compare(release: str | None, rounds: int) -> None:
+    taken: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="depalma-latency-")))
+        sources = {"ray": ROOT, "today": ROOT}
+        if release:
+            sources[release] = folder / "release"
+            sources[release].mkdir()
+            unpack(release, sources[release])
+        turns = {system: stack.enter_context(started(system, source, folder)) for system, source in sources.items()}
+        for _ in range(rounds):
+            taken["disk", "fdatasync"] += syncs(folder)
+            for system, turn in turns.items():
+                time.sleep(0.1)  # what the last one has put off is not this one's
+                for measure, seconds in turn().items():
+                    taken[system, measure] += seconds
+    ray = figures(taken["ray", "submit"])
+    for (system, measure), seconds in taken.items():
+        line = {"system": system, "measure": measure, **figures(seconds)}
+        if system != "ray" and measure in ("submit", "executor"):
+            line["by_ray"] = {name: round(ms / ray[name], 2) for name, ms in figures(seconds).items()}
+        print(json.dumps(line))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--release", metavar="COMMIT", help="measure a commit of this checkout's history too")
+    parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("--trace", action="store_true")
+    parser.add_argument("--side", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    enter_environment(ROOT / ".venv-ray", "ray")
+    if options.side:
+        take_turns(options.side)
+    elif options.trace:
+        from latency_trace import print_trace
+
+        print_trace(options.rounds * CALLS["submit"])
+    else:
+        compare(options.release, options.rounds)
+
+
+if __name__ == "__main__":
+    main()
