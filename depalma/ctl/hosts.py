@@ -9,6 +9,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup, command
+from depalma.ctl.host_search import host_search
 from depalma.ctl.host_tasks import host_tasks
 from depalma.ctl.load import percent
 from depalma.ctl.output import Column, show_rows, show_value
@@ -75,6 +76,7 @@ def host_ls(session: CliSession) -> None:
     show_rows(session, session.get("/v1/hosts")["hosts"], _HOST_COLUMNS, key="name")
 
 
+host.add_command(host_search)
 host.add_command(host_tasks)
 
 

@@ -14,7 +14,7 @@ from depalma.ctl.output import Column, Row, print_document, show_rows, show_valu
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count, duration, listed, moment, size
 
-_JOB = click.argument("job", type=ids.JOB)
+_JOB = click.argument("job", type=ids.JOB, metavar="JOB")
 _ROWS = click.option(
     "--rows", type=Whole(2, 4_000), default=20, show_default=True, metavar="N", help="At most so many."
 )
@@ -80,16 +80,18 @@ def usage(session: CliSession, job: str) -> None:
 
 
 @report.command("map", examples=("depalmactl report map 42", "depalmactl report map 42 --rows 100"))
+@click.option("--first", type=Whole(0), metavar="INDEX", help="Begin with this task.")
+@click.option("--count", "most", type=Whole(1), metavar="N", help="Only so many tasks.")
 @_ROWS
 @_JOB
 @click.pass_obj
-def task_map(session: CliSession, job: str, rows: int) -> None:
+def task_map(session: CliSession, job: str, rows: int, first: int | None, most: int | None) -> None:
     """Count the states of the tasks, by ranges of their indices."""
-    found = session.get(f"/v1/jobs/{job}/map", cells=rows)
+    found = session.get(f"/v1/jobs/{job}/map", cells=rows, first=first, count=most)
     end, step, states = found["first"] + found["count"], found["per_cell"], found["states"]
     cells = [
-        {"tasks": f"{first}-{min(first + step, end) - 1}", **{state: states[state][cell] for state in states}}
-        for cell, first in enumerate(range(found["first"], end, step))
+        {"tasks": f"{start}-{min(start + step, end) - 1}", **{state: states[state][cell] for state in states}}
+        for cell, start in enumerate(range(found["first"], end, step))
     ]
     _show(session, found, cells, [_field("tasks", right=False), *map(_field, states)], "tasks")
 

@@ -52,6 +52,11 @@ def test_output_is_searched_on_its_host_while_it_runs_and_afterwards(
     wait_until(lambda: say("tail", "-n", 2, task), "300000\nThe End\n".__eq__)
     assert "counting" in say("host", "tasks", "h1")
     wait_until(lambda: say("rewind", "0s"), lambda text: task in text.split())
+    wait_until(lambda: json.loads(say("history", "--counts", "-o", "json")), lambda rows: rows and rows[0]["running"])
+    assert "HOSTS UP" in say("history", "--counts", "--since", "1m")
+    say("history", "--counts", "--host", "h1", code=2)
+    assert say("host", "search", "H1", "--sort", "-cpu").splitlines()[1].split()[:2] == ["h1", "up"]
+    assert say("host", "search", "--state", "lost,down", "-o", "name") == ""
     for _ in range(2):
         assert say("grep", "777", task).split() == [str(n) for n in range(300_001) if "777" in str(n)]
         assert say("grep", "the end", job.id) == f"{task}: The End\n"
@@ -84,6 +89,8 @@ def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..
     assert "too little memory: 1" in say("why", large)
     assert "1 task at once" in say("why", large, "--memory", "10M")
     assert say("queue", "-o", "name") == f"{large}\n"
+    held = say("map", "--hold", "true", ":::", *"abcdef").strip()
+    assert say("report", "map", held, "--first", 3, "--count", 2, "-o", "name") == "3-3\n4-4\n"
 
 
 def test_code_is_compared_between_any_two_entries(say: Callable[..., str], tmp_path: Path) -> None:

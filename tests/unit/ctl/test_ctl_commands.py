@@ -30,7 +30,7 @@ NEEDS_CLUSTER = {
     "logs": (["1.0"], 4),
     "result": (["1.0"], 4),
     "explain": (["1"], 4),
-    **{name: ([], 4) for name in ("search", "queue", "ui", "history")},
+    **{name: ([], 4) for name in ("search", "queue", "ui", "history", "host search")},
     **{name: (["1"], 4) for name in ("tail", "why", "host tasks", "code diff")},
     **{f"report {name}": (["1"], 4) for name in ("failures", "usage", "map", "timeline", "files")},
     "report argument": (["1.0"], 4),
