@@ -36,7 +36,7 @@ from depalma.model.work_folder import LEFT_BYTES, LEFT_INDEX
 
 _OUTPUT_BYTES = 1024 * 1024
 #: A search reads pieces that fit the processor's cache, and tells after this time how far it came.
-_SEARCH_BYTES = 120 * 1024
+_SEARCH_BYTES = 400 * 1024
 _SEARCH_S = 0.1
 
 

@@ -48,6 +48,9 @@ def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[lis
     folded, text = data, text if case else text.lower()
     if not case and any(capital in data for capital in set(text.upper()).difference(text)):
         folded = data.lower()
+    # CPython looks for a short text twice as fast from the right; for a long one that may take quadratic time.
+    if folded.rfind(text[:32], 0, end) < 0:
+        return hits, offset + following
     place = folded.find(text, 0, end)
     while place >= 0:
         begin, stop = data.rfind(b"\n", 0, place) + 1, data.find(b"\n", place)
