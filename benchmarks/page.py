@@ -2,14 +2,16 @@
 """How the web page feels, and what it costs the leader: a real headless Chromium, three masters, two real agents and
 a thousand simulated ones (`agents.py`). Needs the extra `browser`, Chromium, and 2 GB of disk.
 
-    benchmarks/page.py                    everything, about three minutes
+    benchmarks/page.py                    everything, about six minutes
     benchmarks/page.py --scale 0.02       fewer hosts, tasks, bytes and seconds: to try it
     benchmarks/page.py --only cold,drag   some of: cold, output, crowd, million, change, drag, tabs, day, failover
 
 Prints a JSON line a measure with its goal. Times in the browser are taken by the page's own clock.
 
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
-  and fifty sockets of fifty people watch those, spread over the masters.
+  and fifty sockets of fifty people watch those, spread over the masters. They are read after a turn, since
+  unpacking is the work of the people's machines. Calls a second vary by a third, so each of `--turns` seconds with
+  the sockets is compared with those before and after it; the figure is the median, with its standard error.
 - `day`: what the socket brought in some seconds is played again and again, as fast as the tab takes it, for `--day-s`
   seconds at most. All 345,600 ticks of a day take much longer than the default: `--only day --day-s 7200`.
 """
@@ -41,14 +43,14 @@ from typing import Any
 import aiohttp  # bin/quickstart makes a .venv with it, bin/test adds the extra `browser`
 import psutil
 from playwright.sync_api import Browser, Page
-from run import machine, rounded, say, wait_for
+from run import machine, say, wait_for
 from scale import NOOP, Caller, cpu_s, pid_of
 
 from depalma import LocalCluster
 from depalma.config import Settings
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
-from tests.browser.driver import READY, call, chromium, sign_in, visit
+from tests.browser.driver import COMPLETE, READY, call, chromium, sign_in, visit
 
 MB = 1_000_000
 TICKS_A_DAY = 4 * 86_400
@@ -85,9 +87,9 @@ REPLAY = """async ([seconds, most]) => {
   for (; performance.now() < end && ticks < most; ticks += received.length)
     for (const data of received) {
       socket.dispatchEvent(new MessageEvent("message", {data}));
-      await new Promise((go) => { port1.onmessage = go; port2.postMessage(0); });
+      for (const hop of ["to the tab", "its receipt"])  // or the hub would leave ticks out
+        await new Promise((go) => { port1.onmessage = go; port2.postMessage(0); });
     }
-  await new Promise(requestIdleCallback);  // what the tab has not drawn yet is no growth
   return ticks;
 }"""
 SHOWN = f".shell {READY}"
@@ -157,6 +159,7 @@ class Lab:
             page = context.new_page()
             if view is not None:
                 sign_in(page, self.url, self.token, view)
+                page.locator(COMPLETE).wait_for()
             yield page
 
 
@@ -208,7 +211,8 @@ def cold(lab: Lab) -> None:
 def output(lab: Lab) -> None:
     """The end of 2 GB, and a search whose only hit is in the last line."""
     size_bytes, line = lab.scaled(2_000 * MB), "epoch 17 step 123456 loss 0.012345 rate 3e-4 memory 11.2 GB"
-    job = lab.submit(f"yes '{line}' | head -c {size_bytes}; echo; echo out of memory; echo last step", group="real")
+    end = "echo; echo out of memory; echo last step, last GB"
+    job = lab.submit(f"yes '{line}' | head -c {size_bytes}; {end}", group="real")
     lab.ask("GET", f"/v1/jobs/{job}?until=final&wait=80s")
     os.sync()  # the masters share the disk with this host, and would wait behind its output
     assert lab.ask("GET", f"/v1/tasks/{job}.0/output")["size_bytes"] > size_bytes
@@ -216,8 +220,10 @@ def output(lab: Lab) -> None:
         shown = ms_until(page, f"{READY} [data-output] *", lambda: visit(page, f"/tasks/{job}.0"))
         assert "last step" in page.text_content("[data-output]")
         say("output_end_shown", shown, "ms", goal=300, size_mb=size_bytes / MB)
-        # The second text has only letters that are in every line, so no part of the file is ruled out quickly.
-        for name, text in (("output_first_hit", "out of memory"), ("output_first_hit_worst", "last step")):
+        # The second text has only letters that are in every line, so no part of the file is ruled out quickly; the
+        # third also one that is a capital there, so all of the file is put into lower case.
+        for kind, text in (("", "out of memory"), ("_common", "last step"), ("_capitals", "last gb")):
+            name = f"output_first_hit{kind}"
             page.fill("[data-output-search]", "")
             page.locator("[data-hit]").wait_for(state="detached")
             say(name, ms_until(page, "[data-hit]", partial(page.fill, "[data-output-search]", text)), "ms", goal=2000)
@@ -243,13 +249,14 @@ def sockets(tabs: Sequence[tuple[str, str, list[str]]], rates: list[float]) -> I
                 for message in ({"token": token}, *({"watch": path} for path in paths)):
                     await each.send_json(message)
                 group.create_task(read(each))
-            await asyncio.sleep(1.5)
+            await asyncio.sleep(1)
             began, before = time.monotonic(), list(map(received, opened))
             settled.set()
-            await asyncio.to_thread(over.wait)
-            for each, first in zip(opened, before, strict=True):
-                rates.append((received(each) - first) / 1000 / (time.monotonic() - began))
-                await each.close()
+            over.wait()  # stops this loop
+            took_s, after = time.monotonic() - began, list(map(received, opened))
+            rates.extend((last - first) / 1000 / took_s for first, last in zip(before, after, strict=True))
+            await asyncio.sleep(0.05)
+            await asyncio.gather(*(each.close() for each in opened))
 
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(asyncio.run, watch())
@@ -306,10 +313,12 @@ def crowd(lab: Lab) -> None:
     # The second job takes over if the first ends too early.
     jobs = lab.million(), lab.submit(**NOOP, argv=[], count=5_000_000, group="real", priority=-1)
     wait_for(lambda: lab.done(jobs[0]), lambda done: done >= lab.scaled(20_000))
-    runs = in_turns(lambda: sum(map(lab.done, jobs)), lab.scaled(3), lab.scaled(4))
+    alone, watched_by_all = in_turns(lambda: sum(map(lab.done, jobs)), 1, lab.scaled(lab.options.turns, 2))
     lab.ask("POST", "/v1/jobs/cancel", {"jobs": jobs[1:]})
-    ratio = statistics.mean(runs[1]) / statistics.mean(runs[0])
-    say("crowd_calls_ratio", ratio, "", goal=0.97, without=rounded(runs[0]), with_tabs=rounded(runs[1]))
+    ratios = [2 * rate / max(1, sum(around)) for rate, around in zip(watched_by_all, pairwise(alone), strict=True)]
+    low, ratio, high = statistics.quantiles(ratios)
+    error = 0.93 * (high - low) / len(ratios) ** 0.5
+    say("crowd_calls_ratio", ratio, "", goal=0.97, error=round(error, 3), calls_per_s=round(statistics.median(alone)))
 
 
 def million(lab: Lab) -> None:
@@ -408,6 +417,7 @@ def main() -> int:
     parser.add_argument("--only", default=",".join(MEASURES), help="which measures")
     parser.add_argument("--scale", type=float, default=1.0, help="the part of the full size")
     parser.add_argument("--day-s", type=int, default=15, help="most seconds for the day")
+    parser.add_argument("--turns", type=int, default=30, help="turns with the crowd, for the calls a second")
     parser.add_argument("--dir", type=Path, help="where the cluster's files go")
     options = parser.parse_args()
     if unknown := set(options.only.split(",")) - MEASURES.keys():

@@ -2,12 +2,13 @@
 """Takes screenshots of the web page on a real local cluster. Needs Chromium and the extra `browser`.
 
 bin/make_screenshots.py           the README's, into docs/images
-bin/make_screenshots.py FOLDER    every view, empty and filled, light, dark and on a phone, into that folder
+bin/make_screenshots.py FOLDER    every view empty, filled, with 1,000 hosts and broken; light, dark and on a phone
 """
 
 from __future__ import annotations
 
 import re
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -23,22 +24,51 @@ if TYPE_CHECKING:
 DESK, PHONE = {"width": 1360, "height": 900}, {"width": 390, "height": 800}
 
 
-def shoot(page: Page, view: str, file: Path, *, dark: bool = False, phone: bool = False, whole: bool = True) -> None:
+def show(page: Page, view: str) -> None:
     from tests.browser.driver import visit
 
-    page.set_viewport_size(PHONE if phone else DESK)
-    page.emulate_media(color_scheme="dark" if dark else "light")
     visit(page, view)
     page.wait_for_timeout(500)  # for parts that appear only if they have something to show
+
+
+def shoot(page: Page, file: Path, look: str, *, whole: bool = True) -> None:
+    page.set_viewport_size(PHONE if look == "phone" else DESK)
+    page.emulate_media(color_scheme="dark" if look == "dark" else "light")
+    page.evaluate("new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))")
     page.screenshot(path=file, full_page=whole)
 
 
-def shoot_all(page: Page, folder: Path, **options: bool) -> None:
+def shoot_all(page: Page, folder: Path) -> None:
     from tests.browser.lab import VIEWS
 
     for view in VIEWS:
+        show(page, view)
         name = "-".join(re.findall(r"\w+", view.partition("?")[0])) or "overview"
-        shoot(page, view, folder / f"{name}.png", **options)
+        for look in ("phone", "dark", "light"):
+            shoot(page, folder / look / f"{name}.png", look)
+
+
+def shoot_many_hosts(page: Page, lab: Lab, folder: Path) -> None:
+    """Adds simulated hosts up to 1,000; some never come, some are drained. They install no code, so they lag."""
+    for number in range(992):
+        lab.call("POST", "/v1/hosts", {"name": f"s{number}", "groups": ["pool"]})
+    token = lab.cluster.directory / "secrets" / "agent.token"
+    agents = [environment.ROOT / "benchmarks" / "agents.py", lab.url(lab.cluster.leader()), token, "980"]
+    with subprocess.Popen([sys.executable, *agents], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL):
+        for number in range(30, 980, 83):
+            lab.call("POST", f"/v1/hosts/s{number}/drain", {"reason": "new kernel"})
+        lab.submit("dock-ligands", count=1_000_000, group="pool")
+        time.sleep(10)
+        shoot_all(page, folder)
+
+
+def ruin(lab: Lab) -> None:
+    """Leaves m1 without a majority, after a host that computes was lost."""
+    lab.cluster.kill("h1")
+    while lab.call("GET", "/v1/hosts/h1")["state"] == "up":
+        time.sleep(1)
+    for master in ("m2", "m3"):
+        lab.cluster.kill(master)
 
 
 def work(lab: Lab) -> None:
@@ -70,19 +100,21 @@ def main() -> None:
     with LocalCluster(agents=8, slots=3, settings=STEADY, start_s=START_S) as cluster, chromium() as browser:
         lab = Lab(cluster)
         page = browser.new_page(device_scale_factor=1 if folder else 1.5)
+        page.set_default_timeout(90_000)
         if folder:
             sign_in(page, lab.url("m1"), lab.tokens["shared"])
             shoot_all(page, folder / "empty")
         work(lab)
         sign_in(page, lab.url("m1"), lab.tokens["ada"])
         if folder:
-            shoot_all(page, folder / "light")
-            shoot_all(page, folder / "dark", dark=True)
-            shoot_all(page, folder / "phone", phone=True)
+            shoot_all(page, folder / "filled")
+            shoot_many_hosts(page, lab, folder / "many-hosts")
+            ruin(lab)
+            shoot_all(page, folder / "broken")
         else:
-            images = environment.ROOT / "docs" / "images"
-            shoot(page, "/", images / "overview.png", whole=False)
-            shoot(page, "/jobs/1", images / "job.png", dark=True, whole=False)
+            for view, name, look in (("/", "overview", "light"), ("/jobs/1", "job", "dark")):
+                show(page, view)
+                shoot(page, environment.ROOT / "docs" / "images" / f"{name}.png", look, whole=False)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ A view is a GET route of the API, answered by its ordinary handler: what is watc
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any
@@ -21,7 +22,7 @@ from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
 from depalma.api.route import READ_QUERY, Mode, Route
 from depalma.model import JobSpec
-from depalma.web.pacing import TICK_S, cost_of, pauses_s
+from depalma.web.pacing import SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s
 from depalma.web.patches import difference
 
 #: Turns an error of a handler into what its caller is told.
@@ -121,12 +122,12 @@ class _Feed:
         self._began = 0.0
         self._sent_bytes = 0
 
-    def start_if_due(self, pause_s: float) -> None:
+    def start_if_due(self, pause_s: float, *, beat: bool = False) -> None:
         loop = asyncio.get_running_loop()
         version = self._api.state.version
         pace_s = _OWN_PACE_S.get(self._first.route.path, _IDLE_S if version == self._version else TICK_S)
         pause_s = max(pause_s, pace_s, min(_SLOWEST_S, self._sent_bytes / _BYTES_PER_S))
-        if self.task is None or (self.task.done() and loop.time() > self._began + pause_s - TICK_S / 2):
+        if self.task is None or (self.task.done() and is_due(loop.time() - self._began, pause_s, beat=beat)):
             self._began, self._version, self._sent_bytes = loop.time(), version, 0
             self.task = loop.create_task(self._run())
 
@@ -136,7 +137,8 @@ class _Feed:
         if is_first:
             self._sent_bytes = 0
         else:
-            self.cost_s += (cost_s - self.cost_s) / 3
+            cost_s += SEND_S * len(self.watches) if self._sent_bytes else 0.0
+            self.cost_s += (cost_s - self.cost_s) / 3 if self.cost_s else cost_s
 
     async def _refresh(self) -> None:
         api, watch = self._api, self._first
@@ -173,6 +175,8 @@ class Feeds:
         self._api = api
         self._explain = explain
         self._feeds: dict[Hashable, _Feed] = {}
+        self._busy = 0.0
+        self._clocks = time.monotonic(), time.thread_time()
 
     def __len__(self) -> int:
         return len(self._feeds)
@@ -196,8 +200,12 @@ class Feeds:
                 feed.task.cancel()
                 del self._feeds[watch.key]
 
-    def tick(self) -> None:
+    def tick(self, *, beat: bool) -> None:
         """Starts computing the views that are due."""
+        (at, cpu_s), self._clocks = self._clocks, (time.monotonic(), time.thread_time())
+        passed_s = self._clocks[0] - at
+        self._busy += ((self._clocks[1] - cpu_s) / passed_s - self._busy) * min(1.0, passed_s)  # of about a second
         feeds = list(self._feeds.values())
-        for feed, pause_s in zip(feeds, pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds]), strict=True):
-            feed.start_if_due(pause_s)
+        pauses = pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget_at(self._busy))
+        for feed, pause_s in zip(feeds, pauses, strict=True):
+            feed.start_if_due(pause_s, beat=beat)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gzip
 import hashlib
 import re
@@ -47,7 +46,8 @@ async def page(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns a file below /ui/static; for every other address the page, which picks its view from it."""
     path = request.match_info["page"]
     name = path.removeprefix("static/") if path.startswith("static/") else "index.html"
-    file = await asyncio.to_thread(_read, STATIC / name) if _NAME.fullmatch(name) else None
+    # Not in a thread: beside a busy loop, each of its system calls would wait milliseconds for the interpreter.
+    file = _read(STATIC / name) if _NAME.fullmatch(name) else None
     if file is None:
         raise Problem("not_found", f"the page has no file {shown(name)}")
     # When its own master dies, the page goes on with another.

@@ -8,18 +8,38 @@ from collections.abc import Awaitable, Generator, Sequence
 from typing import Any
 
 TICK_S = 0.25
-#: The part of one processor that watched views may take.
-BUDGET = 0.02
+#: Every socket gets a frame this often, also when nothing has changed.
+BEAT_S = 1.0
+#: The part of one processor that computing and sending watched views may take; and on a master that has none to spare.
+BUDGET = 0.03
+LEAST_BUDGET = 0.005
+#: Between these parts of a processor that the master's loop takes, the budget falls from the one to the other.
+_BUSY = (0.4, 0.6)
+#: What a message to one watcher costs.
+SEND_S = 0.00005
 MAX_PAUSE_S = 10.0
 
 
-def pauses_s(views: Sequence[tuple[float, int]]) -> list[float]:
+def budget_at(busy: float) -> float:
+    """Returns the budget of a master whose loop takes this part of a processor: views give way to tasks."""
+    low, high = _BUSY
+    return BUDGET + (LEAST_BUDGET - BUDGET) * min(1.0, max(0.0, (busy - low) / (high - low)))
+
+
+def is_due(waited_s: float, pause_s: float, *, beat: bool) -> bool:
+    """Returns whether a view is computed at this tick. Slow ones wait for a beat, whose frame is sent anyway."""
+    if pause_s < BEAT_S:
+        return waited_s > pause_s - TICK_S / 2
+    return beat and waited_s > pause_s - BEAT_S / 2
+
+
+def pauses_s(views: Sequence[tuple[float, int]], budget: float = BUDGET) -> list[float]:
     """Returns the pause between two computations of each view, given as its cost in seconds and its watchers.
 
     Every watcher has an equal part of the budget; what cheap views leave goes to the dear ones.
     """
     pauses = [TICK_S] * len(views)
-    budget, watchers = BUDGET, sum(count for _, count in views)
+    watchers = sum(count for _, count in views)
     for place in sorted(range(len(views)), key=lambda place: views[place][0] / views[place][1]):
         cost_s, count = views[place]
         pause_s = max(TICK_S, cost_s * watchers / (budget * count))

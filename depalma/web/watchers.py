@@ -17,7 +17,7 @@ from depalma.api.problems import Problem
 from depalma.api.route import Mode, Right, Route
 from depalma.consensus import ConsensusError
 from depalma.web.feeds import Feeds, Watch, problem_message, watch_of
-from depalma.web.pacing import TICK_S
+from depalma.web.pacing import BEAT_S, TICK_S
 from depalma.web.relay import PATH, Relay
 
 MAX_WATCHES = 200
@@ -29,7 +29,7 @@ TOKEN_S = 10.0
 OWN_VIEWS_S = 1.0
 #: Messages are collected this long, so that those of one tick are one frame.
 _GATHER_S = 0.01
-_TICKS_A_BEAT = 4
+_TICKS_A_BEAT = round(BEAT_S / TICK_S)
 
 
 class _Message(Struct, frozen=True, forbid_unknown_fields=True):
@@ -82,13 +82,13 @@ class Watchers:
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self.open else None
         self._ticks += 1
-        leader = self.leader()
+        leader, beat = self.leader(), not self._ticks % _TICKS_A_BEAT
         for watcher in self.open:
             watcher.check_token()
             watcher.follow(leader)
-            if not self._ticks % _TICKS_A_BEAT:
+            if beat:
                 watcher.send_status()
-        self.feeds.tick()
+        self.feeds.tick(beat=beat)
 
 
 WATCHERS: web.AppKey[Watchers] = web.AppKey("watchers", Watchers)

@@ -17,6 +17,8 @@ from playwright.sync_api import Browser, Page, sync_playwright
 
 #: Matches once a view has all its data.
 READY = "main:has(h1):not(:has([aria-busy]))"
+#: Matches once the page needs no more files.
+COMPLETE = "html[data-complete]"
 #: They keep the browser off the network.
 FLAGS = (
     "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",

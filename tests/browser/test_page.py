@@ -16,7 +16,7 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from depalma import LocalCluster
 from depalma.ctl.main import cli
-from tests.browser.driver import call, chromium, sign_in, visit
+from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
 from tests.browser.lab import VIEWS, Lab
 from tests.system.calm import START_S, STEADY
 
@@ -199,6 +199,16 @@ def test_the_keyboard_alone_finds_a_job_and_opens_a_task_of_its_map(page: Page) 
     page.go_back()
     page.go_back()
     expect(page.get_by_label("Search jobs")).to_have_value("atrium")
+
+
+def test_commands_follow_what_is_chosen(page: Page) -> None:
+    for view, command in {
+        "/hosts?q=-x&state=up&sort=-cpu": "host search --state up --sort -cpu -- -x",
+        "/jobs/1?first=4&count=4&state=failed,lost": "report map 1 --first 4 --count 4",
+        "/time?at=1700000000&span=300": "history --counts --since @1699999850 --until @1700000150",
+    }.items():
+        visit(page, view)
+        assert f"depalmactl {command}" in check_commands(page)
 
 
 def test_times_are_in_the_stated_zone(page: Page) -> None:
@@ -414,6 +424,31 @@ def test_a_million_characters_in_a_field_get_one_refusal_and_stay_there(page: Pa
     assert len(page.get_by_label("Name").input_value()) == 1_000_000
 
 
+def test_a_million_characters_in_any_field_of_a_form_get_a_short_refusal(page: Page, lab: Lab) -> None:
+    spec, url = {"kind": "command", "argv": ["true"]}, lab.url("m1")
+    forms: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+        "POST /v1/jobs": (spec, {"name": "?", "user": "?", "tags": ["?"], "group": "?"}),
+        "POST /v1/jobs/set": ({"jobs": [3]}, {"name": "?", "tags": ["?"]}),
+        "POST /v1/schedules": ({"name": "s", "cron": "@yearly", "job": spec}, {"name": "?", "cron": "?", "zone": "?"}),
+        "POST /v1/webhooks": ({"name": "w", "url": url}, {"name": "?", "url": f"{url}/?", "kinds": ["?"]}),
+        "POST /v1/users": ({}, {"name": "?"}),
+        "POST /v1/hosts/h2/drain": ({}, {"reason": "?"}),
+        "PATCH /v1/hosts/h2": ({}, {"person": "?", "groups": ["?"], "labels": {"note": "?"}}),
+        "PATCH /v1/hosts/h2/owner": ({}, {"hours": "?"}),
+    }
+    send = """async ([method, path, body]) => (await import("/ui/static/core/api.js"))
+      .call(method, path, JSON.parse(JSON.stringify(body).replace("?", "W".repeat(1e6))))
+      .then(() => "taken", ({status, message}) => (status < 500 && message.length < 1000) || message.slice(0, 200))"""
+
+    answers = {
+        (route, name): page.evaluate(send, [*route.split(), {**valid, name: value}])
+        for route, (valid, fields) in forms.items()
+        for name, value in fields.items()
+    }
+
+    assert {field: answer for field, answer in answers.items() if answer is not True} == {}
+
+
 def test_a_shell_takes_the_words_of_a_copied_command_literally(page: Page) -> None:
     chance = random.Random(1)
     words = ["".join(chance.choices("a1 '\"\\$`!*~=#;\n\t\r\x1b\u202eé😀", k=chance.randrange(7))) for _ in range(300)]
@@ -518,6 +553,47 @@ def test_tabs_share_the_sign_in_and_one_socket_and_one_can_be_paused(own_page: P
     expect(tabs[1].locator("h1")).to_have_text("Sign in to Depalma")
 
 
+def test_nothing_piles_up_for_a_tab_that_takes_nothing(page: Page, lab: Lab) -> None:
+    job = lab.submit("0", hold=True)
+    frozen = page.evaluate_handle(
+        """async ([token, path]) => {
+          const {attach} = await import("/ui/static/socket/hub.js");
+          const tab = (takes) => {
+            const {port1, port2: port} = new MessageChannel(), names = [];
+            attach(port1);
+            port.onmessage = ({data}) => {
+              names.push(...data.filter((message) => message.path).map((message) => message.data?.name));
+              if (takes) port.postMessage({taken: true});
+            };
+            port.postMessage({stored: token, paths: [path]});
+            return {port, names};
+          };
+          return {...tab(false), other: tab(true)};
+        }""",
+        [lab.tokens["ada"], f"/v1/jobs/{job}"],
+    )
+    until = "async (tab) => { while (!(%s)) await new Promise((go) => setTimeout(go, 20)); return tab.names }"
+    for name in "123":
+        lab.call("POST", "/v1/jobs/set", {"jobs": [job], "name": name})
+        assert frozen.evaluate(until % f"tab.other.names.includes('{name}')") == []
+
+    frozen.evaluate("(tab) => tab.port.postMessage({taken: true})")
+
+    assert frozen.evaluate(until % "tab.names.length") == ["3"]
+    frozen.evaluate("(tab) => tab.port.postMessage({token: ''})")
+
+
+def test_a_view_whose_file_did_not_arrive_stops_no_other_and_offers_a_way_on(own_page: Page, lab: Lab) -> None:
+    own_page.route("**/views/queue.js", lambda route: route.abort())
+    sign_in(own_page, lab.url("m1"), lab.tokens["ada"], "/schedules")
+    visit(own_page, "/queue")
+    own_page.unroute_all()
+
+    own_page.get_by_role("link", name="Load the page again").click()
+
+    expect(own_page.locator("h1")).to_have_text("Queue")
+
+
 def test_the_page_leaves_a_frozen_master(own_page: Page, lab: Lab) -> None:
     follower = min({"m1", "m2", "m3"} - {lab.cluster.leader()})
     sign_in(own_page, lab.url(follower), lab.tokens["ada"], "/jobs/3")
@@ -529,12 +605,30 @@ def test_the_page_leaves_a_frozen_master(own_page: Page, lab: Lab) -> None:
         lab.cluster.resume(follower)
 
 
+def test_without_a_majority_the_past_can_still_be_looked_at(page: Page, lab: Lab) -> None:
+    visit(page, "/schedules")
+    for master in ("m2", "m3"):
+        lab.cluster.kill(master)
+    try:
+        expect(page.locator(".messages")).to_contain_text("Waiting for a leader")
+        for view, words in {"/time": "train-denoiser", "/code/2": "+SAMPLES = 256", "/hosts/h1": "Load"}.items():
+            visit(page, view)
+            assert words in page.inner_text("main")
+            assert page.get_by_role("alert").all_text_contents() == []
+    finally:
+        for master in ("m2", "m3"):
+            lab.cluster.restart(master)
+
+    expect(page.locator("main")).to_contain_text("CPU of tasks")
+
+
 def test_the_page_outlives_the_leader_that_served_it_and_keeps_what_is_typed(own_page: Page, lab: Lab) -> None:
     page, leader = own_page, lab.cluster.leader(60)
     follower = min({"m1", "m2", "m3"} - {leader})
     sign_in(page, lab.url(leader), lab.tokens["ada"], "/hosts/h2")
     button(page, "Drain").click()
     page.keyboard.type("new ")
+    page.locator(COMPLETE).wait_for()
 
     lab.cluster.pause(follower)  # no majority: the page stays marked until we have seen it
     try:

@@ -2,7 +2,10 @@
 
 import { html } from "./core/html.js";
 import { connect, session, setToken } from "./core/live.js";
+import { address } from "./core/router.js";
 import { Store, useStore } from "./core/store.js";
+import { load, routeOf } from "./routes.js";
+import { Shell } from "./shell.js";
 import { render } from "./vendor/preact.js";
 import { redeem, SignIn } from "./views/sign-in.js";
 
@@ -23,8 +26,10 @@ function Root() {
 }
 
 session.listeners.add(({ token }) => token && refusedLink.set(""));
-// The sign-in and the socket get ready while the views load.
-const [, { Shell }] = await Promise.all([tokenFromLink().then(connect), import("./shell.js")]);
+tokenFromLink().then(connect);
+load(routeOf(address.value.path));
 // A link that is pasted into a tab that shows the page already does not load it again.
 addEventListener("hashchange", () => tokenFromLink().then((token) => token && setToken(token)));
-render(html`<${Root} />`, document.getElementById("page"));
+const page = document.getElementById("page");
+page.replaceChildren();
+render(html`<${Root} />`, page);

@@ -1,43 +1,58 @@
-// Which view an address shows. All are loaded at the start, since the master that serves them may die.
+// Which view an address shows, and loading it.
 
-import { Code } from "./views/code.js";
-import { CodeEntry } from "./views/code-entry.js";
-import { Host } from "./views/host.js";
-import { Hosts } from "./views/hosts.js";
-import { Job } from "./views/job.js";
-import { Jobs } from "./views/jobs.js";
-import { Masters } from "./views/masters.js";
-import { Overview } from "./views/overview.js";
-import { People } from "./views/people.js";
-import { Queue } from "./views/queue.js";
-import { Record } from "./views/record.js";
-import { Rewind } from "./views/rewind.js";
-import { Schedules } from "./views/schedules.js";
-import { Task } from "./views/task.js";
-import { Webhooks } from "./views/webhooks.js";
-import { Why } from "./views/why.js";
-import { Workstation } from "./views/workstation.js";
+import { Store } from "./core/store.js";
 
-/** A view gets `me`, `query`, and as `id` what stands in the parentheses. */
-export const ROUTES = [
-  [/^\/$/, Overview],
-  [/^\/jobs$/, Jobs],
-  [/^\/jobs\/(\d+|last)$/, Job],
-  [/^\/jobs\/(\d+|last)\/why$/, Why],
-  [/^\/tasks\/(\d+\.\d+)$/, Task],
-  [/^\/queue$/, Queue],
-  [/^\/schedules$/, Schedules],
-  [/^\/hosts$/, Hosts],
-  [/^\/hosts\/([\w.-]+)$/, Host],
-  [/^\/workstation$/, Workstation],
-  [/^\/time$/, Rewind],
-  [/^\/code$/, Code],
-  [/^\/code\/(\d+)$/, CodeEntry],
-  [/^\/masters$/, Masters],
-  [/^\/webhooks$/, Webhooks],
-  [/^\/people$/, People],
-  [/^\/record$/, Record],
+const route = (pattern, file, ahead = () => []) => ({ pattern, file, ahead, module: new Store({}) });
+
+/**
+ * A view is the default export of its file. It gets `me`, `query`, and as `id` what stands in the parentheses.
+ * `ahead(id)` are paths that it will watch: the masters work on them while its file and the person's rights arrive.
+ */
+const ROUTES = [
+  route(/^\/$/, "overview", () => [
+    "/v1/summary",
+    "/v1/host-map",
+    "/v1/history?last_s=900&bins=240",
+    "/v1/history/marks?limit=5",
+  ]),
+  route(/^\/jobs$/, "jobs"),
+  route(/^\/jobs\/(\d+|last)$/, "job", (id) => [`/v1/jobs/${id}`, `/v1/jobs/${id}/timeline?bins=80`]),
+  route(/^\/jobs\/(\d+|last)\/why$/, "why"),
+  route(/^\/tasks\/(\d+\.\d+)$/, "task"),
+  route(/^\/queue$/, "queue"),
+  route(/^\/schedules$/, "schedules"),
+  route(/^\/hosts$/, "hosts"),
+  route(/^\/hosts\/([\w.-]+)$/, "host"),
+  route(/^\/workstation$/, "workstation"),
+  route(/^\/time$/, "rewind"),
+  route(/^\/code$/, "code"),
+  route(/^\/code\/(\d+)$/, "code-entry"),
+  route(/^\/masters$/, "masters"),
+  route(/^\/webhooks$/, "webhooks"),
+  route(/^\/people$/, "people"),
+  route(/^\/record$/, "record"),
 ];
+
+export const routeOf = (path) => ROUTES.find(({ pattern }) => pattern.test(path));
+
+/** Fills the `module` of a route, if there is one, with its view as `data`, or with an `error`. */
+export async function load(route) {
+  if (!route || route.module.value.data) return;
+  try {
+    route.module.set({ data: (await import(`./views/${route.file}.js`)).default });
+  } catch (error) {
+    route.module.set({ error });
+  }
+}
+
+/** Loads the other views as soon as the first is shown: the master that serves them may be dead when one is needed. */
+export async function loadTheRest() {
+  const latest = performance.now() + 2000;
+  do await new Promise((resolve) => setTimeout(resolve, 50));
+  while (document.querySelector("[aria-busy]") && performance.now() < latest);
+  await Promise.all(ROUTES.map(load));
+  document.documentElement.dataset.complete = true;
+}
 
 /** Returns the groups of the menu; an entry is `[text, path, icon]`. */
 export function menuFor(me) {

@@ -11,7 +11,7 @@ import { ActionDialog, Outcome } from "./parts/actions.js";
 import { Icon } from "./parts/icon.js";
 import { Card, Empty, loaded, Notice, Page } from "./parts/layout.js";
 import { State } from "./parts/state.js";
-import { menuFor, ROUTES } from "./routes.js";
+import { load, loadTheRest, menuFor, routeOf } from "./routes.js";
 
 function LinkState() {
   const { live, liveAt, leader } = useStore(status);
@@ -120,16 +120,34 @@ const DeadEnd = ({ title, children }) => html`
   <//>
 `;
 
-function View({ path, query, me }) {
+function NotLoaded({ path, query }) {
+  const { origin = location.origin } = useStore(status);
+  return html`
+    <${DeadEnd} title="This view did not arrive">
+      The master that served this page has not sent it.
+      <a href=${origin + href(path, query)}>Load the page again from ${origin}</a>
+    <//>
+  `;
+}
+
+function Ahead({ path }) {
+  useView(path);
+  return null;
+}
+
+function View({ route, path, query, whoami }) {
+  const module = useStore(route.module);
   const [error] = useErrorBoundary((caught) => reportError(caught));
+  useLayoutEffect(() => void load(route), []);
+  if (module.error) return html`<${NotLoaded} path=${path} query=${query} />`;
   if (error)
     return html`
       <${DeadEnd} title="This view has a defect">If the masters were upgraded, reload the page. ${String(error)}<//>
     `;
-  const [pattern, view] = ROUTES.find(([candidate]) => candidate.test(path)) ?? [];
-  if (!view)
-    return html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`;
-  return html`<${view} id=${pattern.exec(path)[1]} query=${query} me=${me} />`;
+  const id = route.pattern.exec(path)[1];
+  const show = (me) =>
+    loaded(module, (view) => html`<${view} key=${me.name} id=${id} query=${query} me=${withRights(me)} />`);
+  return [route.ahead(id).map((watched) => html`<${Ahead} path=${watched} />`), loaded(whoami, show)];
 }
 
 export function Shell() {
@@ -138,7 +156,9 @@ export function Shell() {
   const me = whoami.data && withRights(whoami.data);
   const main = useRef();
   const shown = useRef(path);
+  const route = routeOf(path);
   useStore(zone);
+  useLayoutEffect(() => void loadTheRest(), []);
   useLayoutEffect(() => {
     // Keyboards and screen readers begin at the new view, as after a real page load.
     if (shown.current !== path) main.current.focus({ preventScroll: true });
@@ -148,7 +168,9 @@ export function Shell() {
     <div class="shell">
       <${Side} me=${me} path=${path} skip=${() => main.current.focus()} />
       <main ref=${main} tabindex="-1">
-        ${loaded(whoami, () => html`<${View} key="${me.name} ${path}" path=${path} query=${query} me=${me} />`)}
+        ${route
+          ? html`<${View} key=${path} route=${route} path=${path} query=${query} whoami=${whoami} />`
+          : html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`}
         <p class="note zone">Times are in ${zone.value}.</p>
       </main>
     </div>

@@ -20,7 +20,8 @@ import pytest
 from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.web.client_hello import is_of_browser
-from depalma.web.pacing import BUDGET, TICK_S, pauses_s
+from depalma.web.files import STATIC
+from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s
 from depalma.web.patches import apply, difference
 from depalma.web.views.call_text import MAX_CHARACTERS, call_text
 from depalma.web.views.file_changes import file_change
@@ -64,6 +65,24 @@ def test_dear_views_come_less_often_and_do_not_slow_cheap_ones() -> None:
     assert pauses[:2] == [TICK_S, TICK_S]
     assert pauses[2] == pytest.approx(4 * pauses[3])
     assert sum(cost / pause for (cost, _), pause in zip(views, pauses, strict=True)) == pytest.approx(BUDGET)
+
+
+def test_views_give_way_on_a_busy_master_but_a_cheap_one_keeps_its_pace() -> None:
+    assert BUDGET == budget_at(0.3) > budget_at(0.5) > budget_at(1.0) == pytest.approx(LEAST_BUDGET)
+    assert pauses_s([(0.0005, 1), (0.006, 1)], budget_at(1.0)) == [TICK_S, pytest.approx(2.0)]
+
+
+def test_only_slow_views_wait_for_the_beat() -> None:
+    assert is_due(0.24, TICK_S, beat=False)
+    assert not is_due(1.25, 1.0, beat=False)
+    assert is_due(0.99, 1.2, beat=True)
+    assert not is_due(1.0, 2.0, beat=True)
+
+
+def test_the_page_names_all_modules_that_it_needs_to_start() -> None:
+    named = {STATIC / name for name in re.findall(r'/ui/static/(\S+\.js)"', (STATIC / "index.html").read_text())}
+    for file in named:
+        assert {(file.parent / name).resolve() for name in re.findall(r'from ?"(\.\S+?)"', file.read_text())} <= named
 
 
 def test_windows_in_either_direction_give_all_output_once_and_split_no_character() -> None:

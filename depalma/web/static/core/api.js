@@ -1,8 +1,9 @@
 // Single requests, to the master that the socket has found.
 
 import { useLayoutEffect, useRef, useState } from "./html.js";
-import { errorOf, session, status } from "./live.js";
+import { errorOf, live, session, status } from "./live.js";
 import { withQuery } from "./router.js";
+import { useStore } from "./store.js";
 
 const PATIENCE_MS = 20_000;
 const RETRY_MS = 250;
@@ -54,20 +55,24 @@ export const post = (path, body) => call("POST", path, body);
 
 /**
  * Like `useView`, for what is read once, and again when `version` changes. One request is under way at a time,
- * and the next asks for the latest query: dragging sends no more than the masters answer.
+ * and the next asks for the latest query: dragging sends no more than the masters answer. Without a leader it
+ * shows what the master has itself, and asks again when there is one.
  */
 export function useFetched(route, query, version) {
   const path = route && withQuery(route, query);
   const [seen, setSeen] = useState({});
   const busy = useRef(false);
+  const isLive = useStore(live);
   useLayoutEffect(() => {
-    if (!path || busy.current || (seen.path === path && seen.version === version)) return;
+    const known = seen.path === path && seen.version === version && !(seen.stale && isLive);
+    if (!path || busy.current || known) return;
     busy.current = true;
     const done = (answer) => {
       busy.current = false;
-      setSeen({ ...answer, route, path, version });
+      setSeen({ ...answer, route, path, version, stale: !isLive || !live.value });
     };
-    get(path).then((data) => done({ data }), (error) => done({ error }));
+    const asked = get(route, { ...query, consistency: isLive ? null : "stale" });
+    asked.then((data) => done({ data }), (error) => done({ error }));
   });
   return route && seen.route === route ? { ...seen, pending: seen.path !== path } : {};
 }

@@ -1,10 +1,10 @@
 // This tab's end of the socket (socket/hub.js): the sign-in, the state of the connection, and views that stay current.
 
+import { noWorker, worker } from "../socket/start.js";
 import { useLayoutEffect, useState } from "./html.js";
 import { withQuery } from "./router.js";
 import { Store } from "./store.js";
 
-const WORKER = "/ui/static/socket/worker.js";
 // Not a cookie: those are sent to every port of a machine, where anybody's task may listen.
 const TOKEN_KEY = "depalma.token";
 
@@ -12,6 +12,8 @@ const TOKEN_KEY = "depalma.token";
 export const session = new Store(null);
 /** `{live, unreachable, leader, master, origin, at, liveAt}` */
 export const status = new Store({ live: false });
+/** The `live` of the status, for components that need not be drawn every second. */
+export const live = new Store(false);
 export const paused = new Store(false);
 
 const watched = new Map(); // path → Store of {data, error}
@@ -23,7 +25,7 @@ export const now = () => Date.now() / 1000 + clockOffset;
 
 export const errorOf = (problem) => Object.assign(new Error(problem.detail), problem);
 
-function receive({ data: message }) {
+function receive(message) {
   if (message.session && message.session.token !== session.value?.token) {
     sessionStorage.setItem(TOKEN_KEY, message.session.token);
     session.set(message.session);
@@ -32,6 +34,7 @@ function receive({ data: message }) {
     if (message.status.live) clockOffset = message.status.at - Date.now() / 1000;
     document.documentElement.dataset.live = message.status.live;
     status.set(message.status);
+    live.set(message.status.live);
   }
   const view = watched.get(message.path);
   if (!view || (message.problem?.status === 503 && view.value.data)) return;
@@ -50,21 +53,19 @@ function announce() {
 export function connect(token) {
   const use = (given) => {
     port = given;
-    port.onmessage = receive;
+    port.onmessage = ({ data: messages }) => {
+      port.postMessage({ taken: true });
+      messages.forEach(receive);
+    };
     port.postMessage(token ? { token } : { stored: sessionStorage.getItem(TOKEN_KEY) });
     announce();
   };
-  const ownHub = async () => {
+  if (worker) use(worker.port);
+  noWorker.then(async () => {
     const { port1, port2 } = new MessageChannel();
     (await import("../socket/hub.js")).attach(port1);
     use(port2);
-  };
-  if (globalThis.SharedWorker) {
-    const policy = globalThis.trustedTypes?.createPolicy("depalma", { createScriptURL: () => WORKER });
-    const worker = new SharedWorker(policy?.createScriptURL("") ?? WORKER, { type: "module" });
-    worker.onerror = ownHub;
-    use(worker.port);
-  } else ownHub();
+  });
   paused.listeners.add(announce);
   addEventListener("visibilitychange", announce);
   addEventListener("pagehide", () => port?.postMessage({ paths: [] }));

@@ -2,7 +2,8 @@
 
 import { Store } from "./store.js";
 
-export const LOCAL_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+// The first DateTimeFormat takes tens of milliseconds.
+export const LOCAL_ZONE = globalThis.Temporal?.Now.timeZoneId() ?? Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 function preference(name, choices) {
   const key = `depalma.${name}`;

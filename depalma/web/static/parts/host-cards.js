@@ -1,13 +1,13 @@
 // What the views of a host and of one's own workstation share.
 
 import { useFetched } from "../core/api.js";
-import { count, number, percent, size } from "../core/format.js";
+import { capital, count, NOTHING, number, percent, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { ctl } from "../core/text.js";
 import { Chart } from "./chart.js";
 import { elapsed } from "./job-columns.js";
-import { Card, Empty, jobLink, loaded, taskLink } from "./layout.js";
+import { Card, Empty, jobLink, loaded, Notice, taskLink } from "./layout.js";
 import { State } from "./state.js";
 import { Choice, PagedTable } from "./table.js";
 
@@ -23,6 +23,17 @@ const COLUMNS = [
   },
   { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at) },
 ];
+
+/** Returns the text of a figure of the host's load, if that is known. */
+export const ifMeasured = (host, text) =>
+  host.load.memory_total_bytes && !["down", "lost"].includes(host.state) ? text : NOTHING;
+
+/** The reason of the host's state, unless `HostProblems` tells it. */
+export const reasonOf = ({ reason, problems }) =>
+  problems?.length && reason.startsWith("unhealthy") ? "It gets no new tasks until it is well." : capital(reason);
+
+export const HostProblems = ({ host: { problems = [] } }) =>
+  problems.map(({ check, text }) => html`<${Notice}><span class="tag">${check}</span> ${capital(text)}<//>`);
 
 export function HostTasks({ name, title }) {
   const show = ({ tasks, total }) => html`
@@ -79,6 +90,8 @@ export function HostLoad({ host, history = "5m" }) {
     />
   `;
   return html`
-    <${Card} title="Load" tools=${span}>${loaded(view, ({ hosts }) => loadChart(host, hosts[0]?.history))}<//>
+    <${Card} title="Load" tools=${span} command=${ctl("load", host.name, "--history", history)}>
+      ${loaded(view, ({ hosts }) => loadChart(host, hosts[0]?.history))}
+    <//>
   `;
 }

@@ -4,6 +4,7 @@ import { number } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
+import { ctl, flags } from "../core/text.js";
 import { elapsed } from "./job-columns.js";
 import { Card, Empty, hostLink, loaded, taskLink, when } from "./layout.js";
 import { StateMap } from "./map.js";
@@ -42,6 +43,7 @@ export function TaskMap({ job, query }) {
   return html`
     <${Card}
       title="${number(job.tasks.total)} tasks"
+      command=${ctl("report", "map", job.id, flags({ first: query.first, count: query.count }))}
       tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}
     >
       ${loaded(view, show)}
@@ -74,5 +76,6 @@ export function TaskList({ job, query }) {
   `;
   const states =
     job.tasks.total > 1 && html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
-  return html`<${Card} title="Task list" tools=${states}>${loaded(view, show)}<//>`;
+  const command = ctl("show", job.id, flags({ tasks: query.state?.split(",")[0] }));
+  return html`<${Card} title="Task list" tools=${states} command=${command}>${loaded(view, show)}<//>`;
 }

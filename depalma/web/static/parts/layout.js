@@ -62,16 +62,18 @@ export function Page({ title, badge, about, above = [], command, actions, childr
   `;
 }
 
+/** The command stands beside the title; below the content if that place is taken, or there is no title. */
 export const Card = ({ title, tools, command, children }) => html`
   <section class="card">
     ${title &&
     html`
       <header>
         <h2>${title}</h2>
-        ${tools}${command && html`<${Command} text=${command} />`}
+        ${tools || (command && html`<${Command} text=${command} />`)}
       </header>
     `}
     ${children}
+    ${command && (tools || !title) && html`<footer><${Command} text=${command} /></footer>`}
   </section>
 `;
 

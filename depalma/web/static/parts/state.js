@@ -51,6 +51,10 @@ export const State = ({ state, children }) => html`
   </span>
 `;
 
+/** A host is suspect when it is silent, and when it fails a check of its health: people need to know which. */
+export const HostState = ({ host: { state, reason } }) =>
+  html`<${State} state=${state}>${state === "suspect" && reason.startsWith("unhealthy") ? "Unhealthy" : null}<//>`;
+
 /** Counts by state, in words: the legend of a bar or a map. */
 export const Counts = ({ counts, states = Object.keys(counts) }) => html`
   <div class="legend">

@@ -24,19 +24,20 @@ function Heading({ column, sort }) {
 
 /**
  * A column is `{title, cell(row), sort, class}`; one that is false is left out. Its classes: `figure` is aligned
- * right, `fill` takes the room that is left, `prose` wraps, `minor` is not shown on a phone.
+ * right, `fill` takes the room that is left, `prose` wraps, `minor` is not shown on a phone. There the cells of a
+ * `stacked` table flow into several lines, without headings but for `named` ones.
  */
-export function Table({ label, columns, rows, rowKey, sort, empty = "None." }) {
+export function Table({ label, columns, rows, rowKey, sort, stacked, empty = "None." }) {
   if (!rows.length)
     return html`<${Empty}>${empty}<//>`;
   const shown = columns.filter(Boolean);
   const line = (row, index) => html`
     <tr key=${rowKey ? row[rowKey] : index}>
-      ${shown.map((column) => html`<td class=${column.class}>${column.cell(row)}</td>`)}
+      ${shown.map((column) => html`<td class=${column.class} data-title=${column.title}>${column.cell(row)}</td>`)}
     </tr>
   `;
   return html`
-    <div class="table" role="group" aria-label=${label} tabindex="0">
+    <div class=${stacked ? "table stacked" : "table"} role="group" aria-label=${label} tabindex="0">
       <table aria-label=${label}>
         <thead>
           <tr>

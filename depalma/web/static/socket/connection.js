@@ -58,7 +58,10 @@ export class Connection {
     this.origins = originsOf(location.origin, message.masters);
     this.failures = 0;
     if (message.live) this.liveAt = performance.now();
-    else if (performance.now() - this.liveAt > LEADERLESS_MS) this.tryNext();
+    else if (performance.now() - this.liveAt > LEADERLESS_MS) {
+      this.failures = -1; // this one did answer
+      this.tryNext();
+    }
   }
 
   expectMessage() {

@@ -1,7 +1,8 @@
 // Between the tabs and the socket: watches each view once, however many tabs show it, and shares the sign-in.
 //
-// From a tab: {stored: token} once, {token} at sign-in and sign-out, {paths} that it shows.
-// To a tab: {session}, {status}, {path, data} or {path, problem}.
+// From a tab: {stored: token} once, {token} at sign-in and sign-out, {paths} that it shows, {taken} after each list.
+// To a tab: lists of {session}, {status}, {path, data} and {path, problem}. One list is under way at a time, and the
+// next has only the latest of each: nothing piles up for a tab that is slow or frozen.
 
 import { Connection } from "./connection.js";
 import { patched } from "./patch.js";
@@ -9,13 +10,27 @@ import { patched } from "./patch.js";
 // A tab that crashes says nothing. One that lives repeats its paths, in the background about once a minute.
 const TAB_SILENT_MS = 150_000;
 
-const tabs = new Map(); // port → {paths, timer}
+const tabs = new Map(); // port → {paths, timer, unsent, busy}
 const views = new Map(); // path → its last message to tabs, or null
 let session = { token: "" };
 let status = { live: false };
 
+function flush(port) {
+  const tab = tabs.get(port);
+  if (!tab?.unsent.size || tab.busy) return;
+  port.postMessage([...tab.unsent.values()]);
+  tab.unsent.clear();
+  tab.busy = true;
+}
+
+function send(port, message) {
+  const { unsent } = tabs.get(port);
+  if (!unsent.size) queueMicrotask(() => flush(port)); // what came in one frame is drawn in one go
+  unsent.set(message.path ?? Object.keys(message)[0], message);
+}
+
 function broadcast(message) {
-  for (const [port, tab] of tabs) if (!message.path || tab.paths.includes(message.path)) port.postMessage(message);
+  for (const [port, tab] of tabs) if (!message.path || tab.paths.includes(message.path)) send(port, message);
 }
 
 function setStatus(changes) {
@@ -25,7 +40,10 @@ function setStatus(changes) {
 
 function setSession(token, reason = "") {
   session = { token, reason };
-  for (const path of views.keys()) views.set(path, null);
+  for (const path of views.keys()) {
+    views.set(path, null);
+    for (const tab of tabs.values()) tab.unsent.delete(path);
+  }
   broadcast({ session });
   if (token) connection.open();
   else connection.close();
@@ -75,9 +93,9 @@ function forget(port) {
 function show(port, paths) {
   const before = tabs.get(port);
   clearTimeout(before?.timer);
-  tabs.set(port, { paths, timer: setTimeout(() => forget(port), TAB_SILENT_MS) });
-  if (!before) port.postMessage({ session, status });
-  for (const path of paths) if (views.get(path) && !before?.paths.includes(path)) port.postMessage(views.get(path));
+  tabs.set(port, { unsent: new Map(), ...before, paths, timer: setTimeout(() => forget(port), TAB_SILENT_MS) });
+  if (!before) for (const message of [{ session }, { status }]) send(port, message);
+  for (const path of paths) if (views.get(path) && !before?.paths.includes(path)) send(port, views.get(path));
   renewWatches();
 }
 
@@ -86,5 +104,9 @@ export function attach(port) {
     if ("token" in data) setSession(data.token);
     else if (data.stored && !session.token) setSession(data.stored);
     if (data.paths) show(port, data.paths);
+    if (data.taken && tabs.has(port)) {
+      tabs.get(port).busy = false;
+      flush(port);
+    }
   };
 }

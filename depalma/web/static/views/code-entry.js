@@ -73,12 +73,13 @@ function Changes({ index, from }) {
 }
 
 function Holders({ entry }) {
+  const { compare } = new Intl.Collator("en", { numeric: true });
   const all = [
-    ...Object.entries(entry.failed).map(([host, code]) => ({ host, state: "failed", words: `Exit code ${code}` })),
-    ...Object.entries(entry.lagging).map(([host, reason]) => ({ host, state: "lagging", reason })),
-    ...entry.missing.map((host) => ({ host, state: "queued", words: "Not yet" })),
-    ...entry.acknowledged.map((host) => ({ host, state: "succeeded", words: "Has it" })),
-  ];
+    Object.entries(entry.failed).map(([host, code]) => ({ host, state: "failed", words: `Exit code ${code}` })),
+    Object.entries(entry.lagging).map(([host, reason]) => ({ host, state: "lagging", reason })),
+    entry.missing.map((host) => ({ host, state: "queued", words: "Not yet" })),
+    entry.acknowledged.map((host) => ({ host, state: "succeeded", words: "Has it" })),
+  ].flatMap((group) => group.sort((one, other) => compare(one.host, other.host)));
   const named = new Set();
   const rows = all.filter(({ host }) => !named.has(host) && named.add(host));
   const columns = [
@@ -95,6 +96,7 @@ function Holders({ entry }) {
   return html`
     <${Card}
       title="Who has it"
+      command=${ctl("code", "show", entry.index)}
       tools=${html`<span class="muted">${entry.acknowledged.length} of ${count(rows.length, "host")}</span>`}
     >
       <${PagedTable} label="Who has it" pageRows=${10} columns=${columns} rows=${rows} empty="There are no hosts." />
@@ -111,7 +113,7 @@ const factsOf = (entry) => ({
   Digest: entry.digest && html`<code>${entry.digest}</code>`,
 });
 
-export function CodeEntry({ id, query, me }) {
+export default function CodeEntry({ id, query, me }) {
   const view = useView(`/v1/code/${id}`);
   const show = (entry) => html`
     <div class="columns">

@@ -30,7 +30,7 @@ const COLUMNS = [
   { title: "Added", class: "figure minor muted", cell: (entry) => when(entry.added_at) },
 ];
 
-export function Code() {
+export default function Code() {
   const empty = html`
     No code has been added yet.
     <${Command} text="depalmactl code add helpers.py" />

@@ -1,16 +1,16 @@
 // One host: its load, its tasks, what happened to it, and draining.
 
 import { post } from "../core/api.js";
-import { capital, count, NOTHING, number, parseDuration, percent, size } from "../core/format.js";
+import { capital, count, number, parseDuration, percent, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
-import { HostLoad, HostTasks } from "../parts/host-cards.js";
+import { HostLoad, HostProblems, HostTasks, ifMeasured, reasonOf } from "../parts/host-cards.js";
 import { Card, Facts, Figure, loaded, Page, tags, when } from "../parts/layout.js";
 import { Marks } from "../parts/marks.js";
-import { State } from "../parts/state.js";
+import { HostState } from "../parts/state.js";
 
 const drain = (name) => ({
   title: `Drain ${name}`,
@@ -37,8 +37,9 @@ const undrain = (name) => ({
   run: () => post(`/v1/hosts/${name}/undrain`),
 });
 
-function Figures({ host: { load, ...host } }) {
-  const known = (text) => (load.memory_total_bytes && !["down", "lost"].includes(host.state) ? text : NOTHING);
+function Figures({ host }) {
+  const { load } = host;
+  const known = (text) => ifMeasured(host, text);
   return html`
     <div class="tiles">
       <${Figure} label="Tasks" icon="play" tone="busy" value=${number(host.running)}>in ${count(host.slots, "slot")}<//>
@@ -65,14 +66,24 @@ const factsOf = (host) => ({
   Priority: host.priority,
   Code: host.code_index > 0 && html`<a href=${href(`/code/${host.code_index}`)}>Entry ${host.code_index}</a>`,
   Agent: host.version && `${host.version} on Python ${host.python}`,
-  Limits: host.limits,
 });
 
-export function Host({ id, query, me }) {
+function Limits({ text }) {
+  const facts = Object.fromEntries(text.split(/, (?=[\w ]+: )/).map((pair) => capital(pair).split(/: (.*)/s)));
+  return html`
+    <details>
+      <summary>How it limits tasks</summary>
+      <${Facts} facts=${facts} />
+    </details>
+  `;
+}
+
+export default function Host({ id, query, me }) {
   const view = useView(`/v1/hosts/${id}`);
   const history = useView("/v1/history/marks", { host: id, limit: 20 });
   const host = view.data;
   const show = () => html`
+    <${HostProblems} host=${host} />
     <${Figures} host=${host} />
     <div class="columns">
       <div class="stack">
@@ -80,8 +91,15 @@ export function Host({ id, query, me }) {
         <${HostTasks} name=${id} title="Tasks" />
       </div>
       <div class="stack">
-        <${Card} title="Details"><${Facts} facts=${factsOf(host)} /><//>
-        <${Card} title="History" tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}>
+        <${Card} title="Details">
+          <${Facts} facts=${factsOf(host)} />
+          ${host.limits && html`<${Limits} text=${host.limits} />`}
+        <//>
+        <${Card}
+          title="History"
+          tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}
+          command=${ctl("history", "--host", id)}
+        >
           ${loaded(history, ({ marks }) => html`<${Marks} marks=${marks} />`)}
         <//>
       </div>
@@ -97,8 +115,8 @@ export function Host({ id, query, me }) {
     <${Page}
       title=${id}
       above=${[["Hosts", "/hosts"]]}
-      badge=${host && html`<${State} state=${host.state} />`}
-      about=${host && capital(host.reason)}
+      badge=${host && html`<${HostState} host=${host} />`}
+      about=${host && reasonOf(host)}
       command=${ctl("host", "show", id)}
       actions=${actions}
     >

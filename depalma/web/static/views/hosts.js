@@ -3,17 +3,20 @@
 import { capital, NOTHING, number } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
+import { ctl, flags } from "../core/text.js";
 import { HostMap, mappedHosts } from "../parts/host-map.js";
 import { Card, hostLink, loaded, Page, tags } from "../parts/layout.js";
-import { Meter, State, wordOf } from "../parts/state.js";
+import { HostState, Meter, wordOf } from "../parts/state.js";
 import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
 
 const measured = (host, value) =>
-  ["down", "lost"].includes(host.state) ? NOTHING : html`<${Meter} value=${value} tone="off" />`;
+  ["down", "lost"].includes(host.state) || !(host.cpu_percent || host.memory_percent) // only a leader knows the load
+    ? NOTHING
+    : html`<${Meter} value=${value} tone="off" />`;
 
 const COLUMNS = [
   { title: "Host", sort: "name", cell: (host) => hostLink(host.name) },
-  { title: "State", sort: "state", cell: (host) => html`<${State} state=${host.state} />` },
+  { title: "State", sort: "state", cell: (host) => html`<${HostState} host=${host} />` },
   {
     title: "Tasks / slots",
     sort: "running",
@@ -49,10 +52,13 @@ function List({ query: { q, state, group, person, sort = "name" } }) {
   `;
 }
 
-export function Hosts({ query }) {
+export default function Hosts({ query }) {
   const show = (map) => html`
     <${Card}><${HostMap} hosts=${mappedHosts(map)} /><//>
     ${map.names.length > 0 && html`<${List} query=${query} />`}
   `;
-  return html`<${Page} title="Hosts" command="depalmactl host ls">${loaded(useView("/v1/host-map"), show)}<//>`;
+  const { q, state, group, person, sort } = query;
+  const words = [flags({ state, group, person, sort }), q?.startsWith("-") ? "--" : [], q || []].flat();
+  const command = ctl("host", words.length ? "search" : "ls", words);
+  return html`<${Page} title="Hosts" command=${command}>${loaded(useView("/v1/host-map"), show)}<//>`;
 }

@@ -197,7 +197,7 @@ function Body({ job, query, me }) {
   `;
 }
 
-export function Job({ id, query, me }) {
+export default function Job({ id, query, me }) {
   const view = useView(`/v1/jobs/${id}`);
   const job = view.data;
   const head = job && {

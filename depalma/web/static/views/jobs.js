@@ -84,7 +84,7 @@ function tickColumn(selectable, { ids, found }, select) {
   };
 }
 
-export function Jobs({ query, me }) {
+export default function Jobs({ query, me }) {
   const search = Object.fromEntries(["q", "state", ...FILTERS].map((name) => [name, query[name]]));
   const listed = { ...search, archive: query.archive, sort: query.sort };
   const view = useView("/v1/search/jobs", useSettled({ ...listed, offset: offsetOf() }));

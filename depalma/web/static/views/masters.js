@@ -1,7 +1,7 @@
 // The masters: who leads, who lags, and the fail-overs and snapshots so far.
 
 import { post } from "../core/api.js";
-import { count, duration, NOTHING, number } from "../core/format.js";
+import { capital, count, duration, NOTHING, number } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
@@ -36,6 +36,36 @@ function Majority({ masters }) {
   `;
 }
 
+const ago = (seconds) => (seconds == null ? "None yet" : `${duration(Math.ceil(seconds))} ago`);
+const saved = (age, problem) =>
+  html`<${State} state=${problem ? "failed" : age == null ? "queued" : "succeeded"}>${ago(age)}<//>`;
+
+const BACKUPS = [
+  { title: "Master", cell: ({ id }) => html`<b>${id}</b>` },
+  { title: "Every", class: "named muted", cell: ({ every_s }) => duration(every_s) },
+  { title: "Saved", class: "named", cell: ({ age_s, problem }) => saved(age_s, problem) },
+  {
+    title: "Copied",
+    class: "named",
+    cell: (one) => (one.copy_to ? saved(one.copy_age_s, one.copy_problem) : "Nowhere"),
+  },
+  {
+    title: "Note",
+    class: "fill prose muted",
+    cell: ({ problem, copy_problem, copy_to }) =>
+      capital(problem || copy_problem || (copy_to ? `copies go to ${copy_to}` : "set backup_dir for a copy elsewhere")),
+  },
+];
+
+function Backups({ masters }) {
+  const rows = masters.filter(({ backup }) => backup?.every_s).map(({ id, backup }) => ({ id, ...backup }));
+  return html`
+    <${Card} title="Backups" command="depalmactl doctor">
+      <${Table} label="Backups" stacked columns=${BACKUPS} rows=${rows} empty="No master saves any by itself." />
+    <//>
+  `;
+}
+
 function Members({ masters, me }) {
   const committed = masters.find(({ role }) => role === "leader")?.commit_index;
   const known = (cell) => (master) => (master.role === "unreachable" ? NOTHING : cell(master));
@@ -61,6 +91,7 @@ function Members({ masters, me }) {
   return html`
     <${Majority} masters=${masters} />
     <${Card}><${Table} label="Masters" columns=${columns} rows=${masters} rowKey="id" /><//>
+    <${Backups} masters=${masters} />
   `;
 }
 
@@ -72,13 +103,13 @@ const TERMS = [
   { title: "Fail-over took", class: "figure", cell: (term) => duration(term.gap_s) },
 ];
 
-export function Masters({ me }) {
+export default function Masters({ me }) {
   const past = ({ terms, snapshots }) => html`
     <div class="columns">
       <${Card} title="Terms and fail-overs" command="depalmactl history --kind leader.">
         <${PagedTable} label="Terms" pageRows=${20} columns=${TERMS} rows=${terms} />
       <//>
-      <${Card} title="Snapshots"><${Marks} marks=${snapshots} /><//>
+      <${Card} title="Snapshots" command="depalmactl history --kind master.snapshot"><${Marks} marks=${snapshots} /><//>
     </div>
   `;
   return html`

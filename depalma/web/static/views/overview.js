@@ -9,7 +9,7 @@ import { HostMap, mappedHosts } from "../parts/host-map.js";
 import { JOB } from "../parts/job-columns.js";
 import { Card, Command, Empty, Figure, hostLink, loaded, Page } from "../parts/layout.js";
 import { Marks } from "../parts/marks.js";
-import { FAILED, RUNNING, State, WAITING } from "../parts/state.js";
+import { FAILED, HostState, RUNNING, WAITING } from "../parts/state.js";
 import { Table } from "../parts/table.js";
 
 const jobsIn = (states) => href("/jobs", { state: states.join() });
@@ -74,12 +74,21 @@ const AllHosts = () => loaded(useView("/v1/host-map"), (map) => html`<${HostMap}
 
 const TROUBLED = [
   { title: "Host", cell: (host) => hostLink(host.name) },
-  { title: "State", cell: (host) => html`<${State} state=${host.state} />` },
+  { title: "State", cell: (host) => html`<${HostState} host=${host} />` },
   { title: "Reason", class: "fill muted", cell: (host) => html`<span title=${host.reason}>${host.reason}</span>` },
 ];
 
+const Troubled = ({ hosts }) =>
+  hosts.length > 0 &&
+  html`
+    <${Card} title="Hosts in trouble" command="depalmactl doctor">
+      <${Table} label="Hosts in trouble" columns=${TROUBLED} rows=${hosts} rowKey="name" />
+    <//>
+  `;
+
 const Activity = () =>
   loaded(useView("/v1/history", { last_s: 900, bins: 240 }), ({ running, finished, since, step_s }) => {
+    if (![...running, ...finished].some(Boolean)) return html`<${Empty}>Nothing ran in the last 15 minutes.<//>`;
     const first = Math.max(0, running.findIndex((value) => value != null));
     // Without the last bin: it is not full yet, and would look like a drop.
     const lanes = [
@@ -92,7 +101,7 @@ const Activity = () =>
 const Lately = () =>
   loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
 
-export function Overview() {
+export default function Overview() {
   const view = useView("/v1/summary");
   const summary = view.data;
   const cluster = summary && html`<span class="tag">${summary.cluster}</span>`;
@@ -100,15 +109,13 @@ export function Overview() {
     <${Page} title="Overview" badge=${cluster} command="depalmactl top">
       ${loaded(view, () => html`<${Figures} summary=${summary} />`)}
       <div class="columns" hidden=${!summary}>
-        <div class="stack">${summary && html`<${JobLists} summary=${summary} />`}</div>
         <div class="stack">
-          <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}>
-            <${AllHosts} />
-            ${summary?.troubled.length > 0 &&
-            html`<${Table} label="Hosts in trouble" columns=${TROUBLED} rows=${summary.troubled} rowKey="name" />`}
-          <//>
+          ${summary && html`<${JobLists} summary=${summary} /><${Troubled} hosts=${summary.troubled} />`}
+        </div>
+        <div class="stack">
+          <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}><${AllHosts} /><//>
           <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Rewind</a>`}><${Activity} /><//>
-          <${Card} title="Lately"><${Lately} /><//>
+          <${Card} title="Lately" command="depalmactl history"><${Lately} /><//>
         </div>
       </div>
     <//>

@@ -81,7 +81,7 @@ const token = ({ id, expires_at: end, used_at: used }) => html`
   </div>
 `;
 
-export function People({ me }) {
+export default function People({ me }) {
   const actions = me.admin ? [setRole, newToken, revoke, remove] : [revoke];
   const columns = [
     {
@@ -111,7 +111,7 @@ export function People({ me }) {
   ];
   const empty = "Everybody uses the shared token, and is an administrator. Add people to give them names and roles.";
   const show = ({ users }) => html`
-    <${PagedTable} label="People" columns=${columns} rows=${users} rowKey="name" empty=${empty} />
+    <${PagedTable} label="People" stacked columns=${columns} rows=${users} rowKey="name" empty=${empty} />
   `;
   return html`
     <${Page}

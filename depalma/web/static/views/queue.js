@@ -89,7 +89,11 @@ function Limits({ order, me }) {
     { title: "In use", cell: use },
   ];
   return html`
-    <${Card} title="Limits and quotas" tools=${me.admin && html`<${ActionButton} action=${SET_LIMIT}>Set a limit<//>`}>
+    <${Card}
+      title="Limits and quotas"
+      tools=${me.admin && html`<${ActionButton} action=${SET_LIMIT}>Set a limit<//>`}
+      command="depalmactl order limits"
+    >
       <${PagedTable}
         label="Limits and quotas"
         name="limits"
@@ -116,7 +120,7 @@ function readyJobs({ jobs, total, offset }) {
   `;
 }
 
-export function Queue({ me }) {
+export default function Queue({ me }) {
   const rules = (order) => html`
     <div class="columns even">
       <${Shares} order=${order} me=${me} />

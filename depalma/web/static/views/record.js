@@ -33,12 +33,13 @@ const COLUMNS = [
   { title: "Address", class: "minor muted", cell: ({ address }) => address },
 ];
 
-export function Record({ query: { person, action, since: chosen, offset: after } }) {
+export default function Record({ query: { person, action, since: chosen, offset: after } }) {
   const since = useMemo(() => chosen ?? Math.floor(now()) - 86400, [chosen]);
   const view = useView("/v1/audit", useSettled({ person, action, since, after, limit: 100 }));
   const show = ({ entries, next, notes }) => html`
     <${Table}
       label="Record"
+      stacked
       columns=${COLUMNS}
       rows=${entries}
       empty=${next ? "Nothing matches so far; there is more to look through." : "Nothing matches."}

@@ -50,13 +50,14 @@ const TASKS = [
 
 function Moment({ moment: { leader, term, running, queued, hosts, jobs, tasks, marks, notes }, host }) {
   const up = hosts.filter(({ state }) => state === "up").length;
+  const shown = host ? hosts.find(({ name }) => name === host)?.running : running;
   const everywhere = host && html`<button onClick=${() => setQuery({ host: null })}>All hosts</button>`;
   return html`
     <div class="tiles">
       <${Figure} label="Leader" icon="crown" tone=${leader ? "busy" : "bad"} value=${leader || "None"}>
         ${leader ? `term ${term}` : "or not recorded"}
       <//>
-      <${Figure} label="Running tasks" icon="play" tone="busy" value=${number(running)}>
+      <${Figure} label="Running tasks" icon="play" tone="busy" value=${number(shown)}>
         ${host ? `on ${host}` : "on all hosts"}
       <//>
       <${Figure} label="Waiting tasks" icon="clock" value=${number(queued)}>in the queue<//>
@@ -97,7 +98,7 @@ function Moment({ moment: { leader, term, running, queued, hosts, jobs, tasks, m
   `;
 }
 
-export function Rewind({ query }) {
+export default function Rewind({ query }) {
   const { host } = query;
   const span = Number(query.span) || 3600;
   const chosen = Number(query.at) || null;
@@ -120,6 +121,8 @@ export function Rewind({ query }) {
       setQuery({ at: Math.min(wanted, Math.floor(now())), until: until ?? Math.ceil(now()), offset: null, jobs: null });
   };
   const shift = (by) => setQuery({ at: at + by < now() ? at + by : null, until: null });
+  const last = SPANS.find(([seconds]) => seconds === span)?.[1] ?? `${span}s`;
+  const period = until ? { since: `@${Math.max(0, until - span)}`, until: `@${until}` } : { since: last };
   const link = html`<${CopyButton} text=${location.origin + href("/time", { ...query, at })}>Link to this second<//>`;
   return html`
     <${Page}
@@ -128,7 +131,7 @@ export function Rewind({ query }) {
       command=${ctl("rewind", `@${at}`, flags({ host }))}
       actions=${link}
     >
-      <${Card}>
+      <${Card} command=${ctl("history", "--counts", flags(period))}>
         <div class="row apart">
           <${Choice} name="span" label="Time span" fallback="3600" options=${SPANS} resets=${["until"]} />
           <div class="row">

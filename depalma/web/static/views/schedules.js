@@ -41,7 +41,7 @@ const remove = ({ name }) => ({
   run: () => call("DELETE", path`/v1/schedules/${name}`),
 });
 
-export function Schedules({ me }) {
+export default function Schedules({ me }) {
   const columns = [
     { title: "Name", cell: (one) => html`<b>${one.name}</b>` },
     {
@@ -52,8 +52,8 @@ export function Schedules({ me }) {
     },
     { title: "Command", class: "fill muted", cell: (one) => html`<code>${one.command}</code>` },
     { title: "User", class: "minor muted", cell: (one) => one.spec.user },
-    { title: "Next", cell: (one) => when(one.next_at) },
-    { title: "Last job", cell: (one) => (one.last_job ? jobLink(one.last_job) : NOTHING) },
+    { title: "Next", class: "named", cell: (one) => when(one.next_at) },
+    { title: "Last job", class: "named", cell: (one) => (one.last_job ? jobLink(one.last_job) : NOTHING) },
     {
       title: "Runs",
       class: "figure minor",
@@ -65,8 +65,9 @@ export function Schedules({ me }) {
         html`<${ActionButton} action=${remove(one)} />`,
     },
   ];
+  const empty = "No schedules yet.";
   const show = ({ schedules }) => html`
-    <${PagedTable} label="Schedules" columns=${columns} rows=${schedules} rowKey="name" empty="No schedules yet." />
+    <${PagedTable} label="Schedules" stacked columns=${columns} rows=${schedules} rowKey="name" empty=${empty} />
   `;
   return html`
     <${Page}

@@ -27,7 +27,7 @@ function Attempts({ task }) {
   ];
   return html`
     <${Card} title="Attempts">
-      <${PagedTable} label="Attempts" columns=${columns} rows=${task.attempts} empty="No attempt yet." />
+      <${PagedTable} label="Attempts" stacked columns=${columns} rows=${task.attempts} empty="No attempt yet." />
     <//>
   `;
 }
@@ -76,7 +76,7 @@ function Details({ task, readable }) {
   return html`<${Card} title="Details"><${Facts} facts=${facts} /><//>`;
 }
 
-export function Task({ id, query, me }) {
+export default function Task({ id, query, me }) {
   const [jobId] = id.split(".");
   const view = useView(`/v1/tasks/${id}`);
   const job = useView(`/v1/jobs/${jobId}`).data;

@@ -89,7 +89,7 @@ function Webhook({ hook }) {
   `;
 }
 
-export function Webhooks({ me }) {
+export default function Webhooks({ me }) {
   const show = ({ webhooks }) =>
     webhooks.length
       ? html`

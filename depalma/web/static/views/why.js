@@ -123,7 +123,10 @@ function Obstacles({ why }) {
 }
 
 const Ahead = ({ why }) => html`
-  <${Card} title="Before it in the queue" tools=${html`<a href=${href("/queue")}>${count(why.ahead_total, "job")}</a>`}>
+  <${Card}
+    title="Before it in the queue"
+    tools=${html`<a href=${href("/queue")}>${why.ahead_total ? count(why.ahead_total, "job") : "The whole queue"}</a>`}
+  >
     <${Notes} notes=${why.position} />
     <${Table}
       label="Jobs before it"
@@ -168,7 +171,7 @@ function WhatIf({ why, query, trial, error }) {
   `;
 }
 
-export function Why({ id, query }) {
+export default function Why({ id, query }) {
   const route = `/v1/jobs/${id}/why`;
   const view = useView(route);
   const { parameters = {}, error } = parametersOf(useSettled(query, 250));

@@ -1,16 +1,16 @@
 // A host as its owner sees it: who computes here, what that takes, and "not now".
 
 import { call, post } from "../core/api.js";
-import { capital, count, duration, parseDuration, percent, size, sum, time } from "../core/format.js";
+import { count, duration, parseDuration, percent, size, sum, time } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { ActionButton, perform } from "../parts/actions.js";
-import { HostLoad, HostTasks } from "../parts/host-cards.js";
+import { HostLoad, HostProblems, HostTasks, ifMeasured, reasonOf } from "../parts/host-cards.js";
 import { Icon } from "../parts/icon.js";
 import { Card, Command, Empty, Facts, Figure, loaded, Page } from "../parts/layout.js";
-import { State } from "../parts/state.js";
+import { HostState } from "../parts/state.js";
 import { Choice } from "../parts/table.js";
 
 const PAUSES = [
@@ -121,7 +121,9 @@ function Body({ host, query, me }) {
   const memory = measured
     ? sum(measured.processes.map((process) => process.rss_bytes))
     : (host.taken.memory_bytes ?? 0);
+  const left = ifMeasured(host, size(host.load.memory_available_bytes));
   return html`
+    <${HostProblems} host=${host} />
     <${Card}>
       <p class="lead">${sentence(host, users)}</p>
       ${me.mayManage(host) && html`<${Switch} host=${host} />`}
@@ -130,15 +132,13 @@ function Body({ host, query, me }) {
       <${Figure} label="Tasks here" icon="play" tone="busy" value=${host.running}>
         ${host.owner_step || `in ${count(host.slots, "slot")}`}
       <//>
-      <${Figure} label="CPU they take" icon="cpu" value=${percent(host.load.tasks_cpu_percent)}>
+      <${Figure} label="CPU they take" icon="cpu" value=${ifMeasured(host, percent(host.load.tasks_cpu_percent))}>
         of ${count(host.cpus, "CPU")}
       <//>
       <${Figure} label=${measured ? "Memory they take" : "Memory asked for"} icon="memory" value=${size(memory)}>
         of ${size(host.memory_bytes)}
       <//>
-      <${Figure} label="Left for me" icon="person" tone="owner" value=${size(host.load.memory_available_bytes)}>
-        of memory
-      <//>
+      <${Figure} label="Left for me" icon="person" tone="owner" value=${left}>of memory<//>
     </div>
     <div class="columns">
       <div class="stack">
@@ -150,7 +150,7 @@ function Body({ host, query, me }) {
   `;
 }
 
-export function Workstation({ query, me }) {
+export default function Workstation({ query, me }) {
   const name = query.host ?? me.hosts[0];
   const view = useView(name && path`/v1/hosts/${name}`);
   const host = view.data;
@@ -172,8 +172,8 @@ export function Workstation({ query, me }) {
     <${Page}
       title=${!name || me.hosts.includes(name) ? "My workstation" : `Workstation ${name}`}
       actions=${mine}
-      badge=${host && html`<${State} state=${host.state} />`}
-      about=${host && capital(host.reason)}
+      badge=${host && html`<${HostState} host=${host} />`}
+      about=${host && reasonOf(host)}
     >
       ${name
         ? loaded(view, () => html`<${Body} host=${host} query=${query} me=${me} />`)

@@ -1,0 +1,10 @@
+// Starts the shared worker. It imports nothing, so the worker gets ready while the rest of the page loads.
+
+const WORKER = "/ui/static/socket/worker.js";
+const policy = globalThis.trustedTypes?.createPolicy("depalma", { createScriptURL: () => WORKER });
+
+export const worker =
+  globalThis.SharedWorker && new SharedWorker(policy?.createScriptURL("") ?? WORKER, { type: "module" });
+
+/** Resolves if this tab has to do without the worker. */
+export const noWorker = new Promise((resolve) => (worker ? (worker.onerror = resolve) : resolve()));
