@@ -135,7 +135,7 @@ class Master:
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         directory = own.directory
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._files = CertificateFiles.of(secrets.folder, config.cluster, master_id)
+        self._files = CertificateFiles.of(secrets.folder, config.cluster, master_id, renew_for=own.host)
         self.trust = None if config.settings.api_tls == "off" else Trust(self._files.authority)
         self.replica = Replica(
             _replica_settings(config, master_id, joining=joining),
@@ -270,6 +270,7 @@ class Master:
         keys = None if self.trust is None else ServerKeys(self._files, self.trust)
         plain = self.config.settings.api_tls != "on"
         self._listener = Listener(HttpServerConnections(self._runner.server), keys, plain=plain)
+        self._runner.app[API].listener = self._listener
         await self._listener.start(self._own_config.host, self._own_config.port)
         self._audit_task = asyncio.create_task(self.audit.run(), name="audit")
         self._audit_task.add_done_callback(self._task_ended)

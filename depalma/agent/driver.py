@@ -33,8 +33,9 @@ from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingFolder
 from depalma.agent.files.task_data import TaskData
 from depalma.agent.host.certificate import keeping
+from depalma.agent.host.credentials import HostCredentials
 from depalma.agent.host.host_facts import describe_limits, facts, python_version
-from depalma.agent.host.incarnations import Incarnations, boot_id, machine_id
+from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.leader_finder import LeaderFinder, headers_of
@@ -50,7 +51,7 @@ from depalma.agent.supervisor import process_tree
 from depalma.agent.supervisor.death_notice import TELL_S
 from depalma.agent.supervisor.messages import ProcessExit
 from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
-from depalma.config import ClusterConfig, HostConfig
+from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.model import AttemptRef
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToVisit, Welcome
@@ -112,7 +113,7 @@ class Agent:
         self._lock = await asyncio.to_thread(lock_folder, self._root, _LOCK_WAIT_S)
         if killed := await asyncio.to_thread(process_tree.kill_strays, str(self._root)):
             log.warning("killed %d processes that an earlier agent left behind", killed)
-        self._incarnations = Incarnations(self._root, machine_id(), boot_id())
+        credentials = self._identify()
         self._incarnations.begin(self._core.incarnation)
         host_pause.name_folder(self._root, self._host.name)
         self._journal = ReportJournal(self._root / "reports")
@@ -132,8 +133,9 @@ class Agent:
         keep = settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
         self._output_retention = OutputRetention(self._runner.output, *keep)
         headers = headers_of(self._token, self._host.name)
-        connector = RoamingConnector(limit=0, keepalive_timeout=30)
-        async with aiohttp.ClientSession(headers=headers, connector=connector) as http:
+        connector, traces = RoamingConnector(limit=0, keepalive_timeout=30), [credentials.trace]
+        async with aiohttp.ClientSession(headers=headers, connector=connector, trace_configs=traces) as http:
+            self._http = http
             self._finder = LeaderFinder(
                 http,
                 [self._config.url(master) for master in self._config.masters],
@@ -179,6 +181,7 @@ class Agent:
             certificate = await keeping(self._trust, http, self._finder, name)
             self._spawn(self._output_retention.watch(lambda: self._staging.kept_bytes))
             works = (
+                credentials.watch(),
                 self._task_access.serve(),
                 self._tick_forever(),
                 self._clean_up_forever(),
@@ -194,6 +197,23 @@ class Agent:
             await self._exit.wait()
             await self._end()
         return self._exit_code
+
+    def _identify(self) -> HostCredentials:
+        name, hardware, key = self._host.name, hardware_id(), host_key(self._root, self._host.name)
+        self._incarnations = incarnations_of(self._root, self._lock, hardware)
+        identity = identity_of(self._root if self._host.dir else self._root.parent, self._file, hardware, key)
+        self._facts = msgspec.structs.replace(self._facts, identity=identity)
+        folder = secrets_folder(self._file, self._config)
+        return HostCredentials(name, key, self._token, folder, self._trust, self._use_token, self._revoked)
+
+    def _use_token(self, token: str) -> None:
+        self._token = self._code_reconciler.token = token
+        self._http.headers.update(headers_of(token, self._host.name))
+        self._tell_identity()
+
+    def _revoked(self, reason: str) -> None:
+        self._link.send(("identity", {"patience_s": 0.0}))  # no master would listen to the monitor
+        self._leave(ev.Leave(reason))
 
     def _make_code_reconciler(self) -> CodeReconciler:
         self._host_commands = HostCommands(self._root, self._host.name, self._link)

@@ -28,8 +28,9 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     websocket = web.WebSocketResponse(max_msg_size=MAX_FRAME_BYTES, compress=False, timeout=1.0)
     if not websocket.can_prepare(request):
         raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
+    joined = api.authentication.has_own_credentials(request)
     await websocket.prepare(request)
-    await api.services.sessions.serve(websocket, host)
+    await api.services.sessions.serve(websocket, host, joined=joined)
     return websocket
 
 

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import re
 import time
 from typing import TYPE_CHECKING, cast
+from weakref import WeakKeyDictionary
 
 from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
+from depalma.api.connection import disconnect
 from depalma.api.problems import Problem, shown
 from depalma.api.rights import Role
 from depalma.blobs.service import master_token
 from depalma.model.people import SHARED
 from depalma.model.protocol import HOST_HEADER
-from depalma.security.joining import host_token
+from depalma.security.joining import common_tokens, host_token
 from depalma.security.tokens import BROWSER, PERSONAL, TASK, browser_token, task_token, token_hash
 from depalma.security.trust import host_in
 from depalma.state.printable_text import moment
@@ -41,33 +44,79 @@ class Authentication:
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        self._secret = services.secrets.raft_secret
         self._others = services.config.settings.others
-        self._shared_hash = token_hash(services.secrets.token)
+        self.used_at: dict[str, float] = {}  #: when this master last saw each personal token, by id
+        #: for each open connection of an agent, the hosts that it has spoken for and the tokens that it has shown
+        self._agents: WeakKeyDictionary[asyncio.BaseTransport, set[tuple[str, str]]] = WeakKeyDictionary()
+        self._derive()
+        services.notifier.watch(lambda _: self._follow())
+
+    def _derive(self) -> None:
+        secrets = self._secrets = self._services.secrets
+        self._revocations = self._services.machine.state.revocations
+        self._secret = secrets.raft_secret
+        self._shared_hash = token_hash(secrets.token)
+        self._common_token = common_tokens(self._secret, secrets.agent_token, self._revocations.tokens)[-1]
         # By hash, so that the time of a look-up reveals nothing about a token.
         self._fixed = {
             self._shared_hash: Caller("admin", "shared", SHARED, others=self._others),
-            token_hash(services.secrets.agent_token): AGENT,
+            token_hash(self._common_token): AGENT,
             token_hash(master_token(self._secret)): MASTER,
         }
-        self.used_at: dict[str, float] = {}  #: when this master last saw each personal token, by id
+
+    def _follow(self) -> None:
+        """Takes over new secrets and revocations, and ends the connections that they would not let in."""
+        services = self._services
+        if services.secrets is self._secrets and services.machine.state.revocations is self._revocations:
+            return
+        self._derive()
+        for transport, shown_there in list(self._agents.items()):
+            if not all(self._is_valid(host, token) for host, token in shown_there):
+                disconnect(transport)
+
+    def _is_valid(self, host: str, token: str) -> bool:
+        return token in (self._common_token, self.token_of(host)) if token else not self._revocations.generation(host)
+
+    def disconnect_agents(self) -> None:
+        """Ends the connections of all agents, which then connect again."""
+        for transport in list(self._agents):
+            disconnect(transport)
+
+    def common_token(self) -> str:
+        """Returns the present token of the agents that have none of their own."""
+        self._follow()
+        return self._common_token
+
+    def token_of(self, host: str) -> str:
+        """Returns the present token of a host that joined with an invitation."""
+        self._follow()
+        return host_token(self._secret, host, self._revocations.generation(host))
 
     def by_request(self, request: web.Request, token: str) -> Caller:
         """Returns who sent a request with this token, which may be empty. Errors: Problem, of status 401."""
         certified = self._certified(request)
         if not token:
-            if certified and not request.headers.get("Authorization"):
-                return AGENT
+            # A certificate does not tell the stolen machine from a later one of its name; the token does.
+            is_enough = certified and not self._services.machine.state.revocations.generation(certified)
+            if is_enough and not request.headers.get("Authorization"):
+                return self._agent(request, certified, "")
             raise Problem("not_authenticated", "a token is needed: send the header `Authorization: Bearer TOKEN`")
         try:
-            return self.by_token(token)
+            caller = self.by_token(token)
         except UnknownToken:
             if self._has_own_token(request, token):
-                return AGENT
+                return self._agent(request, request.headers[HOST_HEADER], token)
             raise
+        return self._agent(request, "", token) if caller is AGENT else caller
+
+    def _agent(self, request: web.Request, host: str, token: str) -> Caller:
+        if request.transport is not None:
+            self._agents.setdefault(request.transport, set()).add((host, token))
+        return AGENT
 
     def by_token(self, token: str) -> Caller:
         """Returns whose token this is, as far as this master knows. Errors: UnknownToken, Problem token_expired."""
+        self._follow()
         hashed = token_hash(token)
         if (caller := self._fixed.get(hashed)) is not None:
             return caller
@@ -138,6 +187,11 @@ class Authentication:
             if name != host:
                 raise Problem("not_authorised", f"the request comes from host {name} and names host {shown(host)}")
 
+    def has_own_credentials(self, request: web.Request) -> bool:
+        """Returns whether an agent's authenticated request does without the common token."""
+        token = bearer_token(request)
+        return not token or self._has_own_token(request, token)
+
     def proven_host(self, request: web.Request) -> str:
         """Returns the host that an authenticated request provably comes from; empty if nothing proves one."""
         return next(iter(self._hosts_of(request)), "")
@@ -162,7 +216,7 @@ class Authentication:
         host = request.headers.get(HOST_HEADER, "")
         if not host.isprintable() or not host or not token.isascii() or not self._is_known(request, host):
             return False
-        return hmac.compare_digest(host_token(self._secret, host), token)
+        return hmac.compare_digest(self.token_of(host), token)
 
 
 def bearer_token(request: web.Request) -> str:

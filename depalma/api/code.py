@@ -144,7 +144,9 @@ def _signature(api: Api, host: Host, index: int) -> str:
     given = host.acknowledgements.get(index) if index <= host.code_index else None
     if not given:
         return "none"
-    right = is_signed(api.services.secrets, host.name, index, api.state.tree_digest(index), given)
+    right = is_signed(
+        api.services.secrets, api.state.revocations, host.name, index, api.state.tree_digest(index), given
+    )
     return "valid" if right else "invalid"
 
 

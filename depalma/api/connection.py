@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import re
+import socket
 import time
 from typing import Any
 
@@ -83,3 +85,14 @@ class HttpServerConnections:
 
     def __len__(self) -> int:
         return len(self._server.connections)
+
+    def transports(self) -> list[asyncio.Transport]:
+        """Returns the open connections."""
+        return [each.transport for each in self._server.connections if each.transport is not None]
+
+
+def disconnect(transport: asyncio.BaseTransport) -> None:
+    """Ends a connection as a broken network would. `abort` is not safe while a file is being sent."""
+    if not transport.is_closing() and (raw := transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(OSError):  # it has just ended
+            raw.shutdown(socket.SHUT_RDWR)

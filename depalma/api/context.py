@@ -29,6 +29,7 @@ from depalma.state.commands.origin import Origin
 if TYPE_CHECKING:
     from depalma.api.forwarding import Forwarder
     from depalma.api.job_totals import JobTotals
+    from depalma.api.listener import Listener
     from depalma.api.result_streams import CompletionStreams
     from depalma.api.route import Route
     from depalma.api.services import Services
@@ -59,6 +60,7 @@ class Api:
         self.totals = totals
         self.routes = routes
         self.routes_by_handler: dict[Any, Route] = {}
+        self.listener: Listener | None = None  #: set by the master
         self.stopping = False  #: streams end now
         self.authentication = Authentication(services)
         self.access = Access(self)

@@ -29,7 +29,6 @@ from depalma.security.joining import (
     JoinRequest,
     authority_hash,
     hash_of,
-    host_token,
 )
 from depalma.security.pem_files import read_pem
 from depalma.security.tls_tunnel import MESSAGE_BYTES, TlsTunnel, TunnelFailed
@@ -51,7 +50,7 @@ _joining: set[object] = set()
 async def invite(api: Api, request: web.Request) -> web.StreamResponse:
     """Lets one machine join, once. The cluster only gets the hash of the secret."""
     wanted: InvitationToMake = _INVITE.decode(request, await api.body(request))
-    bundle = await _authority(api)
+    bundle = await authority_bundle(api)
     at = now()
     command = InviteHost(idempotency_key(request), wanted.secret_hash, wanted.host, at + wanted.valid_s, at, wanted.by)
     applied = await api.execute(command)
@@ -73,10 +72,10 @@ async def invite(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def authority(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns the certificates of the cluster's authority, which are public."""
-    return web.Response(body=await _authority(api), content_type="application/x-pem-file")
+    return web.Response(body=await authority_bundle(api), content_type="application/x-pem-file")
 
 
-async def _authority(api: Api) -> bytes:
+async def authority_bundle(api: Api) -> bytes:
     """Returns the present contents of the authority file, which may be replaced while masters run."""
     file = api.services.secrets.folder / AUTHORITY_FILE
     try:
@@ -144,12 +143,12 @@ async def renew_certificate(api: Api, request: web.Request) -> web.StreamRespons
     if host not in api.state.hosts:
         raise Problem("not_authorised", f"host {host} was removed from the cluster")
     asked: CertificateRequest = _RENEW.decode(request, await api.body(request))
-    made = await _certificate(api, host, asked.certificate_request)
-    authority_now = (await _authority(api)).decode()
+    made = await host_certificate(api, host, asked.certificate_request)
+    authority_now = (await authority_bundle(api)).decode()
     return api.reply(request, CertificateAnswer(certificate=made, authority=authority_now))
 
 
-async def _certificate(api: Api, host: str, request: str) -> str:
+async def host_certificate(api: Api, host: str, request: str) -> str:
     """Returns a new certificate for a host, signed in another thread. Errors: Problem."""
     folder, cluster = api.services.secrets.folder, api.services.config.cluster
 
@@ -176,23 +175,24 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
         await api.services.barrier()
         if secret_hash not in api.state.invitations:
             return JoinAnswer(problem="the cluster has no such invitation; make another: depalmactl host invite")
-        bundle = await _authority(api)
+        bundle = await authority_bundle(api)
         host, certificate = api.state.invitations[secret_hash].host, ""
         # Made before the invitation is used up, so that a failure does not spend it. Older clusters have no authority
         # for hosts.
         if join_request.certificate_request and (api.services.secrets.folder / HOSTS_KEY_FILE).exists():
-            certificate = await _certificate(api, host, join_request.certificate_request)
+            certificate = await host_certificate(api, host, join_request.certificate_request)
         origin = Origin("", False, "invitation", address, "host.join", host)
         await api.services.execute(JoinHost(join_request.id, secret_hash, address, now()), origin)
     except (Rejected, Problem) as error:
         return JoinAnswer(problem=str(error))
     except (NotLeader, OutcomeUnknown) as error:
         return JoinAnswer(problem=str(error), again=True)
-    secrets = api.services.secrets
-    own_token = host_token(secrets.raft_secret, host)
+    if secret_hash not in api.state.invitations:
+        return JoinAnswer(problem=f"host {host} has just been revoked")
+    own_token = api.authentication.token_of(host)
     return JoinAnswer(
         cluster_file=_as_file(_config_for(api, host)),
-        agent_token=own_token if join_request.certificate_request else secrets.agent_token,
+        agent_token=own_token if join_request.certificate_request else api.authentication.common_token(),
         authority=bundle.decode(),
         certificate=certificate,
     )

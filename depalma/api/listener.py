@@ -12,12 +12,14 @@ import logging
 import resource
 import socket
 import ssl
+import threading
 from collections.abc import Coroutine
 from typing import Any
 
-from depalma.api.connection import HttpServerConnections
+from depalma.api.connection import HttpServerConnections, disconnect
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
+from depalma.security import endorsements
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint
 from depalma.web.client_hello import HELLO_BYTES, is_of_browser
@@ -54,6 +56,7 @@ class ServerKeys:
     def __init__(self, files: CertificateFiles, trust: Trust) -> None:
         self._files = files
         self._trust = trust
+        self._reloading = threading.Lock()
         self._seen = self._look()
         self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
 
@@ -61,21 +64,28 @@ class ServerKeys:
         """Returns the context for a client. A browser that is asked for a certificate makes its user choose one."""
         return self._for_browsers if is_of_browser(hello) else self.context
 
+    @property
+    def authority_pem(self) -> str:
+        """The text of `ca.crt`."""
+        return self._trust.pem
+
     async def watch(self) -> None:
         """Reloads the files whenever they change, until cancelled. Files that cannot be used are logged and ignored."""
         while True:
             await asyncio.sleep(LOOK_S)
             try:
-                await asyncio.get_running_loop().run_in_executor(None, self._follow)
+                await asyncio.get_running_loop().run_in_executor(None, self.reload)
             except ConfigError as error:
                 log.error("the API keeps its present certificate: %s", error)
 
-    def _follow(self) -> None:
-        self._trust.refresh()
-        seen = self._look()
-        if seen != self._seen:
-            self._seen = seen
-            self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
+    def reload(self) -> None:
+        """Reloads the files if they have changed (blocking). Errors: ConfigError."""
+        with self._reloading:
+            self._trust.refresh()
+            seen = self._look()
+            if seen != self._seen:
+                self._seen = seen
+                self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
 
     def _look(self) -> object:
         return [fingerprint(file) for file in (self._files.member, self._files.hosts, self._files.authority)]
@@ -85,6 +95,7 @@ class ServerKeys:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         context.num_tickets = 0  # a resumed session would be accepted without checking its certificate
+        context.set_alpn_protocols([endorsements.ALPN])
         hosts = self._files.hosts
         try:
             if asks_for_certificate and hosts is not None and hosts.exists():
@@ -121,6 +132,7 @@ class Listener:
         self._plain = plain
         self._sockets: list[socket.socket] = []
         self._tasks: set[asyncio.Task[None]] = set()
+        self._shaking_hands: set[socket.socket] = set()
         self.refused = dict.fromkeys(REASONS, 0)  #: connections, by reason
         self._logged_s: dict[str, float] = {}
 
@@ -143,6 +155,20 @@ class Listener:
     def ports(self) -> list[int]:
         """The ports that it listens on; for port 0 the ones that the system chose."""
         return [each.getsockname()[1] for each in self._sockets]
+
+    async def reload(self) -> None:
+        """Returns when new connections get the certificates that are in the files now. Errors: ConfigError."""
+        if self._keys is not None:
+            await asyncio.to_thread(self._keys.reload)
+
+    def disconnect_all(self, but: asyncio.Transport | None) -> None:
+        """Ends the connections, also those whose handshake has begun with the old certificates."""
+        for connection in self._shaking_hands:
+            with contextlib.suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
+        for transport in self._make.transports():
+            if transport is not but:
+                disconnect(transport)
 
     async def close(self) -> None:
         """Stops accepting connections; open ones belong to the HTTP server."""
@@ -206,6 +232,7 @@ class Listener:
                 await _answer_plain(connection)
                 return
             passed = True
+            self._shaking_hands.add(connection)
             await self._hand_over(connection, self._keys.context_for(first) if tls and self._keys else None)
         except ConnectionAbortedError:
             self._refuse("timeout", address, f"no handshake in {HANDSHAKE_S:g} s")
@@ -216,14 +243,19 @@ class Listener:
         except OSError as error:
             log.info("a connection from %s: %s", address, error)
         finally:
+            self._shaking_hands.discard(connection)
             if not passed:
                 connection.close()
 
     async def _hand_over(self, connection: socket.socket, context: ssl.SSLContext | None) -> None:
         limit_s = None if context is None else HANDSHAKE_S
-        await asyncio.get_running_loop().connect_accepted_socket(
+        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
             self._make, connection, ssl=context, ssl_handshake_timeout=limit_s
         )
+        tls = None if transport.is_closing() else transport.get_extra_info("ssl_object")
+        if self._keys is not None and tls is not None and tls.selected_alpn_protocol() == endorsements.ALPN:
+            transport.write(self._keys.authority_pem.encode())
+            transport.close()
 
     def _refuse(self, reason: str, address: str, why: str) -> None:
         self.refused[reason] += 1

@@ -8,7 +8,6 @@ after a grace period (blobs/upkeep.py), which is renewed on all masters that a n
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import logging
 import mmap
 import time
@@ -24,6 +23,7 @@ from depalma.blobs.store import BadBlob, BlobStore, is_digest
 from depalma.config import ClusterConfig, Secrets
 from depalma.model import Payload
 from depalma.model.attachments import Table, table_of
+from depalma.security.tokens import master_token
 from depalma.security.trust import Trust, verifying
 
 __all__ = ["BadBlob", "BlobService", "BlobStore", "NoMajority", "UnknownBlob", "is_digest", "master_token"]
@@ -46,11 +46,6 @@ _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
 _BRIEF_TIMEOUT = aiohttp.ClientTimeout(total=0.3)
 _TABLES = 4096
-
-
-def master_token(raft_secret: bytes) -> str:
-    """Returns the masters' bearer token for each other; it is derived, so that the Raft secret itself is never sent."""
-    return hashlib.sha256(b"depalma-master\0" + raft_secret).hexdigest()
 
 
 class UnknownBlob(Exception):
@@ -107,6 +102,10 @@ class BlobService:
         peers = {master.id: config.url(master) for master in config.masters if master.id != master_id}
         limit_bytes = config.settings.max_blob_bytes
         return cls(store, peers, master_token(secrets.raft_secret), limit_bytes=limit_bytes, trust=trust)
+
+    def set_token(self, token: str) -> None:
+        """Uses another `master_token` from now on."""
+        self._http().headers["Authorization"] = f"Bearer {token}"
 
     def set_peers(self, peers: Mapping[str, str]) -> None:
         """Sets the other masters: id to base URL."""

@@ -235,14 +235,19 @@ class AsyncClient(
             if isinstance(step, Wait):
                 await asyncio.sleep(step.seconds)
                 continue
-            trace = RequestTrace()
+            trace, trust = RequestTrace(), self._sync._connections.trust
+            context = verifying(trust)
             try:
                 answer = await self._send(step, request, exchange.headers, trace)
             except (OSError, aiohttp.ClientError) as error:  # TimeoutError is an OSError
                 if trace.begun:
                     exchange.unanswered()
+                if trust is not None and isinstance(error, aiohttp.ClientConnectorCertificateError):
+                    await _in_thread(trust.follow, step.url)
+                    if trust.context is not context:
+                        continue
                 exchange.failed(step, error, clock())
-                if (trust := self._sync._connections.trust) is not None:
+                if trust is not None:
                     await _in_thread(trust.refresh)  # its files may have been replaced
                 continue
             if exchange.answered(step, answer, clock()):

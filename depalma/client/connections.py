@@ -56,6 +56,18 @@ class HttpConnection:
 
     def connect(self) -> socket.socket:
         """Connects; with https, returns after the other side has proved to be a master."""
+        if self._trust is None:
+            return self._connect()
+        trusted = self._trust.pem
+        try:
+            return self._connect()
+        except ssl.SSLCertVerificationError:
+            self._trust.follow(f"https://{self._host}")
+            if self._trust.pem == trusted:
+                raise
+        return self._connect()
+
+    def _connect(self) -> socket.socket:
         sock = sockets.connect(*self._address, self._timeout_s)
         try:
             if self._trust is not None:

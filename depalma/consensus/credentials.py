@@ -1,4 +1,4 @@
-"""Keeps a replica's TLS credentials up to date: reloads changed files, and warns before the certificate expires."""
+"""Keeps a replica's TLS credentials up to date: renews, reloads changed files, and warns of expiry."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from depalma.consensus import tls
 from depalma.consensus.tls import Credentials
 from depalma.errors import ConfigError
 from depalma.security.certificates import CertificateFiles
+from depalma.security.secret_files import keep_renewed
 
 logger = logging.getLogger(__name__)
 
 #: how often the files are checked for changes
 CHECK_S = 2.0
+#: how often it is checked whether the next certificate is due, by the wall clock, which may jump
+RENEW_S = 3_600.0
 #: the log warns this long before the certificate expires, and repeats that at these intervals before and after
 WARN_S = 30 * 86_400.0
 REMIND_S = 12 * 3_600.0
@@ -31,10 +34,12 @@ class CredentialStore:
         self._files = files
         self._me = me
         self._loaded_fingerprints: object = None
+        self._renewed_at = 0.0
         self._warned: tuple[bool, float] | None = None  # whether it had expired, and when that was logged
 
     def load(self) -> None:
         """Read the files for the first time. Raises ConfigError."""
+        self._renew()
         self._loaded_fingerprints = self._fingerprints()
         self.credentials = tls.load(self._files, self._me)
         self._warn_of_expiry()
@@ -60,7 +65,17 @@ class CredentialStore:
                     self._replace(found)
             self._warn_of_expiry()
 
+    def _renew(self) -> None:
+        self._renewed_at = time.time()
+        if self._files.renew_for:
+            try:
+                keep_renewed(self._files, self._me)
+            except (ConfigError, OSError) as error:
+                logger.error("the certificate cannot be renewed: %s", error)
+
     def _read_if_changed(self) -> Credentials | None:
+        if abs(time.time() - self._renewed_at) > RENEW_S or self._fingerprints() != self._loaded_fingerprints:
+            self._renew()
         fingerprints = self._fingerprints()
         if fingerprints == self._loaded_fingerprints:
             return None

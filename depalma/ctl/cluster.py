@@ -10,6 +10,7 @@ import click
 from depalma.ctl import cluster_machines
 from depalma.ctl.command import SubGroup
 from depalma.ctl.output import Column, show_rows
+from depalma.ctl.revoke import rotate
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import moment
 
@@ -32,6 +33,7 @@ def cluster() -> None:
 
 for _command in (cluster_machines.up, cluster_machines.down, cluster_machines.status):
     cluster.add_command(_command)
+cluster.add_command(rotate)
 
 
 @cluster.command(

@@ -76,6 +76,9 @@ def _findings(session: CliSession) -> Iterator[Finding]:
         return
     for check, probe in (("leader", _leader), ("hosts", _hosts), ("code", _code)):
         yield from _guarded(check, probe, session)
+    from depalma.ctl.trust_findings import trust_findings
+
+    yield from _guarded("certificates", trust_findings, session)
 
 
 def _guarded(check: str, probe: Callable[[CliSession], Iterator[Finding]], session: CliSession) -> Iterator[Finding]:

@@ -14,10 +14,13 @@ from depalma.ctl.invite import host_invite
 from depalma.ctl.job_options import login_name
 from depalma.ctl.option_values import DURATION, Whole, parse_counts
 from depalma.ctl.output import show_value
+from depalma.ctl.revoke import host_revoke
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean, count, listed
 
 __all__ = ["group", "host", "host_invite", "pause", "unpause"]
+
+host.add_command(host_revoke)
 
 #: One blocking read; waiting goes on with another one.
 _SLICE_S = 5.0

@@ -10,6 +10,7 @@ import click
 from depalma.ctl import failures, master_changes
 from depalma.ctl.command import SubGroup
 from depalma.ctl.output import Column, show_rows, show_value
+from depalma.ctl.revoke import master_revoke
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count, duration, listed
 
@@ -51,6 +52,7 @@ def master_ls(session: CliSession) -> None:
 
 for _change in (master_changes.add, master_changes.set_, master_changes.remove, master_changes.transfer):
     master.add_command(_change)
+master.add_command(master_revoke)
 
 # ---------------------------------------------------------------- recover
 

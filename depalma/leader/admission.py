@@ -7,18 +7,22 @@ from collections.abc import Mapping
 
 import msgspec
 from aiohttp import WSMsgType, web
+from msgspec.structs import replace
 
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.context import LeaderContext
 from depalma.leader.leases import Leases
+from depalma.leader.renamed_hosts import former_names, hand_over
 from depalma.model import protocol
 from depalma.model.protocol import Hello, Refused
 from depalma.state.commands import HostRecovered, HostUp
 from depalma.state.hosts import Host
 
 HELLO_TIMEOUT_S = 5.0
+#: A clone that has not asked for so long is gone.
+CLONE_S = 30.0
 
 
 def stranger(host: str) -> Refused:
@@ -26,7 +30,7 @@ def stranger(host: str) -> Refused:
     return Refused(f"host {host!r} is not in the cluster; add it with: depalmactl host add {host}", stop=True)
 
 
-async def receive_hello(websocket: web.WebSocketResponse, host: str) -> Hello:
+async def receive_hello(websocket: web.WebSocketResponse, host: str, *, joined: bool = False) -> Hello:
     """Returns the first frame of a connection whose request named `host`. Errors: NotAdmitted."""
     try:
         async with asyncio.timeout(HELLO_TIMEOUT_S):
@@ -43,7 +47,7 @@ async def receive_hello(websocket: web.WebSocketResponse, host: str) -> Hello:
         raise NotAdmitted(Refused(f"protocol {frame.protocol} given; this master speaks {wanted}", stop=True))
     if frame.host != host:
         raise NotAdmitted(Refused(f"the hello names host {frame.host!r}, the request {host!r}", stop=True))
-    return frame
+    return replace(frame, facts=replace(frame.facts, identity=replace(frame.facts.identity, joined=joined)))
 
 
 class Admission:
@@ -54,6 +58,12 @@ class Admission:
         self._leases = leases
         self._by_host = by_host
         self._recording: dict[str, str] = {}  #: host → the incarnation that is being recorded for it
+        self._clones: dict[str, tuple[str, float]] = {}  #: host → address of a second agent, and when it last asked
+
+    def clones(self) -> dict[str, str]:
+        """Returns the hosts whose name a second agent asks for while the first is connected, with its address."""
+        since = self._context.clock() - CLONE_S
+        return {host: address for host, (address, at) in self._clones.items() if at > since}
 
     async def admit(self, hello: Hello) -> None:
         """Records the incarnation in the state. Errors: NotAdmitted."""
@@ -68,7 +78,9 @@ class Admission:
             raise NotAdmitted(Refused(f"host {name} is being removed from the cluster", stop=True))
         self._refuse_another(hello, host)
         self._recording[name] = hello.incarnation
+        self._clones.pop(name, None)
         try:
+            await self._replace_former_names(hello, host)
             await self._record(hello, host)
         except Rejected as refusal:
             raise NotAdmitted(Refused(str(refusal), restart_incarnation=True)) from refusal
@@ -95,10 +107,21 @@ class Admission:
         # The other agent may run its tasks until its lease ends, by its own clock.
         left_s = self._leases.left_s(host.name, host.facts, now)
         if may_run and left_s >= 0:
+            if connected:
+                self._clones[host.name] = hello.facts.address, now
             where = "is connected" if connected else "is not connected any more"
             raise NotAdmitted(
                 Refused(f"another agent of host {host.name!r} {where} and may run its tasks for {left_s:.1f} s yet")
             )
+
+    async def _replace_former_names(self, hello: Hello, host: Host) -> None:
+        """Comes before the host is up, so that the next leader finishes it. Errors: as of `_record`."""
+        context = self._context
+        if host.facts is None and hello.facts.identity.installation:
+            listed = {each.name for each in context.config.hosts}
+            for old in former_names(host, hello.facts.identity, context.state.hosts.values(), listed):
+                for command in hand_over(old, host, context.wall()):
+                    await context.execute(command)
 
     async def _record(self, hello: Hello, host: Host) -> None:
         """Errors: Rejected, NotLeader, OutcomeUnknown."""
@@ -106,7 +129,9 @@ class Admission:
         # The lease is recorded, since the cluster file of the leader that ends it may say otherwise.
         anew = host.incarnation != hello.incarnation or host.state in ("lost", "down") or host.facts is None
         lease_s = context.config.settings.lease_s if anew or host.facts is None else host.facts.lease_s
-        facts = msgspec.structs.replace(hello.facts, lease_s=lease_s)
+        known, said = host.identity, hello.facts.identity
+        changed_at = known.key_changed_at if known.key_hash in ("", said.key_hash) else context.wall()
+        facts = replace(hello.facts, lease_s=lease_s, identity=replace(said, key_changed_at=changed_at))
         if anew or host.facts != facts:  # the same agent may have another address, for example
             self._leases.heard(hello.host, context.clock())  # or the host would be lost again at once
             up = HostUp(hello.host, hello.incarnation, facts, context.wall(), hello.code_index, hello.unreported)

@@ -99,6 +99,10 @@ class AgentSessions:
         killed = self.by_host[host].killed if host in self.by_host else {}
         return killed.get((ref, "moved"), "")
 
+    def clones(self) -> dict[str, str]:
+        """Returns the hosts whose name a second agent asks for, with its address."""
+        return self._admission.clones()
+
     def last_seen_s(self, host: str) -> float | None:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""
         return self._leases.last_seen_s(host, self._context.clock())
@@ -118,10 +122,10 @@ class AgentSessions:
 
     # ------------------------------------------------------------ connections
 
-    async def serve(self, websocket: web.WebSocketResponse, host: str) -> None:
-        """Serves one agent's connection until it ends."""
+    async def serve(self, websocket: web.WebSocketResponse, host: str, *, joined: bool = False) -> None:
+        """Serves one agent's connection until it ends. `joined`: it came with credentials of its own."""
         try:
-            hello = await receive_hello(websocket, host)
+            hello = await receive_hello(websocket, host, joined=joined)
             session = await self._admit(hello, websocket)
         except NotAdmitted as error:
             log.info("agent of host %s refused: %s", host, error)
@@ -352,8 +356,8 @@ class AgentSessions:
             self._spawn(self._propose(session, back))
 
     def _code_acknowledged(self, session: AgentSession, frame: CodeAcknowledged) -> None:
-        secrets = self._context.secrets
-        if not is_signed(secrets, session.host, frame.index, frame.tree_digest, frame.signature):
+        secrets, revoked = self._context.secrets, self._context.state.revocations
+        if not is_signed(secrets, revoked, session.host, frame.index, frame.tree_digest, frame.signature):
             log.warning("host %s acknowledged code %d with a wrong signature", session.host, frame.index)
             return
         command = AckCode(

@@ -6,6 +6,8 @@ from typing import Literal
 
 from msgspec import Struct
 
+from depalma.model.identity import HostIdentity
+
 HostState = Literal["up", "suspect", "lost", "draining", "drained", "lagging", "kicked", "owner", "down"]
 
 
@@ -22,6 +24,7 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     limits: str = ""  #: how tasks are limited there, for people: `memory: cgroup v2, …`
     lease_s: float = 0.0  #: the lease that this incarnation was given; the leader fills it in. 0 = that of the settings
     attachments: bool = False  #: it fetches own code and large data for calls (model/attachments.py)
+    identity: HostIdentity = HostIdentity()
 
 
 class GpuLoad(Struct, frozen=True, gc=False):

@@ -128,6 +128,10 @@ class HostView(Struct, frozen=True, kw_only=True):
     taken: dict[str, int | float] = {}  #: what its tasks have of them: `memory_bytes`, `gpus`, and its resources
     person: str = ""  #: whose workstation it is
     pause: HostPause | None = None  #: the last pause that was asked for through the masters, and not taken back
+    machine: str = ""  #: equal for hosts on one machine
+    joined: bool = False  #: with an invitation
+    account: str = ""  #: under which its agent runs
+    cluster_file: str = ""  #: the path that its agent was started with
 
 
 class MasterView(Struct, frozen=True, kw_only=True):

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from depalma.errors import ConfigError
 from depalma.security.pem_files import read_pem
-from depalma.security.trust import uri_hosts
+from depalma.security.trust import MASTER, role_of, uri_hosts
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -47,15 +47,17 @@ class CertificateFiles(Struct, frozen=True, kw_only=True):
     authority: Path  #: certificates of all trusted authorities
     member: Path  #: its own certificate and key, in one file, so that both are replaced in one step
     hosts: Path | None = None  #: the authority of agents' certificates, if there is one
+    renew_for: str = ""  #: the master's address, if it renews its own certificate
 
     @classmethod
-    def of(cls, folder: Path, cluster: str, member_id: str) -> CertificateFiles:
+    def of(cls, folder: Path, cluster: str, member_id: str, renew_for: str = "") -> CertificateFiles:
         """Returns the files of a master in the cluster's folder of secrets."""
         return cls(
             cluster=cluster,
             authority=folder / AUTHORITY_FILE,
             member=folder / member_file(member_id),
             hosts=folder / HOSTS_FILE,
+            renew_for=renew_for,
         )
 
     def authority_pem(self) -> str:
@@ -244,6 +246,40 @@ def was_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
     return True
 
 
+def sign_as_master(member: bytes, message: bytes) -> tuple[bytes, bytes]:
+    """Returns the certificate (DER) in a master's file, and a signature with its key. Errors: ValueError."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+
+    key = load_pem_private_key(member, password=None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise ValueError("not the key of a master")
+    certificate = x509.load_pem_x509_certificate(member).public_bytes(Encoding.DER)
+    return certificate, key.sign(message, ec.ECDSA(hashes.SHA256()))
+
+
+def is_signed_by_master(message: bytes, signature: bytes, master: bytes, authority: bytes) -> bool:
+    """Returns whether a master of an authority (both DER) signed. Dates do not count: it may have been years ago."""
+    from cryptography import x509
+    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    try:
+        certificate = x509.load_der_x509_certificate(master)
+        if not was_issued_by(certificate, x509.load_der_x509_certificate(authority)):
+            return False
+        key = certificate.public_key()
+        if not isinstance(key, ec.EllipticCurvePublicKey):
+            return False
+        key.verify(signature, message, ec.ECDSA(hashes.SHA256()))
+    except (ValueError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion):
+        return False
+    return role_of({"subjectAltName": [("URI", uri) for uri in uris_of(certificate)]}) == MASTER
+
+
 def problem_of(
     certificate: x509.Certificate,
     authorities: Sequence[x509.Certificate],
@@ -293,7 +329,7 @@ def _addresses(address: str) -> list[x509.GeneralName]:
     from cryptography import x509
 
     found: list[x509.GeneralName] = []
-    for each in dict.fromkeys([address, "localhost", "127.0.0.1"] if address else []):
+    for each in dict.fromkeys([address, "localhost", "127.0.0.1", "::1"] if address else []):
         try:
             found.append(x509.IPAddress(ipaddress.ip_address(each)))
         except ValueError:

@@ -14,7 +14,8 @@ import hashlib
 import hmac
 import re
 import ssl
-from typing import BinaryIO
+from collections.abc import Container
+from typing import TYPE_CHECKING, BinaryIO
 
 import msgspec
 from msgspec import Struct
@@ -24,7 +25,11 @@ from depalma.errors import ConfigError, DepalmaError
 from depalma.model import saved_text
 from depalma.model.code_tree import sign
 from depalma.security.certificates import member_of
+from depalma.security.tokens import proof, token_hash
 from depalma.security.trust import MastersOnly
+
+if TYPE_CHECKING:
+    from depalma.state.revocations import Revocations
 
 _PREFIX = "depalma-join-1."
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -120,14 +125,50 @@ class CertificateAnswer(Struct, frozen=True):
     authority: str
 
 
-def host_token(raft_secret: bytes, host: str) -> str:
-    """Returns the token that is valid for one host only. Masters derive it and do not store it."""
-    return hmac.new(raft_secret, f"depalma-host\0{host}".encode(), hashlib.sha256).hexdigest()
+class CredentialsRequest(Struct, frozen=True):
+    """The request of an agent whose token or certificate is refused."""
+
+    host: str
+    key: str
+    certificate_request: str = ""
+
+    def __repr__(self) -> str:
+        """Leaves the key out."""
+        return f"CredentialsRequest({self.host!r})"
 
 
-def is_signed(secrets: Secrets, host: str, index: int, digest: str, signature: str) -> bool:
-    """Returns whether a host signed for a code tree, with its own token or with the one that all agents share."""
-    keys = (secrets.agent_token, host_token(secrets.raft_secret, host))
+class CredentialsAnswer(Struct, frozen=True):
+    """What a host needs now; a certificate only if it joined with a string."""
+
+    agent_token: str
+    authority: str
+    certificate: str
+
+    def __repr__(self) -> str:
+        """Leaves everything out."""
+        return "CredentialsAnswer()"
+
+
+def host_token(raft_secret: bytes, host: str, generation: int = 0) -> str:
+    """Returns the token for one host, whose name was revoked so often. Masters derive it and do not store it."""
+    return hmac.new(raft_secret, f"depalma-host{generation or ''}\0{host}".encode(), hashlib.sha256).hexdigest()
+
+
+def common_tokens(raft_secret: bytes, first: str, revoked: Container[str]) -> list[str]:
+    """Returns the agents' common tokens from the one in a file on; only the last is valid. `revoked`: hashes.
+
+    Masters derive each from the one before, so they agree whichever their files have, and the log holds no secret.
+    """
+    tokens = [first]
+    while token_hash(tokens[-1]) in revoked:
+        tokens.append(proof(raft_secret, f"agents after {tokens[-1]}"))
+    return tokens
+
+
+def is_signed(secrets: Secrets, revoked: Revocations, host: str, index: int, digest: str, signature: str) -> bool:
+    """Returns whether a host signed for a code tree, with its own token or with one that all agents shared."""
+    keys = common_tokens(secrets.raft_secret, secrets.agent_token, revoked.tokens)
+    keys.append(host_token(secrets.raft_secret, host, revoked.generation(host)))
     return any(hmac.compare_digest(sign(key, host, index, digest), signature) for key in keys)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import secrets
 import tempfile
+import time
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from depalma.errors import ConfigError
-from depalma.security import certificates
+from depalma.security import certificates, endorsements, reserve
 from depalma.security.certificates import (
     AUTHORITY_FILE,
     AUTHORITY_KEY_FILE,
@@ -26,9 +27,11 @@ from depalma.security.certificates import (
     HOSTS_FILE,
     HOSTS_KEY_FILE,
     Authority,
+    CertificateFiles,
     member_file,
 )
 from depalma.security.pem_files import read_pem
+from depalma.security.tokens import proof
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -44,6 +47,29 @@ class FileChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     action: str  #: made, kept, renewed, replaced
     expires_at: float | None = None  #: of a certificate; seconds since 1970
     problem: str = ""  #: why masters will refuse a certificate that was kept
+
+
+class NewSecrets(Struct, frozen=True):
+    """Files for a running master. The masters' token is no proof enough, as it may have crossed plain HTTP."""
+
+    files: dict[str, bytes]
+    proof: str
+    is_last: bool = False  #: of a replacement: tokens count from now on, and connections end
+
+    @classmethod
+    def of(cls, files: dict[str, bytes], raft_secret: bytes, *, is_last: bool = False) -> NewSecrets:
+        """Returns them with the proof that the sender has the master's present secret."""
+        text = " ".join(f"{name}={data.hex()}" for name, data in sorted(files.items()))
+        return cls(files, proof(raft_secret, f"secrets {text}"), is_last)
+
+    def __repr__(self) -> str:
+        """Leaves the secrets out."""
+        return f"NewSecrets({sorted(self.files)})"
+
+
+def files_of_master(master_id: str) -> tuple[str, ...]:
+    """Returns the names of the secrets that a master has."""
+    return (*TOKEN_FILES, AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(master_id))
 
 
 def prepare(
@@ -80,9 +106,49 @@ def renew(
     return [_issue(folder, authority, cluster, name, addresses.get(name, "")) for name in master_ids]
 
 
-def add_new_authority(folder: Path, cluster: str) -> list[FileChange]:
+def keep_renewed(files: CertificateFiles, master_id: str) -> None:
+    """Takes a master's next certificate from its reserve when it is due. A file without a reserve, as the first release
+    made them, gets one if the authority's key is here. Errors: ConfigError, OSError."""
+    folder, data = files.member.parent, files.member.read_bytes()
+    if (due := reserve.advanced(data, time.time())) != data:
+        if not _is_whole(due, files):
+            raise ConfigError(f"{files.member}: its reserve is damaged; run: depalmactl cluster init -f FILE --renew")
+        replace_file(files.member, due)
+    elif not reserve.lasts_until(data) and (folder / AUTHORITY_KEY_FILE).exists():
+        authority, (present, *_) = Authority.load(folder), certificates.load_certificates(files.member)
+        begin = present.not_valid_before_utc  # only age is mended: a wrong file is for a person to look at
+        if not certificates.problem_of(present, [authority.certificate], files.cluster, master_id, now=begin):
+            _issue(folder, authority, files.cluster, master_id, files.renew_for)
+
+
+def _is_whole(member: bytes, files: CertificateFiles) -> bool:
+    """Returns whether certificate, key and authority fit each other."""
+    try:
+        master, signature = certificates.sign_as_master(member, b"")
+        authorities = endorsements.authorities_in(files.authority_pem())
+    except ValueError:
+        return False
+    return any(certificates.is_signed_by_master(b"", signature, master, each) for each in authorities)
+
+
+def endorsed_bundle(folder: Path, authority: Authority) -> bytes:
+    """Returns the `ca.crt` of a new authority, for which the masters' present files in the folder vouch."""
+    new, members = authority.certificate_pem(), (file.read_bytes() for file in sorted(folder.glob(member_file("*"))))
+    lines = endorsements.endorse(new.decode(), read_pem(folder / AUTHORITY_FILE), members)
+    return _comments(folder) + lines.encode() + new
+
+
+def new_shared_secrets(cluster: str) -> dict[str, bytes]:
+    """Returns new contents for the secret files that all masters have."""
+    hosts = Authority.make(cluster)
+    tokens = {name: _new_token() for name in TOKEN_FILES}
+    return {HOSTS_KEY_FILE: hosts.key_pem(), HOSTS_FILE: hosts.certificate_pem(), **tokens}
+
+
+def add_new_authority(folder: Path, cluster: str, *, endorsed: bool = False) -> list[FileChange]:
     """Creates another authority; certificates of the old one stay valid until `drop_old_authorities`.
 
+    `endorsed`: agents and clients of the old one follow by themselves.
     Errors: ConfigError, if there is no authority yet, or there are two already.
     """
     known = certificates.load_certificates(folder / AUTHORITY_FILE)
@@ -90,9 +156,10 @@ def add_new_authority(folder: Path, cluster: str) -> list[FileChange]:
         raise ConfigError(f"{folder / AUTHORITY_FILE}: holds two authorities already; first drop the old one")
     authority = Authority.make(cluster)
     # The key first: it is useless without its certificate, while a certificate without its key would stay for ever.
-    _replace(folder / AUTHORITY_KEY_FILE, authority.key_pem())
-    bundle = _mark(folder) + authority.certificate_pem() + certificates.certificate_pem(known[0])
-    _replace(folder / AUTHORITY_FILE, bundle)
+    replace_file(folder / AUTHORITY_KEY_FILE, authority.key_pem())
+    new = endorsed_bundle(folder, authority) if endorsed else _comments(folder) + authority.certificate_pem()
+    bundle = new + certificates.certificate_pem(known[0])
+    replace_file(folder / AUTHORITY_FILE, bundle)
     return [
         FileChange(file=AUTHORITY_KEY_FILE, action="replaced"),
         FileChange(file=AUTHORITY_FILE, action="replaced", expires_at=_end(authority.certificate)),
@@ -107,30 +174,38 @@ def drop_old_authorities(folder: Path, cluster: str, master_ids: Iterable[str]) 
         (certificate, *_) = certificates.load_certificates(file)
         if problem := certificates.problem_of(certificate, [authority.certificate], cluster, master_id):
             raise ConfigError(f"{file}: {problem}; renew the certificates first")
-    _replace(folder / AUTHORITY_FILE, _mark(folder) + authority.certificate_pem())
+    replace_file(folder / AUTHORITY_FILE, _comments(folder) + authority.certificate_pem())
     return [FileChange(file=AUTHORITY_FILE, action="replaced", expires_at=_end(authority.certificate))]
 
 
 def sync(folder: Path) -> None:
     """Writes everything in the folder to disk (fsync)."""
     for path in [*folder.iterdir(), folder]:
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        _sync(path)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _prepare_token(file: Path) -> FileChange:
     if file.exists():
         return FileChange(file=file.name, action="kept")
-    _create(file, secrets.token_urlsafe(32).encode() + b"\n")
+    _create(file, _new_token())
     return FileChange(file=file.name, action="made")
 
 
-def _mark(folder: Path) -> bytes:
-    """Returns the line in the authority's file that says whether the API uses TLS: a new authority keeps it."""
-    return AUTHORITY_WANTS_TLS if AUTHORITY_WANTS_TLS in read_pem(folder / AUTHORITY_FILE).encode() else b""
+def _new_token() -> bytes:
+    return secrets.token_urlsafe(32).encode() + b"\n"
+
+
+def _comments(folder: Path) -> bytes:
+    """Returns the lines of the authority's file that a new one keeps: whether the API uses TLS, and endorsements."""
+    return endorsements.comments_of(read_pem(folder / AUTHORITY_FILE)).encode()
 
 
 def _prepare_authority(folder: Path, cluster: str, *, api_tls: bool) -> list[FileChange]:
@@ -157,7 +232,7 @@ def _prepare_hosts(folder: Path, cluster: str) -> list[FileChange]:
     action = "kept" if file.exists() else "made"
     if action == "made":
         authority = Authority.make(cluster)
-        _replace(key_file, authority.key_pem())  # one without its certificate has issued nothing yet
+        replace_file(key_file, authority.key_pem())  # one without its certificate has issued nothing yet
         _create(file, authority.certificate_pem())
     end = _end(certificates.load_certificates(file)[0])
     changes = [FileChange(file=HOSTS_FILE, action=action, expires_at=end)]
@@ -183,13 +258,16 @@ def _prepare_member(
 def _issue(folder: Path, authority: Authority, cluster: str, master_id: str, address: str) -> FileChange:
     file = folder / member_file(master_id)
     action = "renewed" if file.exists() else "made"
-    _replace(file, authority.issue(cluster, master_id, address=address))
+    replace_file(file, reserve.issue(authority, cluster, master_id, address))
     return FileChange(file=file.name, action=action, expires_at=_end(certificates.load_certificates(file)[0]))
 
 
 def _authority(folder: Path) -> Authority:
     if not (folder / AUTHORITY_KEY_FILE).exists():
-        raise ConfigError(f"{folder / AUTHORITY_KEY_FILE}: is missing, and without it no certificate can be made")
+        raise ConfigError(
+            f"{folder / AUTHORITY_KEY_FILE}: is missing, and without it no certificate can be made; "
+            "if it is lost, replace the authority: depalmactl cluster rotate -f FILE"
+        )
     return Authority.load(folder)
 
 
@@ -197,9 +275,18 @@ def _end(certificate: x509.Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
 
 
-def _replace(file: Path, data: bytes) -> None:
+def replace_files(folder: Path, files: Mapping[str, bytes]) -> None:
+    """Replaces files one after the other; returns when all are on disk. Errors: OSError."""
+    for name, data in files.items():
+        replace_file(folder / name, data)
+    _sync(folder)
+
+
+def replace_file(file: Path, data: bytes, mode: int = 0o600) -> None:
+    """Replaces a file as a whole. Errors: OSError."""
     temporary = _temporary(file, data)
     try:
+        temporary.chmod(mode)
         os.replace(temporary, file)
     except BaseException:
         temporary.unlink(missing_ok=True)
@@ -219,8 +306,12 @@ def _create(file: Path, data: bytes) -> None:
 
 def _temporary(file: Path, data: bytes) -> Path:
     descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
-    with os.fdopen(descriptor, "wb") as stream:
-        stream.write(data)
-        stream.flush()
-        os.fsync(descriptor)  # before the rename, so that a power failure leaves the old or the new file, no empty one
+    try:
+        with os.fdopen(descriptor, "wb") as stream:
+            stream.write(data)
+            stream.flush()
+            os.fsync(descriptor)  # before the rename: a power failure leaves the old or the new file, no empty one
+    except BaseException:
+        os.unlink(name)
+        raise
     return Path(name)

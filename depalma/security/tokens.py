@@ -33,6 +33,11 @@ def task_token(secret: bytes, job: int, submitted_at: float) -> str:
     return f"{TASK}_{job}_{proof(secret, f'task {job} {submitted_at:.6f}')}"
 
 
+def master_token(raft_secret: bytes) -> str:
+    """Returns the masters' bearer token for each other; it is derived, so that the Raft secret itself is never sent."""
+    return hashlib.sha256(b"depalma-master\0" + raft_secret).hexdigest()
+
+
 def proof(secret: bytes, text: str) -> str:
     """Returns what only holders of the secret can compute from a text, in hex."""
     return hmac.digest(secret, b"depalma proof " + text.encode("utf-8", "surrogateescape"), "sha256").hex()

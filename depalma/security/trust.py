@@ -105,11 +105,11 @@ def context_of(authority: Path, *, own: Path | None = None) -> ssl.SSLContext:
     return _loaded(authority, own)[0]
 
 
-def _loaded(authority: Path, own: Path | None) -> tuple[ssl.SSLContext, str]:
+def _loaded(authority: Path, own: Path | None, pem: str = "") -> tuple[ssl.SSLContext, str]:
     from depalma.security.pem_files import read_pem
 
     try:
-        pem = read_pem(authority)
+        pem = pem or read_pem(authority)
         context = context_from(pem)
         if own is not None:
             context.load_cert_chain(own)
@@ -126,6 +126,7 @@ class Trust:
         self.authority = Path(authority).expanduser()
         self.own = Path(own).expanduser() if own else None
         self.show_own = True  #: whether to send the own certificate; takes effect at the next `refresh`
+        self._followed: tuple[object, str] = (None, "")  #: a fingerprint of the file, and what counts instead of it
         self._seen = self._look()
         self.context, self.pem = self._read()  #: for new connections
 
@@ -139,12 +140,32 @@ class Trust:
             except BadAuthority as error:
                 log.error("%s; the previous one stays in use", error)
 
+    def follow(self, url: str) -> None:
+        """Trusts the authority of the master at a base URL if a master of ours has endorsed it, and updates the file if
+        it can (blocking)."""
+        from depalma.security import endorsements, secret_files
+
+        self.refresh()
+        offered = endorsements.offered_at(url)
+        if pem := endorsements.successor(self.pem, offered):
+            self._followed = fingerprint(self.authority), pem
+            self.context, self.pem = self._read()
+            log.info("the cluster's authority was replaced; following it")
+            # Not half way through a replacement: nothing would ever take the old authority out again.
+            if len(endorsements.authorities_in(pem)) == 1:
+                try:
+                    file = self.authority.resolve()
+                    secret_files.replace_file(file, pem.encode(), file.stat().st_mode & 0o777)
+                except OSError as error:
+                    log.warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
+
     def _look(self) -> object:
         return fingerprint(self.authority), fingerprint(self.own), self.show_own
 
     def _read(self) -> tuple[ssl.SSLContext, str]:
         own = self.own if self.own is not None and self.show_own and self.own.exists() else None
-        return _loaded(self.authority, own)
+        outdated, instead = self._followed
+        return _loaded(self.authority, own, instead if outdated == fingerprint(self.authority) else "")
 
 
 def verifying(trust: Trust | None) -> ssl.SSLContext | bool:

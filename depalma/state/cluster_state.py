@@ -27,6 +27,7 @@ from depalma.state.queue.ready_jobs import ReadyJobs
 from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.queue.user_shares import FairShares, UserUsage
 from depalma.state.request_dedup import RequestDedup
+from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
 
 #: A priority that has got nothing for so long gets a task.
@@ -52,7 +53,7 @@ class ClusterState:
     __slots__ = (
         "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
         "host_index", "hosts", "invitations", "jobs", "limits", "masters", "nested", "next_job", "origin", "people",
-        "quotas", "ready", "removed", "schedules", "shares", "term", "timers", "version", "webhooks",
+        "quotas", "ready", "removed", "revocations", "schedules", "shares", "term", "timers", "version", "webhooks",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -64,6 +65,7 @@ class ClusterState:
         self.masters: dict[str, MasterAddress] = {}  #: empty until the first leader has recorded them
         self.invitations: dict[str, Invitation] = {}  #: by the hash of the secret
         self.removed: set[str] = set()  #: hosts of the cluster file that were removed, and stay so
+        self.revocations = Revocations()
         self.schedules: dict[str, Schedule] = {}
         self.code: list[CodeEntry] = []  #: entry n stands at n - 1
         self.dedup = RequestDedup()

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, HostState
 from depalma.model.gpu_fractions import WHOLE
+from depalma.model.identity import HostIdentity
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
 from depalma.state.queue.gpus import Taken, choose, may_have, usable
@@ -177,6 +178,11 @@ class Host:
         if self.shown_state == self.state or self.drain is None:
             return self.since
         return self.drain.at if self.drain.done_at is None else self.drain.done_at
+
+    @property
+    def identity(self) -> HostIdentity:
+        """Returns which machine its last agent ran on; all empty if that is not known."""
+        return self.facts.identity if self.facts is not None else HostIdentity()
 
     @property
     def gpu_count(self) -> int:

@@ -117,7 +117,7 @@ async def test_all_clients_get_through(api: Api) -> None:
 async def test_other_programs_check_the_address(api: Api, tmp_path: Path) -> None:
     """curl and Prometheus go by the address in the certificate: `cluster init` puts it there."""
     secret_files.renew(api.secrets, CLUSTER, ["m1"], {"m1": "127.0.0.1"})
-    await asyncio.to_thread(api.keys._follow)
+    await asyncio.to_thread(api.keys.reload)
     strict = ssl.create_default_context(cafile=api.secrets / AUTHORITY_FILE)
     async with aiohttp.ClientSession() as http, http.get(f"{api.url()}/metrics", ssl=strict) as answer:
         assert answer.status == 200
@@ -350,7 +350,7 @@ async def test_everything_is_replaced_while_it_runs(api: Api) -> None:
 
     async def works(trust: Trust) -> None:
         trust.refresh()
-        await asyncio.to_thread(api.keys._follow)
+        await asyncio.to_thread(api.keys.reload)
         assert b"https" in await asyncio.to_thread(ask, api.url(), trust)
 
     client = Trust(api.secrets / AUTHORITY_FILE)
@@ -367,7 +367,7 @@ async def test_everything_is_replaced_while_it_runs(api: Api) -> None:
         await asyncio.to_thread(ask, api.url(), before)
     (api.secrets / member_file("m1")).write_bytes(b"no certificate")
     with pytest.raises(ConfigError):
-        await asyncio.to_thread(api.keys._follow)
+        await asyncio.to_thread(api.keys.reload)
     assert b"https" in await asyncio.to_thread(ask, api.url(), client)
 
 

@@ -46,7 +46,7 @@ class CodeReconciler:
         self._deliver = deliver
         self._send = send
         self._host = host
-        self._token = token
+        self.token = token
         self._output_limit_bytes = output_limit_bytes
         self._applying = False
         self._wake = asyncio.Event()
@@ -117,7 +117,7 @@ class CodeReconciler:
         self._reported = None
         self._deliver(ev.CodeReached(self.sync.folder.index))
         for each in reached:
-            signature = sign(self._token, self._host, each.index, each.tree_digest)
+            signature = sign(self.token, self._host, each.index, each.tree_digest)
             self._send(
                 CodeAcknowledged(each.index, each.tree_digest, signature, each.exit_code, printable(each.output))
             )

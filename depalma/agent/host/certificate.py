@@ -17,12 +17,11 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from depalma.agent.host.joining import write
 from depalma.agent.leader_finder import LeaderFinder
 from depalma.errors import ConfigError
 from depalma.security.certificates import host_request, load_certificates
 from depalma.security.joining import CertificateAnswer, CertificateRequest
-from depalma.security.pem_files import read_pem
+from depalma.security.secret_files import replace_file
 from depalma.security.trust import Trust, verifying
 
 Work = Coroutine[Any, Any, None]
@@ -78,7 +77,8 @@ class HostCertificate:
         if told is None:
             return False
         made = msgspec.json.decode(told, type=CertificateAnswer)
-        await asyncio.to_thread(write, self._file, made.certificate + key.decode())
+        if not await asyncio.to_thread(keep_secret, self._file, made.certificate + key.decode()):
+            return False
         await self._take(made.authority)
         left_s, _ = await self.look()
         log.info("a new certificate of this host, for %.0f days", left_s / 86_400)
@@ -94,8 +94,7 @@ class HostCertificate:
     async def _take(self, authority: str) -> None:
         """Those who told it have proven to be masters by an authority that we believed until now."""
         file = self._trust.authority
-        if authority and await asyncio.to_thread(read_pem, file) != authority:
-            await asyncio.to_thread(write, file, authority)
+        if authority not in ("", self._trust.pem) and await asyncio.to_thread(keep_secret, file, authority):
             log.info("the authorities of the masters are others now: %s", file)
 
     async def _ask(self, method: str, path: str, body: bytes) -> bytes | None:
@@ -130,6 +129,18 @@ async def keeping(trust: Trust | None, http: aiohttp.ClientSession, finder: Lead
     with contextlib.suppress(ConfigError):  # its watch says so
         await own.look()
     return [own.watch()]
+
+
+def keep_secret(file: Path, text: str) -> bool:
+    """Replaces a file of the host's secrets, unless the folder is also a master's. Returns whether it did."""
+    if os.path.exists(file.with_name("raft.secret")):
+        return False
+    try:
+        replace_file(file, text.encode())
+    except OSError as error:
+        log.warning("%s cannot be replaced: %s", file, error.strerror)
+        return False
+    return True
 
 
 def _times(file: Path) -> tuple[float, float]:

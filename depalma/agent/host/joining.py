@@ -22,7 +22,15 @@ import msgspec
 from depalma.errors import DepalmaError
 from depalma.model.protocol import MAX_FRAME_BYTES
 from depalma.security.certificates import host_request
-from depalma.security.joining import JoinAnswer, JoinRequest, JoinString, UnprovenMaster, check_master, trusted_context
+from depalma.security.joining import (
+    JoinAnswer,
+    JoinRequest,
+    JoinString,
+    UnprovenMaster,
+    check_master,
+    hash_of,
+    trusted_context,
+)
 from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
 
 log = logging.getLogger(__name__)
@@ -30,6 +38,8 @@ log = logging.getLogger(__name__)
 PATIENCE_S = 60.0
 TALK_S = 15.0
 _PAUSE_S = 0.3
+#: A line of the cluster file, so that a new invitation is told from the one that was used.
+_INVITATION = "# joined with invitation "
 _REQUEST = ".joining"
 #: the machine's own certificate and key
 OWN_FILE = "secrets/agent.pem"
@@ -51,9 +61,10 @@ def folder_of(invitation: JoinString) -> Path:
 
 
 async def join(invitation: JoinString, folder: Path, *, patience_s: float = PATIENCE_S) -> Path:
-    """Returns the cluster file, after having joined if that has not been done before. Errors: JoinFailed."""
+    """Returns the cluster file, after having joined unless this invitation was used here. Errors: JoinFailed."""
     file = folder / CLUSTER_FILE
-    if file.exists():
+    note = f"{_INVITATION}{hash_of(invitation.secret)[:16]}\n"
+    if file.exists() and (note in (before := file.read_text()) or _INVITATION not in before):
         log.info("joined before: %s", file)
         return file
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -65,7 +76,7 @@ async def join(invitation: JoinString, folder: Path, *, patience_s: float = PATI
         ("secrets/agent.token", answer.agent_token + "\n"),
         ("secrets/ca.crt", answer.authority),
         *([(OWN_FILE, answer.certificate + key.decode())] if answer.certificate else []),
-        (CLUSTER_FILE, answer.cluster_file),  # the last one: when it is there, all is
+        (CLUSTER_FILE, answer.cluster_file + note),  # the last one: when it is there, all is
     ):
         write(folder / name, text)
     (folder / _REQUEST).unlink(missing_ok=True)

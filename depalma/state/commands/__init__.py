@@ -25,6 +25,7 @@ from depalma.state.commands.hosts import (
     NoteOwner,
     RemoveGroup,
     RemoveHost,
+    RevokeHost,
     SetGroup,
     SetHost,
     SetOwner,
@@ -127,6 +128,7 @@ __all__ = [
     "ResumeJobs",
     "RetryJobs",
     "RetryWithDependents",
+    "RevokeHost",
     "RevokeTokens",
     "SetGroup",
     "SetHost",
@@ -185,6 +187,7 @@ AnyCommand = (
     | UndrainHost
     | SetOwner
     | NoteOwner
+    | RevokeHost
     | InviteHost
     | JoinHost
     | SetGroup

@@ -153,6 +153,16 @@ class JoinHost(Command, frozen=True, tag="host.join"):
     at: float
 
 
+class RevokeHost(Command, frozen=True, tag="host.revoke"):
+    """Ends the credentials of a host for good, and removes it by force if it is there. `token_hash`: of the agents'
+    common token, if that ends too. Answers Applied(1 if it did)."""
+
+    request: str
+    host: str
+    token_hash: str
+    at: float
+
+
 class SetGroup(Command, frozen=True, tag="group.set"):
     """The group has exactly these hosts from now on."""
 

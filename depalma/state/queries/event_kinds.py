@@ -10,7 +10,7 @@ KINDS: Final = (
     "group.changed",
     "host.added", "host.changed", "host.drained", "host.draining", "host.invited", "host.joined", "host.lost",
     "host.making_way", "host.owner_left", "host.owner_returned", "host.recovered", "host.removed", "host.removing",
-    "host.suspect", "host.undrained", "host.up",
+    "host.revoked", "host.suspect", "host.undrained", "host.up",
     "job.cancelled", "job.finished", "job.held", "job.released", "job.resumed", "job.retried", "job.set",
     "job.submitted", "job.suspended",
     "limit.changed",

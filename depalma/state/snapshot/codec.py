@@ -26,6 +26,7 @@ from depalma.state.jobs import NOTHING_DONE, Chunk, Job
 from depalma.state.outbox import Outgoing, Webhook
 from depalma.state.people import Person
 from depalma.state.request_dedup import Answer
+from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
 from depalma.state.snapshot import codec_v1
 from depalma.state.snapshot.records import (
@@ -149,6 +150,12 @@ class InvitationsPiece(_Piece, tag="invitations"):
     invitations: list[Invitation]
 
 
+class RevocationsPiece(_Piece, tag="revocations"):
+    """Only there if there are some: it stops older versions, which would let the revoked in."""
+
+    revocations: list[Revocations]
+
+
 class EndPiece(_Piece, tag="end"):
     """The last one: without it something is missing."""
 
@@ -171,6 +178,7 @@ AnyPiece = (
     | OutboxPiece
     | InvitationsPiece
     | PeoplePiece
+    | RevocationsPiece
     | EndPiece
 )
 
@@ -212,6 +220,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
         _batches("webhooks", state.webhooks.by_name.values()),
         _batches("outbox", state.webhooks.all_entries()),
         _batches("invitations", state.invitations.values()),
+        _batches("revocations", [state.revocations] if state.revocations.hosts else []),
     ):
         yield data
         pieces += 1
@@ -361,6 +370,8 @@ class _Reader:
             case OutboxPiece():
                 for name, entry in piece.entries:
                     state.webhooks.outboxes[name].put(entry, state.webhooks.by_name[name].keep)
+            case RevocationsPiece():
+                (state.revocations,) = piece.revocations
             case InvitationsPiece():
                 state.invitations.update((each.secret_hash, each) for each in piece.invitations)
 

@@ -18,11 +18,12 @@ if TYPE_CHECKING:
 TOKENS = {"user": "u" * 40, "agent": "a" * 40, "master": master_token(b"r" * 40)}
 #: The files of the page, and its socket, whose first message is the token.
 OF_THE_PAGE = ("/", "/ui", "/ui/{page}", "/v1/watch")
+WITH_A_SECRET_OF_THEIR_OWN = ("/v1/join", "/v1/sign-ins/redeem", "/v1/agent/credentials")
 
 
 def expected_roles(route: Route) -> set[str]:
     """The rule as it is promised, written down a second time."""
-    if route.path in ("/healthz", "/readyz", "/v1/authority", "/v1/join", "/v1/sign-ins/redeem", *OF_THE_PAGE):
+    if route.path in ("/healthz", "/readyz", "/v1/authority", *WITH_A_SECRET_OF_THEIR_OWN, *OF_THE_PAGE):
         return {"user", "agent", "master", "wrong", "none"}
     if route.path.startswith("/internal/"):
         return {"master"}
@@ -179,12 +180,11 @@ def test_routes_that_take_no_token_are_only_the_health_checks_and_joining() -> N
         "/healthz",
         "/readyz",
         "/v1/authority",
-        "/v1/join",
-        "/v1/sign-ins/redeem",
+        *WITH_A_SECRET_OF_THEIR_OWN,
         *OF_THE_PAGE,
     }
     assert all(
-        route.mode is Mode.LOCAL or route.path in ("/v1/join", "/v1/sign-ins/redeem")
+        route.mode is Mode.LOCAL or route.path in WITH_A_SECRET_OF_THEIR_OWN
         for route in ROUTES
         if not route.right.roles
     )

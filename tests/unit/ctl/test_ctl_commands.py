@@ -59,6 +59,7 @@ NEEDS_CLUSTER = {
     "host add": (["h9"], 4),
     "host set": (["h1", "--slots", "2"], 4),
     "host remove": (["h1"], 4),
+    "host revoke": (["h1"], 4),
     "host drain": (["h1"], 4),
     "host undrain": (["h1"], 4),
     "host invite": (["h9"], 4),
@@ -107,6 +108,7 @@ NEEDS_CLUSTER = {
 }
 WRITES = {
     "submit", "map", "run", "cancel", "code add", "master add", "master set", "master remove", "master transfer", "ui",
+    "host revoke",
     "host add", "host set", "host remove", "host drain", "host undrain", "host invite", "group set", "group add",
     "group remove", "code retry", "code rollback", "code run", "webhook add", "webhook set", "webhook remove",
     "webhook replay", "webhook test", "user add", "user set", "user token", "user revoke", "user remove",
@@ -116,6 +118,8 @@ WRITES = {
 ALONE = {
     "dev",
     "cluster init",
+    "cluster rotate",
+    "master revoke",
     "cluster up",
     "cluster down",
     "cluster status",

@@ -102,6 +102,7 @@ def every_command() -> list[commands.AnyCommand]:
         commands.RemoveHost("r", "h", True, 1.0, "ann"),
         commands.DrainHost("r", "h", 2.0, 1.0, "why", "ann"),
         commands.UndrainHost("r", "h", 1.0),
+        commands.RevokeHost("r", "h", "t", 1.0),
         commands.InviteHost("r", "s", "h", 2.0, 1.0, "ann"),
         commands.JoinHost("r", "s", "a", 1.0),
         commands.SetGroup("r", "g", ("h",), 1.0),
@@ -162,7 +163,8 @@ def test_tags_of_commands_never_change():
     assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyCommand)) == [
         "code.ack", "code.add", "code.append", "code.fail", "code.lag", "group.add", "group.remove", "group.set",
         "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_owner", "host.pause",
-        "host.recovered", "host.remove", "host.set", "host.set_owner", "host.set_person", "host.suspect",
+        "host.recovered", "host.remove", "host.revoke",
+        "host.set", "host.set_owner", "host.set_person", "host.suspect",
         "host.undrain", "host.unpause", "host.up",
         "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
         "job.release", "job.resume", "job.retry", "job.retry_with_dependents", "job.set", "job.submit",

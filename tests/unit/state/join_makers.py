@@ -23,7 +23,9 @@ class JoinMakers:
     def join(self) -> c.AnyCommand:
         """Invites and joins with few secrets, so that they meet."""
         rng, now, secret = self.rng, self.bench.now, self.rng.choice(["1", "2", "3", "x"]) * 64
-        if rng.random() < 0.5:
+        if (chance := rng.random()) < 0.1:
+            return c.RevokeHost(self.request(), rng.choice([self.host_name(), "h7"]), rng.choice(["", secret]), now)
+        if chance < 0.5:
             return c.JoinHost(self.request(), secret, "10.0.0.9", now)
         until, host = now + rng.choice([5.0, 5000.0, -1.0]), rng.choice([self.host_name(), "h7", "bad name"])
         return c.InviteHost(self.request(), secret, host, until, now, rng.choice(["ann", "a" * 300]))

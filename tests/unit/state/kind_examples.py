@@ -100,6 +100,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.SetOwner: lambda b: c.SetOwner(AGAIN, "h1", {"idle_s": 60.0}, b.now),
     c.NoteOwner: lambda b: c.NoteOwner("h1", "h1-1", "input", "suspended", True, b.now),
     c.InviteHost: lambda b: c.InviteHost(AGAIN, "2" * 64, "h8", b.now + 9, b.now),
+    c.RevokeHost: lambda b: c.RevokeHost(AGAIN, "h1", DIGEST, b.now),
     c.JoinHost: lambda b: c.JoinHost(AGAIN, INVITED, "10.0.0.9", b.now),
     c.AddCode: lambda b: c.AddCode(AGAIN, "lib", "module", "b" * 64, 10, "ann", b.now),
     c.AppendCode: lambda b: c.AppendCode(
@@ -172,6 +173,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.SetOwner: lambda b: c.SetOwner(AGAIN, "h1", {"hours": "sat 8"}, b.now),
     c.NoteOwner: lambda b: c.NoteOwner("h1", "h1-1", "input", "?", True, b.now),
     c.InviteHost: lambda b: c.InviteHost(AGAIN, INVITED, "h8", b.now + 9, b.now),
+    c.RevokeHost: lambda b: c.RevokeHost(AGAIN, "h1", "short", b.now),
     c.JoinHost: lambda b: c.JoinHost(AGAIN, "3" * 64, "10.0.0.9", b.now),
     c.AddCode: lambda b: c.AddCode(AGAIN, "../x", "module", DIGEST, 10, "ann", b.now),
     c.AppendCode: lambda b: c.AppendCode(AGAIN, "", "", "", 0, "ann", b.now, rollback_of=99),

@@ -1,0 +1,160 @@
+"""Replaces the authority, and all other secrets if need be, on masters that go on running.
+
+Three steps, each on all masters before the next: trust both authorities; show a new certificate; trust the new one only
+and take the new tokens. The plan is on disk first, and every step can be repeated, so a broken run can be finished.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import http.client
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import msgspec
+from msgspec import Struct
+
+from depalma.client.connections import FAILURES
+from depalma.client.transport import Response
+from depalma.config import ClusterConfig
+from depalma.deploy.secret_upkeep import ROTATION_FILE, read_secret
+from depalma.errors import ConfigError, DepalmaError
+from depalma.security import endorsements, reserve, secret_files
+from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, Authority, member_file, member_of
+from depalma.security.pem_files import read_pem
+from depalma.security.secret_files import NewSecrets
+from depalma.security.tokens import master_token
+from depalma.security.trust import context_from, names_in
+
+_ASK_S = 15.0
+
+
+class MasterFailed(DepalmaError):
+    """A master did not answer, or refused."""
+
+
+class Rotation(Struct, frozen=True, kw_only=True):
+    """The plan of one replacement."""
+
+    cluster: str
+    urls: dict[str, str]  #: of the masters that get the new secrets
+    old_secret: bytes
+    both: bytes  #: `ca.crt` with the new and the old authorities
+    key: bytes
+    certificates: dict[str, bytes]  #: by master
+    last: dict[str, bytes]  #: the files of the third step
+
+    def __repr__(self) -> str:
+        """Leaves the secrets out."""
+        return f"Rotation({self.cluster!r})"
+
+
+@contextlib.contextmanager
+def locked(folder: Path) -> Iterator[None]:
+    """Keeps other replacements out of a folder of secrets. Errors: ConfigError."""
+    try:
+        descriptor = os.open(folder / ".lock", os.O_RDWR | os.O_CREAT, 0o600)
+    except OSError as error:
+        raise ConfigError(f"{folder}: {error.strerror}; if it is lost, copy that of a master here") from error
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ConfigError(f"{folder}: another command is replacing these secrets; wait for it") from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def plan(config: ClusterConfig, folder: Path, urls: Mapping[str, str], *, all_secrets: bool) -> Rotation:
+    """Makes new secrets for these masters, and changes nothing. Errors: ConfigError."""
+    old, authority = read_pem(folder / AUTHORITY_FILE), Authority.make(config.cluster)
+    new = secret_files.endorsed_bundle(folder, authority)
+    if not endorsements.successor(old, new.decode()):
+        raise ConfigError(f"{folder}: has no valid master-ID.pem to vouch for a new authority; copy a master's here")
+    return Rotation(
+        cluster=config.cluster,
+        urls=dict(urls),
+        old_secret=read_secret(folder / "raft.secret").encode(),
+        both=new + old[old.index("-----BEGIN") :].encode(),
+        key=authority.key_pem(),
+        certificates={
+            name: reserve.issue(authority, config.cluster, name, urlsplit(url).hostname or "")
+            for name, url in urls.items()
+        },
+        last={AUTHORITY_FILE: new, **(secret_files.new_shared_secrets(config.cluster) if all_secrets else {})},
+    )
+
+
+def interrupted(folder: Path, without: str = "") -> Rotation | None:
+    """Returns the plan of a run that did not end, without one master. Errors: ConfigError."""
+    try:
+        found = msgspec.msgpack.decode((folder / ROTATION_FILE).read_bytes(), type=Rotation)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.MsgspecError) as error:
+        advice = "delete it, and copy the secrets of the leading master here"
+        raise ConfigError(f"{folder / ROTATION_FILE}: cannot be read: {error}; {advice}") from error
+    found.urls.pop(without, None)
+    return found
+
+
+def carry_out(rotation: Rotation, folder: Path, *, force: bool) -> list[str]:
+    """Brings the new secrets to the masters and into the folder. With `force` a minority of masters may be away;
+    returns those. Errors: DepalmaError."""
+    away = {}
+    for master in rotation.urls:
+        try:
+            _ask(rotation, master, None)
+        except MasterFailed as error:
+            away[master] = str(error)
+    present = [master for master in rotation.urls if master not in away]
+    if len(present) <= len(away):
+        raise DepalmaError(f"no secret was replaced, as a majority of masters is needed: {'; '.join(away.values())}")
+    if away and not force:
+        raise DepalmaError(f"no secret was replaced: {'; '.join(away.values())}. Mend that, or go on with --force")
+    secret_files.replace_files(folder, {ROTATION_FILE: msgspec.msgpack.encode(rotation), AUTHORITY_FILE: rotation.both})
+    try:
+        for master in present:
+            _ask(rotation, master, {AUTHORITY_FILE: rotation.both})
+        for master in present:
+            _ask(rotation, master, {member_file(master): rotation.certificates[master]})
+        for master in present:
+            _ask(rotation, master, rotation.last)
+    except MasterFailed as error:
+        raise DepalmaError(f"{error}. The replacement is not finished: run the same command again") from error
+    members = {member_file(master): data for master, data in rotation.certificates.items()}
+    secret_files.replace_files(folder, {AUTHORITY_KEY_FILE: rotation.key, **members, **rotation.last})
+    (folder / ROTATION_FILE).unlink()
+    return list(away)
+
+
+def _ask(rotation: Rotation, master: str, files: dict[str, bytes] | None) -> None:
+    """Gives a master files; without any, only checks that it would take them. Errors: MasterFailed."""
+    for secret in (rotation.old_secret, rotation.last.get("raft.secret", b"").strip()):
+        body = msgspec.json.encode(NewSecrets.of(files, secret, is_last=files is rotation.last)) if files else None
+        try:
+            answer = _request(rotation, master, master_token(secret), body)
+        except FAILURES as error:
+            raise MasterFailed(f"master {master} does not answer by https ({error})") from error
+        if answer.status != 401:
+            break
+    if answer.status != 200:
+        known = {401: "its raft.secret is not the one here", 404: "its release is too old; upgrade it"}
+        raise MasterFailed(f"master {master}: {known.get(answer.status) or answer.problem().get('detail')}")
+
+
+def _request(rotation: Rotation, master: str, token: str, body: bytes | None) -> Response:
+    address, context = urlsplit(rotation.urls[master]).netloc, context_from(rotation.both.decode())
+    with contextlib.closing(http.client.HTTPSConnection(address, timeout=_ASK_S, context=context)) as connection:
+        connection.connect()
+        # Not just any master: the certificate of a stolen one is still valid.
+        (name,) = names_in(connection.sock.getpeercert())
+        if member_of(name, rotation.cluster) != master:
+            raise MasterFailed(f"{name} answers at {address}, where master {master} should be")
+        connection.request("PUT" if body else "GET", "/internal/secrets", body, {"Authorization": f"Bearer {token}"})
+        response = connection.getresponse()
+        return Response(response.status, {}, response.read())

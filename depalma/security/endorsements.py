@@ -1,0 +1,84 @@
+"""How those who trust an old authority come to trust the next one, even if the old one's key is lost.
+
+A master of the old authority signs the new one. That is a comment line of `ca.crt`, which masters hand to anybody:
+`# endorsed AUTHORITY MASTER SIGNATURE`, each in Base64. The lines of all replacements stay, oldest first.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import re
+import socket
+import ssl
+from collections.abc import Iterable
+from urllib.parse import urlsplit
+
+from depalma.security.certificates import is_signed_by_master, sign_as_master
+
+#: With this protocol a master sends its `ca.crt` unasked, so that a client says nothing to whom it cannot verify.
+ALPN = "depalma-authority/1"
+_LINE = re.compile(r"^# endorsed (\S+) (\S+) (\S+)$", re.M)
+_PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
+_PURPOSE = b"depalma: the next authority\0"
+_ASK_S = 3.0
+_MAX_BYTES = 1 << 20
+
+
+def authorities_in(bundle: str) -> list[bytes]:
+    """Returns the certificates of a PEM text as DER. Errors: ValueError."""
+    return [ssl.PEM_cert_to_DER_cert(pem) for pem in _PEM.findall(bundle)]
+
+
+def comments_of(bundle: str) -> str:
+    """Returns the lines of `ca.crt` that outlive its authorities."""
+    return "".join(line + "\n" for line in bundle.splitlines() if line.startswith("#"))
+
+
+def endorse(new: str, bundle: str, master_files: Iterable[bytes]) -> str:
+    """Returns a line for each authority of the bundle that has issued one of these files."""
+    (authority,) = authorities_in(new)
+    lines = {}
+    for data in master_files:
+        with contextlib.suppress(ValueError):  # a damaged file; another one will do
+            master, signature = sign_as_master(data, _PURPOSE + authority)
+            words = b" ".join(map(base64.b64encode, (authority, master, signature))).decode()
+            for old in authorities_in(bundle):
+                if is_signed_by_master(_PURPOSE + authority, signature, master, old):
+                    lines[old] = f"# endorsed {words}\n"
+    return "".join(lines.values())
+
+
+def successor(trusted: str, offered: str) -> str:
+    """Returns what to trust instead of `trusted`: those authorities of `offered`, which may come from anybody, to
+    which endorsements lead. Empty if they lead to none that is new."""
+    try:
+        before, wanted = authorities_in(trusted), authorities_in(offered)
+        reached, comments = list(before), comments_of(trusted)
+        for line in _LINE.finditer(offered):
+            authority, master, signature = map(base64.b64decode, line.groups())
+            message = _PURPOSE + authority
+            if authority not in reached and any(is_signed_by_master(message, signature, master, a) for a in reached):
+                reached.append(authority)
+                comments += line[0] + "\n"
+    except ValueError:
+        return ""
+    kept = [authority for authority in wanted if authority in reached]
+    return "" if set(kept) <= set(before) else comments + "".join(map(ssl.DER_cert_to_PEM_cert, kept))
+
+
+def offered_at(url: str) -> str:
+    """Returns the `ca.crt` of whoever answers at a base URL, who is told nothing; empty if nobody does (blocking)."""
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    unverified.set_alpn_protocols([ALPN])
+    parts = urlsplit(url)
+    with (
+        contextlib.suppress(OSError),
+        socket.create_connection((parts.hostname, parts.port or 443), _ASK_S) as plain,
+        unverified.wrap_socket(plain) as secured,
+        secured.makefile("rb") as stream,
+    ):
+        if secured.selected_alpn_protocol() == ALPN:
+            return stream.read(_MAX_BYTES).decode("ascii", "ignore")
+    return ""

@@ -1,0 +1,113 @@
+"""Twenty years of a master's certificates, and from one authority to the next."""
+
+from __future__ import annotations
+
+import random
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+
+from depalma.consensus.credentials import CredentialStore
+from depalma.ctl.trust_findings import findings_of
+from depalma.errors import ConfigError
+from depalma.security import endorsements, reserve, secret_files
+from depalma.security.certificates import Authority, CertificateFiles
+from depalma.security.endorsements import authorities_in, successor
+
+DAY_S = 86_400
+THEN = datetime.now(UTC) - timedelta(days=1000)
+
+
+def test_each_month_of_nineteen_years_has_a_certificate_with_time_to_spare() -> None:
+    data = first = reserve.issue(Authority.make("lab"), "lab", "m1", "10.0.0.1")
+    begin = time.time()
+    for now in range(int(begin), int(begin) + 19 * 365 * DAY_S, 30 * DAY_S):
+        data = reserve.advanced(data, now)
+        shown = x509.load_pem_x509_certificate(data)
+        assert shown.not_valid_before_utc.timestamp() < now < shown.not_valid_after_utc.timestamp() - 330 * DAY_S
+    assert reserve.advanced(data, begin) == first  # the clock was wrong
+
+
+def old_files(folder: Path) -> tuple[Authority, CertificateFiles]:
+    authority = Authority.make("lab", now=THEN)
+    secret_files.replace_file(folder / "ca.crt", authority.certificate_pem())
+    return authority, CertificateFiles.of(folder, "lab", "m1", renew_for="10.0.0.1")
+
+
+def test_a_running_master_renews_when_the_time_has_come(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    authority, files = old_files(tmp_path)
+    secret_files.replace_file(files.member, reserve.issue(authority, "lab", "m1", ""))
+    store, later = CredentialStore(files, "m1"), time.time() + 700 * DAY_S
+    store.load()
+    assert store._read_if_changed() is None
+    monkeypatch.setattr(time, "time", lambda: later)
+    renewed = store._read_if_changed()
+    assert renewed is not None
+    assert renewed.expires_at > later + 330 * DAY_S
+
+
+def test_a_file_of_the_first_release_gets_a_reserve_where_the_key_is(tmp_path: Path) -> None:
+    authority, files = old_files(tmp_path)
+    secret_files.replace_file(files.member, authority.issue("lab", "m1", now=THEN))
+    store = CredentialStore(files, "m1")
+    store.load()
+    assert store.seconds_left() < 0
+    secret_files.replace_file(tmp_path / "ca.key", authority.key_pem())
+    store.load()
+    assert store.seconds_left() > 700 * DAY_S
+    assert reserve.lasts_until(files.member.read_bytes()) == authority.certificate.not_valid_after_utc.timestamp()
+
+
+def test_a_damaged_reserve_does_not_replace_the_certificate(tmp_path: Path) -> None:
+    authority, files = old_files(tmp_path)
+    damaged = reserve.issue(authority, "lab", "m1", "") + b"# reserve 1 2 AAAA\n"
+    files.member.write_bytes(damaged)
+    with pytest.raises(ConfigError, match="reserve is damaged"):
+        secret_files.keep_renewed(files, "m1")
+    assert files.member.read_bytes() == damaged
+
+
+def test_only_a_master_of_the_trusted_authority_can_endorse() -> None:
+    ours, other = Authority.make("lab"), Authority.make("lab")
+    trusted, new = ours.certificate_pem().decode(), other.certificate_pem().decode()
+    assert successor(trusted, new) == ""
+    assert successor(trusted, endorsements.endorse(new, new, [other.issue("lab", "m1")]) + new) == ""
+    assert endorsements.endorse(new, trusted, [ours.sign_host("lab", "h1"), b"garbage"]) == ""
+
+
+def test_endorsements_lead_forward_only_whatever_happens_to_the_text(tmp_path: Path) -> None:
+    folder, rng = tmp_path / "secrets", random.Random(15)
+    secret_files.prepare(folder, "lab", ["m1"], api_tls=True)
+    first = (folder / "ca.crt").read_text()
+    for _ in range(2):
+        (folder / "ca.key").unlink()
+        secret_files.add_new_authority(folder, "lab", endorsed=True)
+        secret_files.renew(folder, "lab", ["m1"])
+        secret_files.drop_old_authorities(folder, "lab", ["m1"])
+    last = (folder / "ca.crt").read_text()
+    offered = last + Authority.make("lab").certificate_pem().decode()
+    assert successor(first, offered) == last
+    assert successor(last, endorsements.comments_of(last) + first) == ""
+    for _ in range(300):
+        at = rng.randrange(len(offered))
+        damaged = offered[:at] + rng.choice(["", "A", "/", "=", " ", "\n", "é"]) + offered[at + 1 :]
+        assert authorities_in(successor(first, damaged)) in ([], authorities_in(last))
+
+
+@pytest.mark.parametrize(
+    ("days", "reserve_days", "authorities", "status", "words"),
+    [
+        (400, 7000, "a", "ok", "renew by themselves"),
+        (400, 400, "a", "warn", "will not renew itself"),
+        (10, 7000, "a", "fail", "was not renewed"),
+        (400, 7000, "ab", "warn", "old authority"),
+    ],
+)
+def test_doctor(days: int, reserve_days: int, authorities: str, status: str, words: str) -> None:
+    one = {"master": "m1", "expires_at": days * DAY_S, "renews_until": reserve_days * DAY_S, "authorities": authorities}
+    (found,) = findings_of({"certificates": [one], "clones": {}, "doubled": [], "without_key": [], "revoked": []}, 0)
+    assert found.status == status
+    assert words in found.detail
