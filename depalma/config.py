@@ -95,6 +95,9 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
     mail_from: str = ""  #: the sender; its domain is also that of recipients without one
     slurm: dict[str, str] = {}  #: `partition=gpu` or `qos` → the options of `submit` that this directive means
+    health: str = ""  #: a command of the shell on each host; one where it fails gets no work
+    health_folders: tuple[str, ...] = ()  #: mounts without which a host gets no work
+    health_interval_s: float = 30.0  #: how often these are checked, and how long that may take
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""
@@ -292,6 +295,7 @@ LIMITS: dict[str, tuple[float, float]] = {
     "code_kick_s": (0.1, 1e9),
     "environments_kept": (1, 1000),
     "blob_grace_s": (60, 1e9),
+    "health_interval_s": (1, 86_400),
 }
 
 
@@ -312,9 +316,12 @@ def _settings_problem(settings: Settings) -> str:
         return f"settings.smtp: {settings.smtp!r} given; allowed: HOST or HOST:PORT"
     if settings.mail_from and not ("@" in settings.mail_from and mail.ADDRESS.fullmatch(settings.mail_from)):
         return f"settings.mail_from: {settings.mail_from!r} given; allowed: an address such as cluster@example.org"
-    for folder in settings.shared_folders:
-        if not folder.startswith(("/", "~/")) or not folder.isprintable():
-            return f"settings.shared_folders: {folder!r} given; allowed: paths that begin with / or ~/"
+    for field in ("shared_folders", "health_folders"):
+        for folder in getattr(settings, field):
+            if not folder.startswith(("/", "~/")) or not folder.isprintable():
+                return f"settings.{field}: {folder!r} given; allowed: paths that begin with / or ~/"
+    if "\0" in settings.health:
+        return f"settings.health: {settings.health!r} given; allowed: a command of the shell"
     if not 0.5 <= settings.lease_s <= 3600:
         return f"settings.lease_s: {settings.lease_s} given; allowed: 0.5 to 3600"
     if not 0.15 <= settings.lease_margin <= 10:

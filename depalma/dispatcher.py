@@ -14,6 +14,7 @@ behind it. The rules of a planning round:
 5. The tasks of a gang are placed together, in free slots, or not at all (`scheduler/gangs.py`).
 6. A task with alternatives runs as the first of them that has room on some host, in a free slot.
 7. The slots of tasks that wait for their own tasks are free, first of all for these (`scheduler/lent_slots.py`).
+8. What has just failed is passed over for a while, everywhere or on a host (`scheduler/pauses.py`).
 
 A round costs time in proportion to the tasks placed, plus a fraction of a microsecond for each connected host and for
 each job class (`state/queue/ready_jobs.py`) and user that comes first and may not start; of these, a class of gangs
@@ -24,7 +25,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
+from copy import copy
 from heapq import heapify, heappop, heapreplace
+from itertools import chain, filterfalse
 from math import inf
 
 from depalma.model import AttemptRef
@@ -33,6 +36,7 @@ from depalma.scheduler.data_locality import data_of
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
 from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
+from depalma.scheduler.pauses import JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
 from depalma.state.cluster_state import ClusterState
@@ -65,6 +69,7 @@ def plan(
     limit: int,
     *,
     nested: bool = False,
+    pauses: Mapping[int, JobPauses] | None = None,
 ) -> list[Assignment]:
     """Returns the assignments of one round, at most `limit` tasks; changes nothing.
 
@@ -83,6 +88,7 @@ def plan(
         return []
     state.ready.put_in_order()
     planning = _Round(state, pool, mean_s, now, limit)
+    planning.pauses = pauses or {}
     if waiting:
         planning.serve_waiting(waiting, uncounted=nested)
     planning.run(last_short)
@@ -129,6 +135,8 @@ class _Round:
         self.near: dict[tuple[ResourceRequest, tuple[str, ...]], list[Choice]] = {}
         self.ahead = False
         self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
+        self.pauses: Mapping[int, JobPauses] = {}
+        self.passed: list[QueueCursor] = []  #: at jobs that found free slots only on hosts that they are kept from
 
     def serve_waiting(self, waiting: list[WaitingTask], *, uncounted: bool) -> None:
         """Places a child of each stalled task. `uncounted`: limits and quotas may leave out the tasks that wait."""
@@ -197,6 +205,9 @@ class _Round:
             if priority < last_short or self.left <= 0 or not pool.open:
                 break
             self._serve(priority, self.left)
+            for cursor in self.passed:
+                if cursor.job.spec.priority == priority:
+                    self._place_before_rival(cursor, self.left, inf)
 
     def _serve(self, priority: int, most: int) -> None:
         """Places up to so many tasks of a priority, in order."""
@@ -234,6 +245,38 @@ class _Round:
 
     def _place_before_rival(self, cursor: QueueCursor, most: int, rival: float) -> int:
         """Places what the user may have before another user comes first. Returns how many tasks that were."""
+        if cursor.job.id in self.pauses:
+            return self._place_around(self.pauses[cursor.job.id], cursor, most, rival)
+        return self._place_job(cursor, most, rival)
+
+    def _place_around(self, pauses: JobPauses, cursor: QueueCursor, most: int, rival: float) -> int:
+        """Does that without the job's paused tasks, and without the hosts that it is kept from."""
+        if pauses.positions and not isinstance(cursor.positions, filterfalse):
+            cursor.positions = filterfalse(pauses.positions.__contains__, chain((cursor.position,), cursor.positions))
+            cursor.position = next(cursor.positions, -1)
+        pool, numbers = self.pool, self.state.host_index.numbers
+        hidden = sum(1 << numbers[host] for host in pauses.hosts if host in numbers)
+        if cursor.position < 0:
+            cursor.next_job(self.state)
+            return 0
+        if not hidden:
+            return self._place_job(cursor, most, rival)
+        # What this job finds out about room does not hold for the others of its class.
+        known = self.choices, self.near, self.closed, self.shut
+        self.choices, self.near, self.closed, self.shut = {}, {}, set(), set()
+        was_open, were_members = pool.open & hidden, pool.members & hidden
+        pool.open, pool.members = pool.open & ~hidden, pool.members & ~hidden
+        placed = self._place_job(cursor, most, rival)
+        if self.shut:
+            if self.reserves and not self.ahead:
+                self.passed.append(copy(cursor))
+                self.passed[-1].ids = iter(())
+            cursor.next_job(self.state)
+        pool.open, pool.members = pool.open | was_open, pool.members | were_members
+        self.choices, self.near, self.closed, self.shut = known
+        return placed
+
+    def _place_job(self, cursor: QueueCursor, most: int, rival: float) -> int:
         job_class, job, usage = cursor.job_class, cursor.job, cursor.usage
         if job_class.request.gang:
             return self._place_gang(cursor)

@@ -16,8 +16,9 @@ import sys
 from pathlib import Path
 
 from depalma import config as cluster_file
-from depalma.agent.driver import EXIT_CUT_OFF, EXIT_REFUSED, Agent
+from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
 from depalma.agent.files.agent_folder import FolderInUse
+from depalma.agent.files.disk_space import DISK_ERRORS
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
 from depalma.agent.supervisor import process_tree
@@ -107,6 +108,11 @@ def main(argv: list[str] | None = None) -> None:
     except FolderInUse as error:
         log.error("%s", error)
         code = EXIT_IN_USE
+    except OSError as error:
+        if error.errno not in DISK_ERRORS:
+            raise
+        log.error("the agent's folder cannot be used: %s. Free or repair the disk, then start the agent again", error)
+        code = EXIT_FAULT
     sys.exit(code)
 
 

@@ -21,6 +21,7 @@ IMPURE = frozenset(["time", "random", "uuid", "os", "socket", "threading", "asyn
 PURE = (
     "model/", "items.py", "accounting.py", "dispatcher.py", "scheduler/", "state/", "client/wire.py", "agent/core/",
     "agent/host/load_history.py", "leader/leases.py", "leader/idle_jobs.py", "leader/code_lag.py",
+    "leader/blame.py", "leader/failure_causes.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
     "jobarchive/history_recorder.py", "web/patches.py", "web/client_hello.py", "web/views/call_text.py",

@@ -28,12 +28,16 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_folder import ReportJournal, empty_folder, lock_folder
 from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.files.disk_space import Reserve, write_problem
 from depalma.agent.files.output_tails import OutputTails
+from depalma.agent.files.report_keeper import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingFolder
 from depalma.agent.files.task_data import TaskData
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
+from depalma.agent.host.gpu_load import GpuMeter
+from depalma.agent.host.health_checks import HEALTH_TREES, HealthChecks
 from depalma.agent.host.host_facts import describe_limits, facts, python_version
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
@@ -110,6 +114,9 @@ class Agent:
         """Runs until told to stop. Returns the exit code."""
         process_tree.become_subreaper()
         asyncio.get_running_loop().set_exception_handler(self._failed)
+        reserve = Reserve(self._root)
+        if write_problem(self._root):
+            reserve.release()
         self._lock = await asyncio.to_thread(lock_folder, self._root, _LOCK_WAIT_S)
         if killed := await asyncio.to_thread(process_tree.kill_strays, str(self._root)):
             log.warning("killed %d processes that an earlier agent left behind", killed)
@@ -117,6 +124,7 @@ class Agent:
         self._incarnations.begin(self._core.incarnation)
         host_pause.name_folder(self._root, self._host.name)
         self._journal = ReportJournal(self._root / "reports")
+        self._reports = ReportKeeper(self._journal, reserve, self._tell_unwritten)
         self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
         sandboxes = Sandboxes(self._root, self._config, self._file)
         self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
@@ -145,7 +153,9 @@ class Agent:
                 on_learned=partial(known_masters.write, self._root),
                 election_s=settings.election_s[0],
             )
-            self._meter = meter = LoadMeter(str(self._root), lambda: self._link.pid)
+            gpus = GpuMeter()
+            self._health = HealthChecks(self._root, self._host.name, settings, gpus.problem, self._tell_health)
+            self._meter = meter = LoadMeter(str(self._root), lambda: self._link.pid, gpus)
             deliver, receive, name = self.deliver, self._receive, self._host.name
             self._session = LeaderSession(
                 self._finder,
@@ -163,6 +173,7 @@ class Agent:
             )
             self._staging = StagingFolder(self._root, self._settings.max_blob_bytes)
             core, session = self._core, self._session
+            session.health = self._health.report
             self._leader_queries = LeaderQueries(name, self._runner, self._link, core, meter, session.send)
             self._exec_sessions = ExecSessions(self._runner, self._link, core, session.send_bulk)
             self._task_access = TaskAccessServer(self._runner, core, self._finder.ordered, self._trust)
@@ -177,6 +188,7 @@ class Agent:
             self._start_monitor()
             meter.start()
             await self._learn_limits()
+            await self._health.start(self._spawn)
             await self._owner_watch.look()  # a pause holds from the start
             certificate = await keeping(self._trust, http, self._finder, name)
             self._spawn(self._output_retention.watch(lambda: self._staging.kept_bytes))
@@ -189,6 +201,7 @@ class Agent:
                 session.run(),
                 self._code_reconciler.watch(),
                 self._owner_watch.watch(),
+                self._health.watch(reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
                 self._runner.scratch_meter.watch(),
             )
             for work in (*certificate, *works):
@@ -376,12 +389,24 @@ class Agent:
         }
 
     def _keep_reports(self, action: ev.KeepReports) -> None:
-        try:
-            self._journal.keep(action.reports)
-        except OSError as error:
-            log.error("reports are kept in memory only: %s", error)
+        self._reports.keep(action.reports)
+        for report in action.reports:
+            if report.outcome != "succeeded":
+                self._health.note_failure()
+                break
         if action.send:
             self._session.report(action.reports)
+
+    def _tell_unwritten(self, records: list[bytes]) -> None:
+        self._link.send(("identity", {"unwritten": records}))
+
+    def _tell_health(self) -> None:
+        if self._core.connected:
+            self._session.send_heartbeat()
+
+    async def _make_room(self, is_short: Callable[[], bool]) -> None:
+        self._task_data.evict(is_short)
+        await asyncio.to_thread(self._output_retention.free_disk, is_short)
 
     def _report_started(self, action: ev.ReportStarted) -> None:
         now = time.time()
@@ -423,7 +448,7 @@ class Agent:
         for upload in self._uploads.values():
             upload.cancel()
         self._uploads.clear()
-        self._journal.committed(())
+        self._reports.committed(())
         if not rejoin:
             self._exit_code = EXIT_CUT_OFF
             self._exit.set()
@@ -478,6 +503,8 @@ class Agent:
                     self._runner.recalled(executor, keys)
                 case ("trees", number, trees) if number == TREES_REQUEST:
                     self._task_access.take_trees(trees)
+                case ("trees", number, trees) if number == HEALTH_TREES:
+                    self._spawn(self._health.take_trees(self._runner.tasks_of(trees), self._core.attempts))
                 case ("trees", number, trees):
                     self._spawn(self._leader_queries.answer_processes(number, trees))
 
@@ -522,7 +549,7 @@ class Agent:
                 self._runner.cut_output()
                 self._check_monitor()
                 # Not at each commit: writing the file costs more than that saves.
-                self._journal.committed((*self._core.pending.values(), *self._core.provisional.values()))
+                self._reports.committed((*self._core.pending.values(), *self._core.provisional.values()))
 
     async def _clean_up_forever(self) -> None:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 import secrets
@@ -375,7 +376,8 @@ class Runner:
     def _drop_argument(self, ref: AttemptRef) -> None:
         path = self._argument_files.pop(ref, None)
         if path is not None:
-            Path(path).unlink(missing_ok=True)
+            with contextlib.suppress(OSError):  # a read-only disk
+                os.unlink(path)
 
     def blob_path(self, digest: str) -> str:
         """Returns where a fetched blob is."""

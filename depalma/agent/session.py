@@ -17,6 +17,7 @@ from depalma.agent.host.incarnations import Incarnations
 from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
 from depalma.agent.slow_links import LinkProgress
 from depalma.model import HostFacts, Load, Report
+from depalma.model.health import HealthReport
 from depalma.model.protocol import (
     FromAgent,
     Heartbeat,
@@ -120,6 +121,7 @@ class LeaderSession:
         self._progress = LinkProgress()
         self._closing: set[asyncio.Task[Any]] = set()
         self._load = load
+        self.health: Callable[[], HealthReport | None] = lambda: None
         self._incarnations = incarnations
 
     # ------------------------------------------------------------ out
@@ -211,7 +213,9 @@ class LeaderSession:
         tasks: list[asyncio.Task[Any]] = []
         try:
             hello = self._core.hello(self._host, _facts_here(self.facts, socket))
-            await socket.send_bytes(encode(msgspec.structs.replace(hello, over=self._incarnations.over)))
+            await socket.send_bytes(
+                encode(msgspec.structs.replace(hello, health=self.health(), over=self._incarnations.over))
+            )
             self._deliver(Connected(sent_s))
             watch = asyncio.create_task(self._watch(url, sent_s))
             tasks = [
@@ -321,7 +325,9 @@ class LeaderSession:
         now = boottime()
         self._deliver(HeartbeatSent(self._heartbeat, now))
         self._expect_answer(now)
-        self.send(Heartbeat(self._heartbeat, now, self._load(), self._core.free_slots, self._core.stopping))
+        self.send(
+            Heartbeat(self._heartbeat, now, self._load(), self._core.free_slots, self._core.stopping, self.health())
+        )
         return self._heartbeat
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.jobs import find_job
@@ -62,7 +63,8 @@ _OWNER = BodyDecoder(OwnerChange)
 def view_of(api: Api, host: Host) -> HostView:
     """Returns a host with its load and last contact, which only the leader knows."""
     sessions = api.services.sessions
-    return host_view(api.state, host, sessions.load_of(host.name), sessions.last_seen_s(host.name))
+    view = host_view(api.state, host, sessions.load_of(host.name), sessions.last_seen_s(host.name))
+    return replace(view, problems=sessions.health.problems_of(host.name))
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:

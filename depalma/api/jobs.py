@@ -143,6 +143,8 @@ async def why(api: Api, request: web.Request) -> web.StreamResponse:
     if (capacity := services.free_capacity()) and job.queued and not job.is_final:  # what only the leader knows
         lines += busy_lines(capacity) if job.ready else ()
         lines[2:2] = start_lines(api.state, capacity, services.rates.mean_s, job, now())
+    if job.queued and (paused := services.sessions.review.pause_reason(job.id)):
+        lines.insert(1, paused)
     lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
     return api.reply(request, Lines(lines))
 

@@ -11,6 +11,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.event_loop_lag import BOUNDS_S, EventLoopLag
 from depalma.api.route import Mode, Right, Route
+from depalma.model.health import failed_check
 
 
 async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
@@ -36,6 +37,7 @@ async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
     _add_many(lines, "depalma_tasks", "gauge", "Tasks by state", "state", api.totals.tasks)
     hosts: Counter[str] = Counter(host.shown_state for host in state.hosts.values())
     _add_many(lines, "depalma_hosts", "gauge", "Hosts by state", "state", hosts)
+    _add_health(lines, api)
     webhooks = state.webhooks
     waiting = {name: webhooks.undelivered(name) for name in webhooks.by_name}
     _add_many(lines, "depalma_webhook_waiting", "gauge", "Messages that wait to be delivered", "webhook", waiting)
@@ -65,6 +67,20 @@ def _add(lines: list[str], name: str, kind: str, help_text: str, value: float) -
 def _add_many(lines: list[str], name: str, kind: str, help_text: str, label: str, values: Mapping[str, int]) -> None:
     lines.append(f"# HELP {name} {help_text}\n# TYPE {name} {kind}\n")
     lines.extend(f'{name}{{{label}="{key}"}} {value}\n' for key, value in values.items())
+
+
+def _add_health(lines: list[str], api: Api) -> None:
+    hosts, sessions = api.state.hosts, api.services.sessions
+    unhealthy = {(name, check) for name, host in hosts.items() if (check := failed_check(host.reason))}
+    problems = {(name, problem.check) for name in hosts for problem in sessions.health.problems_of(name)}
+    for name, help_text, found in (
+        ("depalma_host_unhealthy", "1 if a host gets no work because a check fails", unhealthy),
+        ("depalma_host_problem", "1 for each check that this leader knows to fail on a host", problems),
+    ):
+        lines.append(f"# HELP {name} {help_text}\n# TYPE {name} gauge\n")
+        lines.extend(f'{name}{{host="{host}",check="{check}"}} 1\n' for host, check in sorted(found))
+    total = sessions.review.not_counted_total
+    _add(lines, "depalma_attempts_not_counted_total", "counter", "Failures that this leader blamed on hosts", total)
 
 
 def _add_stalls(lines: list[str], lag: EventLoopLag) -> None:

@@ -138,6 +138,8 @@ def _leader(session: CliSession) -> Iterator[Finding]:
 
 
 def _hosts(session: CliSession) -> Iterator[Finding]:
+    from depalma.model.health import failed_check
+
     hosts: list[dict[str, Any]] = session.get("/v1/hosts")["hosts"]
     up = [host for host in hosts if host["state"] == "up"]
     if not hosts:
@@ -148,6 +150,10 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     status = "ok" if not other else "warn" if up else "fail"
     detail = f"{len(up)} of {len(hosts)} up with {count(slots, 'slot')}"
     yield Finding(status, "hosts", detail + (f"; not up: {listed(other, limit=10)}" if other else ""))
+    for host in hosts:
+        status, effect = ("fail", "; it gets no work") if failed_check(host["reason"]) else ("warn", "")
+        for problem in host.get("problems", ()):
+            yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
     yield from isolation_findings(hosts, has_people=_has_people(session), is_local=is_local)

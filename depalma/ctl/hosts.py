@@ -24,6 +24,10 @@ def since_heard(host: Row) -> str:
     return "-" if host["last_seen_s"] is None else f"{duration(host['last_seen_s'])} ago"
 
 
+def _problems(host: Row) -> list[str]:
+    return [problem["text"] for problem in host.get("problems", ())]
+
+
 _HOST_COLUMNS = (
     Column("NAME", lambda host: host["name"]),
     Column("STATE", lambda host: host["state"]),
@@ -34,7 +38,7 @@ _HOST_COLUMNS = (
     Column("GROUPS", lambda host: listed(host["groups"]), cut=True),
     Column("HEARD", since_heard, right=True),
     Column("SINCE", lambda host: ago(host.get("since") or None), right=True),
-    Column("REASON", lambda host: host.get("reason", ""), cut=True),
+    Column("REASON", lambda host: host.get("reason") or "; ".join(_problems(host)), cut=True),
     Column("CPUS", lambda host: host["cpus"], right=True, wide=True),
     Column("SIZE", lambda host: size(host["memory_bytes"]), right=True, wide=True),
     Column("PRIORITY", lambda host: host["priority"], right=True, wide=True),
@@ -94,6 +98,7 @@ def host_show(session: CliSession, name: str) -> None:
         ("State", view["state"]),
         ("Since", f"{moment(view['since'])} ({ago(view['since'])})"),
         ("Reason", view.get("reason")),
+        *(("Problem", text) for text in _problems(view) if text not in view["reason"]),
         ("Moves at", moment(view["deadline_at"]) if view.get("deadline_at") else None),
         *([("Person", view["person"])] if view.get("person") else []),
         ("Owner", _owner_rules(view)),

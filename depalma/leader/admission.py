@@ -136,7 +136,7 @@ class Admission:
             self._leases.heard(hello.host, context.clock())  # or the host would be lost again at once
             up = HostUp(hello.host, hello.incarnation, facts, context.wall(), hello.code_index, hello.unreported)
             await context.execute(up)
-        elif host.state == "suspect":
+        elif host.is_silent:
             await context.execute(HostRecovered(hello.host, hello.incarnation, context.wall()))
         else:
             # A welcome begins a lease, so the master must be sure that it leads, as for heartbeats.

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from aiohttp import WSCloseCode, web
 
 from depalma.model import AttemptRef, HostFacts, Load, protocol
+from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import Answer, Question, Refused, ReportsCommitted, ToAgent
 
@@ -59,6 +60,10 @@ class AgentSession:
         self.suspended: set[int] = set()  #: the jobs that the agent was told are suspended
         self.no_ahead_until = 0.0  #: the agent returned waiting tasks, so it gets none ahead before this loop time
         self.leaving = False  #: the agent stops, and gets no more work
+        self.health = HealthReport(0.0)  #: the agent's last word
+        self.clock_ahead_s = 0.0  #: of the leader's
+        self.unhealthy: HostProblem | None = None  #: why it gets no work
+        self.chosen_last = False  #: jobs fail there, and nothing shows yet how they fare elsewhere
         self._websocket = websocket
         self._outbox: list[bytes] = []
         self._outbox_bytes = 0

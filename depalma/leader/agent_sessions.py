@@ -20,6 +20,8 @@ from depalma.leader.agent_queries import AgentQueries
 from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.context import LeaderContext
 from depalma.leader.exec_sessions import ExecSessions
+from depalma.leader.failure_review import FailureReview
+from depalma.leader.host_health import HostHealth
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
@@ -81,11 +83,17 @@ class AgentSessions:
         self.queries = AgentQueries(context, self.by_host)
         self.suspensions = Suspensions(context, self.orders, self.by_host)
         self.exec_sessions = ExecSessions(self.by_host)
+        self.review = FailureReview(context, self.orders, self.by_host)
+        self.health = HostHealth(context, self.review, self.by_host, self._capacity_changed)
         self._admission = Admission(context, leases, self.by_host)
         self._heartbeats: list[tuple[AgentSession, Heartbeat]] = []
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self.on_capacity: Callable[[], None] = lambda: None  #: called when a host can take new tasks
+
+    def _capacity_changed(self) -> None:
+        self.capacity_version += 1
+        self.on_capacity()
 
     # ------------------------------------------------------------ for the API
 
@@ -163,6 +171,7 @@ class AgentSessions:
         self.capacity_version += 1
         self._leases.heard(hello.host, self._context.clock())
         self._reconcile(session, hello)
+        self.health.told(session, hello.health)
         log.info("agent of host %s connected (incarnation %s)", hello.host, hello.incarnation)
         self.on_capacity()
         return session
@@ -289,14 +298,19 @@ class AgentSessions:
                 session.close()
 
     async def _record(self, session: AgentSession, frame: Reports) -> None:
-        context = self._context
+        context, reports = self._context, frame.reports
+        if has_failures := any(report.outcome != "succeeded" for report in reports):
+            reports = await self.review.reviewed(session, reports)
         host = context.state.hosts.get(session.host)
         live = host.attempts if host is not None else {}  # rates of a finished job would never be dropped
-        context.rates.note_reports([each for each in frame.reports if (each.job, each.task, each.attempt) in live])
-        if any(report.outcome == "returned" for report in frame.reports):
+        fresh = [each for each in reports if (each.job, each.task, each.attempt) in live]
+        context.rates.note_reports(fresh)
+        if not has_failures:
+            self.review.note_successes(session.host, fresh)
+        elif any(report.outcome == "returned" for report in frame.reports):
             session.no_ahead_until = context.clock() + NO_AHEAD_S
             self.capacity_version += 1
-        for part in in_parts(frame.reports):
+        for part in in_parts(reports):
             command = FinishTasks(session.host, session.incarnation, part, context.wall())
             outcome = await self._propose(session, command)
             if isinstance(outcome, FinishOutcome):
@@ -309,6 +323,7 @@ class AgentSessions:
         self._leases.heard(session.host, self._context.clock())
         session.load = frame.load
         session.free_slots = frame.free_slots
+        self.health.told(session, frame.health)
         if frame.leaving and not session.leaving:
             session.leaving = True
             self.capacity_version += 1
@@ -350,7 +365,7 @@ class AgentSessions:
 
     def _recover(self, session: AgentSession) -> None:
         host = self._context.state.hosts.get(session.host)
-        if host is not None and host.state == "suspect":
+        if host is not None and host.is_silent:
             # It was frozen for less than its lease and kept its connection, so there is no new hello.
             back = HostRecovered(session.host, session.incarnation, self._context.wall())
             self._spawn(self._propose(session, back))

@@ -82,7 +82,14 @@ class DispatchLoop:
             self._waiting.look(hosts)
             nested = self._waiting.are_uncounted
             commands = dispatcher.plan(
-                context.state, hosts, context.rates.mean_s, context.wall(), context.term, ROUND_LIMIT, nested=nested
+                context.state,
+                hosts,
+                context.rates.mean_s,
+                context.wall(),
+                context.term,
+                ROUND_LIMIT,
+                nested=nested,
+                pauses=self._sessions.review.pauses.by_job,
             )
             if not commands:
                 self._preempt(hosts)
@@ -123,7 +130,7 @@ class DispatchLoop:
             for ref, outcome in sessions[name].killed
             if outcome != "returned"  # a started task is not returned
         }
-        for each in preemptions(self._context.state, hosts, told):
+        for each in preemptions(self._context.state, hosts, told, self._sessions.review.pauses.by_job):
             session = sessions.get(each.host)
             if session is not None:
                 log.info("%d tasks on host %s: %s", len(each.refs), each.host, each.reason)

@@ -3,6 +3,8 @@ host."""
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
@@ -18,6 +20,8 @@ _WEIGHT = 0.5
 LOOK_S = 0.25
 #: Agents measure GPUs every ten seconds, so after this time the load of an ended task is no longer in the measurement.
 GPU_REST_S = 20.0
+#: Among equal hosts the idlest is chosen, and that is one on which everything fails: it is offered with this load.
+_LAST = 101.0
 _UNKNOWN = (Load(), 0.0)
 
 
@@ -44,7 +48,7 @@ class HostCapacity:
         now, made_of = self._context.clock(), (self._sessions.capacity_version, state.host_index.version)
         hosts = state.hosts
         connected = self._sessions.connected()
-        sessions = [session for session in connected if session.host in hosts and not session.leaving]
+        sessions = [each for each in connected if each.host in hosts and not (each.leaving or each.unhealthy)]
         if now >= self._next_measurement_s:
             self._next_measurement_s = now + LOOK_S
             self._measure(sessions)
@@ -55,9 +59,9 @@ class HostCapacity:
                 incarnation=session.incarnation,
                 slots=hosts[session.host].slots,
                 ahead=0 if session.no_ahead_until > now else AHEAD_LIMIT,
-                load=session.load,
+                load=replace(session.load, cpu_percent=_LAST) if session.chosen_last else session.load,
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
-                busy_gpus=self._busy_gpus(session, now) if session.load.gpus else (),
+                busy_gpus=self._busy_gpus(session, now) if session.load.gpus or session.health.problems else (),
                 holds=holdings.of(session.host),
                 lends_slots=session.lends_slots,
             )
@@ -90,7 +94,10 @@ class HostCapacity:
         return free
 
     def _busy_gpus(self, session: AgentSession, now: float) -> tuple[int, ...]:
-        """Returns the GPUs that other programs use: busy, although they have had no task for GPU_REST_S."""
+        """Returns the GPUs that other programs use: busy, although they have had no task for GPU_REST_S. If one
+        has failed, all: their numbers may have shifted."""
+        if any(problem.check == "gpu" for problem in session.health.problems):
+            return tuple(range(self._context.state.hosts[session.host].gpu_count))
         free = self._free_gpus(session, now)
         return tuple(
             gpu

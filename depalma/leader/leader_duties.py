@@ -72,6 +72,7 @@ class LeaderDuties:
         self._leases.begin(self._context.clock())
         self._context.rates.begin()
         self._host_reconciler.begin()
+        self.sessions.health.begin()
         self._tasks = [
             asyncio.create_task(self._dispatch_loop.run(), name="dispatch"),
             asyncio.create_task(self._watch_hosts(), name="leases"),
@@ -170,6 +171,7 @@ class LeaderDuties:
             # All hosts are judged at one moment, before any command commits: meanwhile a host may return as a new
             # incarnation with a lease of its own.
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
+            await asyncio.gather(*map(self._propose, self.sessions.health.look()))
             self._host_reconciler.reconcile_all()
 
     def _silent_hosts(self) -> list[HostLost | HostSuspect]:

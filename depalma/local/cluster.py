@@ -196,7 +196,9 @@ class LocalCluster:
         try:
             # A lagging host is connected: a command in the code log may fail there for ever.
             there = ("up", "lagging", "kicked", "draining", "drained", "owner")
-            up = {host.name for host in client.hosts() if host.state in there and self._is_heard(host)}
+            up = {
+                host.name for host in client.hosts() if (host.state in there or host.problems) and self._is_heard(host)
+            }
         except (NoLeader, Rejected):
             return [entry.id for entry in wanted]
         return [entry.id for entry in wanted if entry.role == "agent" and entry.id not in up]

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
 from depalma.model.code_tree import CodeEntry
+from depalma.model.health import HealthReport
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 
 PROTOCOL_VERSION = 1
@@ -45,6 +46,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     over: tuple[str, ...] | None = None
     lends_slots: bool = False  #: Waiting may be sent
     tells_installed: bool = False  #: AskInstalled may be sent
+    health: HealthReport | None = None
 
 
 class Heartbeat(Frame, frozen=True, tag="beat"):
@@ -55,6 +57,7 @@ class Heartbeat(Frame, frozen=True, tag="beat"):
     load: Load
     free_slots: int
     leaving: bool = False  #: the agent stops; it takes no more work, and goes once this is answered
+    health: HealthReport | None = None
 
 
 class Started(Frame, frozen=True, tag="started"):

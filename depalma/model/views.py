@@ -9,6 +9,7 @@ from typing import Literal
 
 from msgspec import Struct, field
 
+from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import JobSpec, Payload, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -132,6 +133,7 @@ class HostView(Struct, frozen=True, kw_only=True):
     joined: bool = False  #: with an invitation
     account: str = ""  #: under which its agent runs
     cluster_file: str = ""  #: the path that its agent was started with
+    problems: tuple[HostProblem, ...] = ()  #: what is wrong with it, also if it still gets work
 
 
 class MasterView(Struct, frozen=True, kw_only=True):

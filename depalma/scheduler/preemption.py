@@ -45,9 +45,10 @@ class Preemption(Struct, frozen=True):
 
 
 def preemptions(
-    state: ClusterState, hosts: Mapping[str, HostOffer], ending: Collection[AttemptRef]
+    state: ClusterState, hosts: Mapping[str, HostOffer], ending: Collection[AttemptRef], paused: Collection[int] = ()
 ) -> Iterator[Preemption]:
-    """Yields what is to end now. `ending`: what was told to end already; its room is counted as free."""
+    """Yields what is to end now. `ending`: what was told to end already; its room is counted as free. `paused`: jobs
+    that have just failed, and might not take the room."""
     if not state.ready.preempting:
         return
     waiting = waiting_tasks(state, hosts)
@@ -70,6 +71,8 @@ def preemptions(
                     if not misfit(request, freed.host, freed.slots)
                 ]
                 for job in _wanted(state, job_class, left):
+                    if job in paused:
+                        continue
                     left -= job_class.request.gang or 1
                     yield from _make_room_for_all(fitting, job_class, f"{_by(job)}of priority {priority}")
 

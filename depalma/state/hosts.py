@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, HostState
 from depalma.model.gpu_fractions import WHOLE
+from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
@@ -136,6 +137,11 @@ class Host:
         kicked = self.lag is not None and self.lag.kicked
         free = self.drain is None and not self.removing and self.presence is None
         return self.state == "up" and free and not kicked
+
+    @property
+    def is_silent(self) -> bool:
+        """Returns whether it is suspect only until its agent is heard again, and not for its health."""
+        return self.state == "suspect" and not failed_check(self.reason)
 
     def suspends(self, *, restartable: bool) -> bool:
         """Returns whether tasks that run there stand still; those that were told to end do not."""

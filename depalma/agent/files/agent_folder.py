@@ -3,6 +3,7 @@
 ```
 lock           held by the agent and by its monitor; the next agent waits until both are gone
 reports        reports that are not known to be committed, appended
+reserve/       see disk_space.py
 output/JOB/TASK.ATTEMPT.out|err     what attempts wrote
 output/JOB/TASK.ATTEMPT.files/      see left_files.py
 output/JOB/tags output/gone         see retention.py

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import aiohttp
 
+from depalma.agent.files.disk_space import DISK_ERRORS
 from depalma.agent.host.incarnations import boot_id
 from depalma.errors import DepalmaError
 from depalma.security.trust import Trust, verifying
@@ -99,6 +100,10 @@ class BlobTransfer:
                     await self._fetch_from(url, digest, target, connect_s)
                     return ""
                 except (aiohttp.ClientError, OSError, TimeoutError, BlobUnavailable) as error:
+                    if isinstance(error, OSError) and error.errno in DISK_ERRORS:  # no other master helps
+                        with contextlib.suppress(OSError):
+                            os.unlink(f"{target}.part")
+                        return f"blob {digest[:12]} cannot be stored: {error.strerror}"
                     problem = f"{url}: {error or type(error).__name__}"
             connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
             if (have_bytes := _fetched_bytes(target)) > most_bytes:  # it may take longer as long as it gets on
@@ -138,8 +143,9 @@ class BlobTransfer:
         while len(self._doubted) > _REMEMBERED:
             del self._doubted[next(iter(self._doubted))]
 
-    def evict(self, in_use: Callable[[str], bool]) -> list[str]:
-        """Removes the least recently used blobs until the folder is within its limit. Returns their digests."""
+    def evict(self, in_use: Callable[[str], bool], is_short: Callable[[], bool] = bool) -> list[str]:
+        """Removes the least recently used blobs until the folder is within its limit, and while the disk `is_short`.
+        Returns their digests."""
         entries = []
         for path in self._cache.iterdir():
             with contextlib.suppress(FileNotFoundError):
@@ -148,12 +154,13 @@ class BlobTransfer:
         total = sum(size for _, size, _ in entries)
         evicted = []
         for _, size, path in sorted(entries):
-            if total <= self._limit_bytes:
+            if total <= self._limit_bytes and not is_short():
                 break
             if path.suffix != ".part" and not in_use(path.name):
-                path.unlink(missing_ok=True)
-                evicted.append(path.name)
-                total -= size
+                with contextlib.suppress(OSError):  # a read-only disk
+                    path.unlink(missing_ok=True)
+                    evicted.append(path.name)
+                    total -= size
         return evicted
 
     async def upload(self, digest: str) -> None:
@@ -170,7 +177,8 @@ class BlobTransfer:
                 await asyncio.sleep(pause_s)
                 pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
             if path.exists():
-                path.unlink()
+                with contextlib.suppress(OSError):  # a read-only disk
+                    path.unlink()
                 self._uploaded[digest] = None
         if digest not in self._uploaded:
             raise BlobUnavailable(f"result {digest[:12]} is not on this disk any more")

@@ -38,6 +38,8 @@ _IDLE_S = 3600.0
 _AT_ONCE, _PAUSE_S = 200, 0.002
 #: Left files make way when the disk has less room than this, or than a twentieth of a small one.
 _SPARE_BYTES = 1024**3
+#: Younger output stays even on a full disk: its end may be on its way to the masters, or somebody follows it.
+_FRESH_S = 60.0
 #: Jobs that are remembered after their output was removed.
 _REMEMBERED = 10_000
 _gone = msgspec.json.Decoder(dict[int, str])
@@ -135,6 +137,26 @@ class OutputRetention:
         removed += self._make_room(folders, gone)
         self._remember(gone)
         return removed
+
+    def free_disk(self, is_short: Callable[[], bool]) -> None:
+        """Removes left files and then output, first what would go first anyway, while the disk `is_short` (blocks)."""
+        found: list[tuple[bool, float, str, int]] = []
+        for path in self._output.root.iterdir():
+            keep_s = self._keeps(path)[0] * _DAY_S
+            for entry, status in _files(path) if path.name.isdigit() else ():
+                is_output = not entry.endswith(left_files.ENDING)
+                if not is_output or status.st_mtime < time.time() - _FRESH_S:
+                    found.append((is_output, status.st_mtime + keep_s, entry, int(path.name)))
+        gone: dict[int, str] = {}
+        for is_output, _, entry, job in sorted(found):
+            if not is_short():
+                break
+            if is_output:
+                _remove([entry])
+                gone[job] = "the disk of its host was nearly full"
+            else:
+                remove_tree(Path(entry))
+        self._remember(gone)
 
     def _thin_out(self, folders: list[_Folder], room_bytes: int, now: float) -> None:
         """Removes left files that are too old or too many. They have the room that output leaves, and displace none."""

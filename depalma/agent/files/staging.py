@@ -88,7 +88,11 @@ class StagingFolder:
             if ref not in live:
                 self._elsewhere.pop(ref, None)
                 self._rests.pop(ref, None)
-        for folder in list(self._root.iterdir()):
+        try:
+            folders = list(self._root.iterdir())
+        except OSError:  # a failed disk, which the health checks report
+            return
+        for folder in folders:
             words = folder.name.removesuffix(".done").split(".")
             if len(words) != 3 or not all(word.isdecimal() for word in words):
                 continue

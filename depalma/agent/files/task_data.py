@@ -56,7 +56,11 @@ class TaskData:
             self._deliver(ev.Unprepared(need, f"{need[:20]}: {error or type(error).__name__}"))
             return
         self._deliver(ev.Prepared(need, digest))
-        for evicted in self._blobs.evict(self._in_use):
+        self.evict()
+
+    def evict(self, is_short: Callable[[], bool] = bool) -> None:
+        """Removes blobs that no attempt needs: beyond the limit of the cache, and while the disk `is_short`."""
+        for evicted in self._blobs.evict(self._in_use, is_short):
             self._deliver(ev.Evicted(evicted))
 
     async def _place(self, need: str) -> bool:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import csv
 import logging
+import re
 import shutil
 import subprocess
 import threading
 import time
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 
 from depalma.agent.supervisor.process_tree import read
@@ -33,6 +35,9 @@ class GpuMeter:
         self._latest_s = 0.0
         self._stop = threading.Event()
         self._works = True
+        self._failure = ""
+        self._most = 0
+        self._asked_s = inf  #: since when a question is open
         found = shutil.which(program)
         self._asks: list[Callable[[], list[GpuLoad]]] = [] if found is None else [lambda: _nvidia(found)]
         amd = sorted(cards.glob("card[0-9]*/device/gpu_busy_percent"))
@@ -43,6 +48,14 @@ class GpuMeter:
     def latest(self) -> tuple[GpuLoad, ...]:
         """Returns the newest answer; nothing once there has been none for a while."""
         return self._latest if time.monotonic() - self._latest_s < 3 * PERIOD_S else ()
+
+    def problem(self) -> str:
+        """Returns what is wrong with the GPUs or their driver; empty if nothing is known."""
+        return (
+            "the driver of the GPUs does not answer"
+            if time.monotonic() > self._asked_s + 2 * _ANSWER_S
+            else self._failure
+        )
 
     def start(self) -> None:
         """Begins to measure, if there is a GPU."""
@@ -55,11 +68,15 @@ class GpuMeter:
 
     def _run(self) -> None:
         while not self._stop.is_set():
-            self._latest = tuple(gpu for ask in self._asks for gpu in self._answer(ask))
+            self._asked_s, errors = time.monotonic(), list[str]()
+            self._latest = tuple(gpu for ask in self._asks for gpu in self._answer(ask, errors))
+            self._asked_s, self._most = inf, max(self._most, len(self._latest))
+            gone = f"only {len(self._latest)} of {self._most} GPUs answer" if len(self._latest) < self._most else ""
+            self._failure = errors[0] if errors and (gone or not self._latest) else gone
             self._latest_s = time.monotonic()
             self._stop.wait(PERIOD_S)
 
-    def _answer(self, ask: Callable[[], list[GpuLoad]]) -> list[GpuLoad]:
+    def _answer(self, ask: Callable[[], list[GpuLoad]], errors: list[str]) -> list[GpuLoad]:
         try:
             found = ask()
             self._works = True
@@ -68,6 +85,7 @@ class GpuMeter:
             if self._works:  # once, not every ten seconds
                 log.warning("the load of GPUs is not known: %s", error)
             self._works = False
+            errors.append(" ".join(str(error).split()))
             return []
 
 
@@ -78,6 +96,10 @@ def _nvidia(program: str) -> list[GpuLoad]:
     )
     if done.returncode != 0:
         raise ValueError(f"{program} ended with {done.returncode}: {(done.stdout or done.stderr).strip()[:200]}")
+    if broken := re.search(
+        r"GPU requires reset|GPU is lost|Unable to determine the device.*", done.stdout + done.stderr
+    ):
+        raise ValueError(f"{program} says: {broken[0]}")
     rows = list(csv.reader(done.stdout.splitlines(), skipinitialspace=True))
     if any(len(row) != 4 for row in rows):
         raise ValueError(f"{program} says {done.stdout.strip()[:200]!r}; a name and three numbers were asked for")

@@ -8,6 +8,7 @@ import json
 import struct
 import time
 import urllib.parse
+from collections.abc import Iterable
 from typing import Any
 
 from depalma.security.trust import context_from
@@ -31,7 +32,7 @@ def tell_gone(identity: dict[str, Any], reason: str) -> bool:
     if not patience_s:
         return True
     told: dict[str, Any] = {"host": identity["host"], "incarnation": identity["incarnation"], "reason": reason}
-    records = _records(identity.get("reports", ""))
+    records = _records(identity.get("reports", ""), identity.get("unwritten", ()))
     if records:
         told["reports"] = [base64.b64encode(record).decode() for record in records]
     body = json.dumps(told).encode()
@@ -55,14 +56,14 @@ def tell_gone(identity: dict[str, Any], reason: str) -> bool:
         pause_s = min(0.5, pause_s * 1.5)
 
 
-def _records(path: str) -> list[bytes]:
+def _records(path: str, unwritten: Iterable[bytes] = ()) -> list[bytes]:
     """Returns the records of a file of reports (see agent/files/agent_folder.py), up to the first damaged one; the
-    newest if many."""
+    newest if many. `unwritten`: further ones, which the disk did not take."""
     try:
         with open(path, "rb") as file:
             data = file.read()
     except OSError:
-        return []
+        data = b""
     records: list[bytes] = []
     at = 0
     while at + _HEAD.size <= len(data):
@@ -71,6 +72,7 @@ def _records(path: str) -> list[bytes]:
         if at > len(data):
             break
         records.append(data[at - size : at])
+    records += unwritten
     left = _REPORTS_BYTES
     first = len(records)
     while first and left >= len(records[first - 1]):

@@ -38,7 +38,7 @@ class HostUp(Command, frozen=True, tag="host.up"):
 
 
 class HostSuspect(Command, frozen=True, tag="host.suspect"):
-    """The host went silent: no new work, its tasks stay."""
+    """The host went silent, or is unhealthy (model/health.py): no new work, its tasks stay."""
 
     host: str
     incarnation: str
@@ -47,7 +47,7 @@ class HostSuspect(Command, frozen=True, tag="host.suspect"):
 
 
 class HostRecovered(Command, frozen=True, tag="host.recovered"):
-    """A suspect host was heard again in time, with the same incarnation: nothing was lost."""
+    """A suspect host was heard again in time or is healthy again, with the same incarnation: nothing was lost."""
 
     host: str
     incarnation: str

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping
 
+from depalma.model.health import failed_check
 from depalma.model.job_views import HostObstacle, Obstacle
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
@@ -20,6 +21,8 @@ OBSTACLES = {
     "free": "fit, and have room now",
     "busy": "fit, but their slots are in use",
     "taken": "fit, but their memory, GPUs or resources are in use",
+    "failing": "have just failed its tasks",
+    "unhealthy": "are unhealthy",
     "owner": "are used by their owners",
     "code": "do not have the job's code yet",
     "drained": "are drained",
@@ -45,11 +48,12 @@ def public_reason(host: Host) -> str:
 
 
 def obstacles(
-    state: ClusterState, request: ResourceRequest, reduced: Mapping[str, int]
+    state: ClusterState, request: ResourceRequest, reduced: Mapping[str, int], failing: Mapping[str, str] | None = None
 ) -> Generator[None, None, list[Obstacle]]:
     """Returns the groups, each host by the alternative that comes nearest; yields between hosts.
 
-    `reduced`: the slots that may be used of hosts that other programs keep busy.
+    `reduced`: the slots that may be used of hosts that other programs keep busy. `failing`: why the job is kept from
+    hosts.
     """
     counts = dict.fromkeys(OBSTACLES, 0)
     named: dict[str, list[HostObstacle]] = {name: [] for name in OBSTACLES}
@@ -58,11 +62,13 @@ def obstacles(
         lent = state.nested.lent_slots(state.jobs, host)
         firsts = ((_first(way, host, slots + lent), way) for way in request.variants)
         name, way = min(firsts, key=lambda one: _RANKS[one[0]])
+        failed = failing.get(host.name, "") if failing and _RANKS[name] < _RANKS["failing"] else ""
+        name = "failing" if failed else name
         counts[name] += 1
         if counts[name] <= _NAMED:
             others = f"; other programs leave room for {slots}" if name == "busy" and slots < host.slots else ""
             detail = _BEHIND if host.lag is not None and host.lag.kicked else fit_of(way, host, lent)
-            named[name].append(HostObstacle(host.name, detail + others))
+            named[name].append(HostObstacle(host.name, failed or detail + others))
         yield
     return [Obstacle(name, text, counts[name], named[name]) for name, text in OBSTACLES.items() if counts[name]]
 
@@ -79,7 +85,7 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
     if broken(request.labels, host.labels):
         return "label"
     if not host.takes_work:
-        return _OF_STATE.get(host.shown_state, "down")
+        return "unhealthy" if failed_check(host.reason) else _OF_STATE.get(host.shown_state, "down")
     if host.code_index < request.code_index:
         return "code"
     if host.slots < request.slots:

@@ -22,7 +22,7 @@ MOST = 20
 _ORDER = frozenset(("limit.changed", "quota.changed", "share.changed", "order.changed"))
 _AROUND = _ORDER | {
     "host.added", "host.up", "host.lost", "host.removed", "host.changed", "host.draining", "host.undrained",
-    "host.owner_returned", "host.owner_left", "code.kicked", "code.caught_up",
+    "host.owner_returned", "host.owner_left", "code.kicked", "code.caught_up", "host.suspect", "host.recovered",
 }  # fmt: skip
 #: What is said elsewhere, or says nothing to people.
 _SILENT = frozenset({"fence", "incarnation", "attempt", "address"})

@@ -110,6 +110,9 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     tried, state, at = _tried(job, request), api.state, now()
     waits, offers = job.queued > 0, api.services.free_capacity()
     forecast = Forecast(None, "it has no task that waits")
+    review = api.services.sessions.review
+    failing = review.pauses.hosts_of(job.id)
+    offers = {name: offer for name, offer in offers.items() if name not in failing}
     if waits:
         forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)
     ahead_total, ahead = _ahead(state, job, tried) if waits else (0, [])
@@ -121,7 +124,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         job=job.id,
         state=tried.state(),
         waiting=job.queued,
-        reason="" if job.is_final else waiting_reason(state, tried),
+        reason="" if job.is_final else waiting_reason(state, tried) or review.pause_reason(job.id),
         needs=needs_line(tried).removeprefix("needs: "),
         asked={name: getattr(tried.spec, name) for name in _WHAT_IF},
         what_if=tried is not job,
@@ -131,7 +134,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         starting=_starting(state, tried) if forecast.at is not None and forecast.at <= at else 0,
         starts_about=forecast.at and round(forecast.at),
         forecast=forecast.why,
-        obstacles=await in_slices(obstacles(state, tried.request, reduced)) if waits else [],
+        obstacles=await in_slices(obstacles(state, tried.request, reduced, failing)) if waits else [],
     )
     return api.reply(request, answer)
 

@@ -1,0 +1,171 @@
+"""Checks whether this host can run tasks: its disks, Python, GPUs and mounts, and the lab's own script."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import os
+import shlex
+import sys
+import time
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from pathlib import Path
+
+from depalma.agent.files.disk_space import Reserve, shortage, write_problem
+from depalma.agent.host.check_program import CheckProgram
+from depalma.agent.host.hanging_tasks import HangingTasks
+from depalma.agent.host.host_facts import printable
+from depalma.agent.supervisor.mounts import MayHang, Mounts
+from depalma.agent.supervisor.process_tree import OWNER
+from depalma.config import Settings
+from depalma.model import AttemptRef
+from depalma.model.health import HealthReport, HostProblem
+
+log = logging.getLogger(__name__)
+
+#: The number with which the monitor is asked for the processes of tasks.
+HEALTH_TREES = -2
+#: Times the least free space: below the first, files are removed; above the second, a full disk is one no more.
+_CLEAN_MARGIN, _RECOVER_MARGIN = 2.0, 1.5
+_WRITING = "disk", ""
+_LOOK_S = 1.0
+_CLEAN_S = 10.0
+_FIRST_ANSWER_S = 5.0
+_LEAST_TIMEOUT_S = 5.0
+_LEAST_PAUSE_S = 5.0
+
+
+def folder_check(folder: str) -> str:
+    """Returns the command that checks a mount. It asks for a name that is in no cache, so the server has to answer."""
+    is_filled = 'test -n "$(ls -A | head -1)" || ! echo it is empty, so it seems not to be mounted'
+    return f"cd {shlex.quote(os.path.expanduser(folder))} || exit; test -e .depalma-$$; {is_filled}"
+
+
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    event.clear()
+
+
+class HealthChecks:
+    """The checks of one agent. `on_change` is called when a problem has come or gone."""
+
+    def __init__(
+        self, root: Path, host: str, settings: Settings, gpu_problem: Callable[[], str], on_change: Callable[[], None]
+    ) -> None:
+        self._root = root
+        self._interval_s = settings.health_interval_s
+        self._gpu_problem = gpu_problem
+        self._on_change = on_change
+        self._problems: dict[tuple[str, str], str] = {}  #: by check, and what it looked at
+        self._hanging_tasks = HangingTasks()
+        self._hanging: tuple[AttemptRef, ...] = ()
+        self._mounts = Mounts()
+        self._wake = asyncio.Event()
+        commands = {("script", "settings.health"): settings.health} if settings.health else {}
+        commands |= {("mount", folder): folder_check(folder) for folder in settings.health_folders}
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("DEPALMA_TOKEN")}
+        environment |= {OWNER: str(root), "DEPALMA_HOST": host}
+        timeout_s = max(_LEAST_TIMEOUT_S, self._interval_s)
+        self._programs = {key: CheckProgram(command, environment, timeout_s) for key, command in commands.items()}
+        self._task_failed = {key: asyncio.Event() for key in commands}
+        self._answered = {key: asyncio.Event() for key in commands}
+
+    def report(self) -> HealthReport:
+        """Returns what the leader is to know. Each heartbeat asks, so the disk is watched without a timer."""
+        with contextlib.suppress(OSError):
+            if self._problems or self._gpu_problem() or self._is_short():
+                self._wake.set()
+        problems = tuple(HostProblem(check, text) for (check, _), text in self._problems.items())
+        return HealthReport(time.time(), problems, self._hanging)
+
+    async def start(self, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
+        """Starts the programs, and waits a moment for their first answers: a bad host gets no first task either."""
+        self._look(writes=True)
+        for key in self._programs:
+            spawn(self._watch_program(key))
+        await asyncio.gather(*(_wait(answered, _FIRST_ANSWER_S) for answered in self._answered.values()))
+
+    def note_failure(self) -> None:
+        """Checks at once, so that the leader hears of a problem before it hears of the failure."""
+        for event in self._task_failed.values():
+            event.set()
+        self._look(writes=True)
+
+    async def watch(
+        self,
+        reserve: Reserve,
+        make_room: Callable[[Callable[[], bool]], Awaitable[None]],
+        ask_trees: Callable[[], None],
+    ) -> None:
+        """Checks for ever. `make_room` removes files while its argument is true; `ask_trees` leads to `take_trees`."""
+        due_s = clean_s = 0.0
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            await _wait(self._wake, due_s - time.monotonic())
+            now = time.monotonic()
+            try:
+                if not self._is_short():
+                    reserve.fill()
+                    clean_s = 0.0
+                elif now >= clean_s:
+                    self._look(writes=False)  # removing may take long
+                    await make_room(self._is_short)
+                    clean_s = time.monotonic() + _CLEAN_S
+            except OSError as error:
+                log.warning("no room can be made on the disk: %s", error)
+                clean_s = now + _CLEAN_S
+            self._look(writes=now >= due_s)
+            if now >= due_s:
+                due_s = now + self._interval_s
+                ask_trees()
+
+    async def take_trees(self, trees: list[tuple[str, list[int]]], attempts: Iterable[AttemptRef]) -> None:
+        """Looks for attempts that hang, by the processes of each task."""
+        pids = dict(reversed(trees))  # later ones are exec sessions
+        tasks = {ref: pids[name] for ref in attempts if (name := f"{ref[0]}.{ref[1]}") in pids}
+        self._hanging = await asyncio.to_thread(self._hanging_tasks.look, tasks) if tasks else ()
+
+    def _is_short(self) -> bool:
+        if _WRITING in self._problems and (problem := write_problem(self._root)):
+            return problem.endswith((os.strerror(errno.EDQUOT), os.strerror(errno.ENOSPC)))
+        return bool(shortage(self._root, _CLEAN_MARGIN))
+
+    def _look(self, *, writes: bool) -> None:
+        temporary = os.environ.get("TMPDIR") or "/tmp"
+        with contextlib.suppress(OSError):  # then it cannot be written either
+            self._look_at_space(str(self._root))
+        with contextlib.suppress(OSError, MayHang):
+            self._mounts.check(temporary)
+            if os.stat(temporary).st_dev != os.stat(self._root).st_dev and os.access(temporary, os.W_OK):
+                self._look_at_space(temporary)
+        if writes or _WRITING in self._problems or not os.access(self._root, os.W_OK):
+            self._note(_WRITING, write_problem(self._root))
+        missing = [path for path in (sys.executable, __file__) if not os.path.exists(path)]
+        self._note(("python", ""), f"{missing[0]} is gone; install the agent again" if missing else "")
+        self._note(("gpu", ""), self._gpu_problem())
+
+    def _look_at_space(self, folder: str) -> None:
+        self._note(("disk", folder), shortage(folder, _RECOVER_MARGIN if ("disk", folder) in self._problems else 1.0))
+
+    async def _watch_program(self, key: tuple[str, str]) -> None:
+        """Runs a program at each interval, and sooner after a task has failed."""
+        while True:
+            problem = await self._programs[key].run()
+            self._note(key, problem and f"{key[1]}: {problem}")
+            self._answered[key].set()
+            await asyncio.sleep(min(self._interval_s, _LEAST_PAUSE_S))
+            await _wait(self._task_failed[key], self._interval_s - _LEAST_PAUSE_S)
+
+    def _note(self, key: tuple[str, str], text: str) -> None:
+        before = self._problems.get(key, "")
+        if text:
+            self._problems[key] = printable(text)
+        elif before:
+            del self._problems[key]
+        if bool(text) != bool(before):
+            log.warning("health check %s %s: %s", key[0], "fails" if text else "passes again, after", text or before)
+            self._on_change()

@@ -1,0 +1,262 @@
+"""Tells a host's fault from a job's, by how the job fares elsewhere and how others fare on the host. [pure]
+
+Suspicion only moves a task. A host is convicted by proof: tasks that failed on it have succeeded on other hosts. See
+"Bad hosts" in DESIGN.md.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import islice
+from math import inf
+from typing import Literal
+
+from depalma.leader.failure_causes import Cause
+from depalma.state.attempt_history import PastAttempt
+from depalma.state.hosts import Host
+from depalma.state.jobs import Job
+from depalma.state.task_states import SUCCEEDED
+
+#: How the error of an attempt begins that costs no retry. It is in the state, where the next leader finds it.
+NOT_COUNTED = "not counted, "
+#: Failures in a row that raise suspicion: of different jobs, and of the tasks of one.
+JOBS, TASKS = 3, 5
+#: How long failures of different jobs count together.
+WINDOW_S = 3600.0
+#: An attempt that has run twice as long as one that failed, and this much more, has got past the failure.
+OUTLIVES_S = 2.0
+_MANY_JOBS = 3 * JOBS
+_KEPT = 64
+_MOST_DOUBLINGS = 4
+
+Verdict = Literal["host", "job", "open"]
+
+
+@dataclass(slots=True)
+class Tally:
+    """How one job fares on one host."""
+
+    successes: int = 0
+    failures: int = 0
+    streak: int = 0  #: failures since the last success
+    pauses: int = 0  #: how often it was kept away since then
+    is_blamed: bool = False
+    is_proven: bool = False
+
+    @property
+    def is_good(self) -> bool:
+        """Whether failures are the exception here."""
+        return self.streak < JOBS and self.successes >= 3 * self.failures
+
+
+@dataclass(slots=True)
+class JobRecord:
+    """Of a job of which something has failed."""
+
+    on: defaultdict[str, Tally] = field(default_factory=lambda: defaultdict(Tally))
+    acquittals: int = 0  #: each doubles the failures that raise suspicion
+    faulty_until_s: float = -inf  #: spares a look at every host for each report of a job that fails everywhere
+
+
+@dataclass(slots=True)
+class HostRecord:
+    """How jobs fare on a host."""
+
+    succeeded_s: float = -inf
+    failed: dict[int, tuple[float, Cause]] = field(default_factory=dict)  #: the latest jobs, each when it first failed
+    proven: set[int] = field(default_factory=set)  #: those of them that were its fault
+    acquittals: int = 0
+    acquitted_s: float = -inf
+    released_s: float = -inf  #: the end of its last quarantine
+
+    @property
+    def is_on_trial(self) -> bool:
+        """Whether nothing has succeeded since its quarantine."""
+        return self.released_s > self.succeeded_s
+
+    def failures(self, cause: Cause, since_s: float) -> dict[int, float]:
+        """Returns the jobs that have failed of a cause since then, and when."""
+        return {job: at for job, (at, its) in self.failed.items() if at >= since_s and its.words == cause.words}
+
+    def streak(self, cause: Cause, now: float) -> dict[int, float]:
+        """Returns the same since the last success."""
+        return self.failures(cause, max(self.succeeded_s, now - WINDOW_S))
+
+
+def past_attempts(job: Job, index: int) -> list[PastAttempt]:
+    """Returns the earlier attempts of a task."""
+    history = job.histories.get(index - job.first)
+    return history.attempts if history is not None else []
+
+
+def blamed_hosts(job: Job, index: int) -> list[str]:
+    """Returns the host of each attempt of a task that was not counted."""
+    return [past.host for past in past_attempts(job, index) if past.reason.startswith(NOT_COUNTED)]
+
+
+class Blame:
+    """What one leader has seen. Times are of its own clock."""
+
+    def __init__(self) -> None:
+        self.jobs: dict[int, JobRecord] = {}
+        self.hosts: defaultdict[str, HostRecord] = defaultdict(HostRecord)
+
+    def record_of(self, job: Job) -> JobRecord:
+        """Returns a job's record. A new one begins with what the state tells: until then successes were not counted."""
+        if (record := self.jobs.get(job.id)) is not None:
+            return record
+        record = self.jobs[job.id] = JobRecord()
+        position = len(job.states)
+        for _ in range(min(_KEPT, job.tally[SUCCEEDED])):
+            position = job.states.rfind(SUCCEEDED, 0, position)
+            if ended := job.outcome(job.first + position):
+                record.on[ended.host].successes += 1
+        for position in islice(reversed(job.histories), _KEPT):
+            for host in blamed_hosts(job, job.first + position):
+                record.on[host].is_blamed = not record.on[host].successes
+        return record
+
+    def note_failure(self, job: Job, host: str, cause: Cause, now: float) -> None:
+        """Counts a quick failure."""
+        tally, record = self.record_of(job).on[host], self.hosts[host]
+        tally.failures += 1
+        tally.streak += 1
+        if tally.streak == 1 or job.id not in record.failed:
+            record.failed[job.id] = now, cause
+            record.proven.discard(job.id)
+        if len(record.failed) > _KEPT:  # the first ones stay: they are the first to run elsewhere
+            oldest, (at, _) = next(iter(record.failed.items()))
+            is_stale = at < max(record.succeeded_s, now - WINDOW_S) or oldest not in self.jobs
+            dropped = oldest if is_stale else list(record.failed)[_KEPT // 2]
+            del record.failed[dropped]
+            record.proven.discard(dropped)
+
+    def note_success(self, job: Job, index: int, host: str) -> None:
+        """Counts a success of a job that has a record; it proves the fault of hosts on which the task failed."""
+        on = self.jobs[job.id].on
+        tally = on[host]
+        tally.successes += 1
+        tally.streak = tally.pauses = 0
+        tally.is_blamed = tally.is_proven = False
+        for past in past_attempts(job, index):
+            failure = self.hosts[past.host].failed.get(job.id)
+            # What fails on both hosts and then succeeds is flaky.
+            if failure and not self.hosts[host].failures(failure[1], failure[0] - OUTLIVES_S):
+                on[past.host].is_proven = True
+                self.hosts[past.host].proven.add(job.id)
+
+    def acquit(self, job: Job, index: int, host: str, now: float) -> list[str]:
+        """Notes that a task has failed by its own fault on `host`. Returns the hosts that were wrongly blamed."""
+        record = self.record_of(job)
+        cleared = []
+        for other in blamed_hosts(job, index):
+            tally, its = record.on[other], self.hosts[other]
+            if other != host and tally.is_blamed and not tally.is_proven:
+                tally.is_blamed, tally.streak = False, 0
+                record.acquittals = min(_MOST_DOUBLINGS, record.acquittals + 1)
+                failure = its.failed.pop(job.id, None)
+                if failure and failure[1].has_begun:  # a typing error that is tried twice has cost nothing
+                    its.acquittals, its.acquitted_s = min(_MOST_DOUBLINGS, self._doublings(its, now) + 1), now
+                cleared.append(other)
+        return cleared
+
+    @staticmethod
+    def _doublings(record: HostRecord, now: float) -> int:
+        return record.acquittals if now < record.acquitted_s + WINDOW_S else 0
+
+    def streak_since(self, host: str, cause: Cause, now: float) -> float | None:
+        """Returns since when different jobs fail of a cause on a host, if they are enough for suspicion."""
+        record = self.hosts[host]
+        if record.is_on_trial:
+            return record.released_s - WINDOW_S
+        # A host that lacks one library still runs the jobs that do not need it.
+        failures = record.failures(cause, now - WINDOW_S) if cause.is_typical else record.streak(cause, now)
+        return min(failures.values()) if len(failures) >= JOBS << self._doublings(record, now) else None
+
+    def verdict(
+        self,
+        job: Job,
+        host: str,
+        cause: Cause,
+        others: Iterable[Host],
+        now: float,
+        *,
+        outlived_at: float,
+        is_second_host: bool,
+        has_queue: bool,
+    ) -> Verdict:
+        """Returns whose fault a noted failure seems to be; `open` if attempts on other hosts are about to tell.
+
+        `others`: the hosts on which the job could run instead. `outlived_at`: an attempt that was assigned before this
+        time of the wall clock has got past the failure. `is_second_host`: another host was blamed for the same task.
+        """
+        record = self.record_of(job)
+        tally, since_s = record.on[host], self.streak_since(host, cause, now)
+        has_streak = tally.streak >= (TASKS * (2 if tally.successes else 1)) << record.acquittals
+        has_streak = has_streak or (tally.is_blamed and job.total > 1)
+        is_hint = cause.is_typical and not (record.acquittals or is_second_host)
+        if not (has_streak or is_hint or since_s is not None) or (now < record.faulty_until_s and not tally.is_blamed):
+            return "job"
+        good = [other for other in others if other.name not in record.on or record.on[other.name].is_good]
+        for other in good:
+            if record.on[other.name].successes or _outlives(other, outlived_at, job.id):
+                return "host"
+        if any(job.id in other.by_job for other in good):
+            return "open"
+        if sum(each.streak >= TASKS for each in record.on.values()) > max(1, len(good)):
+            record.faulty_until_s = now + 1.0
+            return "job"
+        # The job has been tried on none of the good hosts.
+        if is_hint and not cause.has_begun and any(other.used < other.slots for other in good):
+            return "host"
+        well = (other for other in good if not self.hosts[other.name].streak(cause, now))
+        if has_streak or since_s is None:
+            return "host" if has_streak and any(well) else "job"
+        is_urgent = has_queue or len(self.hosts[host].streak(cause, now)) >= _MANY_JOBS
+        return self._by_other_jobs(well, since_s, outlived_at, is_urgent=is_urgent)
+
+    def _by_other_jobs(self, others: Iterable[Host], since_s: float, outlived_at: float, *, is_urgent: bool) -> Verdict:
+        """Blames a host on which jobs have failed since a time, if others work meanwhile. Those that only run long
+        tasks count if it `is_urgent`: whoever debugs a job on the one free host should not have to wait for them."""
+        verdict: Verdict = "job"
+        for other in others:
+            is_at_work = _outlives(other, outlived_at)
+            if self.hosts[other.name].succeeded_s >= since_s - OUTLIVES_S or (is_at_work and is_urgent):
+                return "host"
+            if other.attempts and not is_at_work:
+                verdict = "open"
+        return verdict
+
+    def note_unprovable(self, job: Job, host: str, cause: Cause) -> None:
+        """Notes suspicion for a task that must not run again. A longer streak stands in for proof."""
+        record = self.hosts[host]
+        failures = record.failures(cause, record.succeeded_s)
+        if len(failures) >= _MANY_JOBS and any(its.succeeded_s > min(failures.values()) for its in self.hosts.values()):
+            record.proven.add(job.id)
+
+    def conviction(self, host: str, hosts: int) -> str:
+        """Returns why a host, one of so many, is to get no work; empty if there is no proof."""
+        record = self.hosts[host]
+        jobs = sorted(job for job in record.proven & record.failed.keys() if record.failed[job][0] > record.succeeded_s)
+        record.proven = set(jobs)
+        if len(jobs) < (1 if record.is_on_trial else JOBS):
+            return ""
+        since_s, cause = record.failed[jobs[0]]
+        # Jobs that need what few hosts have, such as a folder on their user's own machine.
+        if 2 * sum(bool(its.failures(cause, since_s - 60)) for its in self.hosts.values()) > hosts:
+            return ""
+        named = f"job{'s' * (len(jobs) > 1)} {', '.join(map(str, jobs[:JOBS]))}"
+        return f"{named} failed here with {cause.words}, unlike elsewhere"
+
+    def release(self, host: str, now: float) -> None:
+        """Begins a host's trial."""
+        self.hosts[host] = HostRecord(released_s=now)
+
+
+def _outlives(host: Host, at: float, job: int | None = None) -> bool:
+    return any(
+        attempt.started_at is not None and attempt.assigned_at <= at and job in (None, ref[0])
+        for ref, attempt in host.attempts.items()
+    )

@@ -1,0 +1,236 @@
+"""Looks at failed attempts before they are recorded: those that are their host's fault cost no retry and go elsewhere,
+and nothing that fails at once runs again at once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from depalma.leader.agent_session import AgentSession
+from depalma.leader.blame import NOT_COUNTED, OUTLIVES_S, Blame, Verdict, blamed_hosts, past_attempts
+from depalma.leader.context import LeaderContext
+from depalma.leader.failure_causes import HANGING, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
+from depalma.leader.task_failures import FailureReader
+from depalma.leader.task_orders import TaskOrders
+from depalma.model import AttemptRef, Report
+from depalma.scheduler.pauses import Pauses
+from depalma.state.hosts import Host
+from depalma.state.jobs import Job
+from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.gangs import gang_of, members
+
+#: Hosts that may be blamed for one task: it may be the task that fills their disks.
+MOST_HOSTS = 3
+#: The first pause, its growth, and the longest one: of a task, and of a job on a host.
+TASK_PAUSE = (0.1, 1.5, 30.0)
+HOST_PAUSE = (5.0, 3.0, 600.0)
+_LOOK_S = 0.02
+_QUOTED_CHARACTERS = 500
+
+
+def _pause_s(pause: tuple[float, float, float], earlier: int) -> float:
+    first_s, growth, longest_s = pause
+    return min(longest_s, first_s * growth ** min(earlier, 50))
+
+
+class FailureReview:
+    """Of one leader."""
+
+    def __init__(self, context: LeaderContext, orders: TaskOrders, sessions: Mapping[str, AgentSession]) -> None:
+        self._context = context
+        self._orders = orders
+        self._sessions = sessions
+        self.blame = Blame()
+        self.pauses = Pauses()
+        self.not_counted_total = 0
+        self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
+
+    def note_successes(self, host: str, reports: Sequence[Report]) -> None:
+        """Takes successes of live attempts. They are looked at only while some job has failures."""
+        blame = self.blame
+        blame.hosts[host].succeeded_s = self._context.clock()
+        while self._chosen_last:
+            self._chosen_last.popitem()[1].chosen_last = False
+        for report in reports if blame.jobs else ():
+            if report.job in blame.jobs:
+                blame.note_success(self._context.state.jobs[report.job], report.task, host)
+
+    async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
+        """Returns the reports as they are to be recorded. It may wait a moment for how their jobs fare elsewhere."""
+        problem = session.unhealthy  # an agent tells it before the failures that come of it
+        causes = await self._causes(reports)
+        began_s, failures = self._context.clock(), []
+        for place, (report, cause) in enumerate(zip(reports, causes, strict=True)):
+            job = self._job(session, (report.job, report.task, report.attempt))
+            if job is not None and report.outcome == "succeeded":
+                self.note_successes(session.host, (report,))
+            elif job is not None and (cause or report.outcome == "failed"):
+                failures.append((place, job, cause))
+                if cause and not problem and _is_evidence(job, report, cause):
+                    self.blame.note_failure(job, session.host, cause, began_s)
+        recorded = list(reports)
+        verdicts: dict[tuple[int, Cause, bool], Verdict] = {}
+        for place, job, cause in failures:
+            report, why = reports[place], ""
+            blamed = blamed_hosts(job, report.task)
+            if cause and problem:
+                is_related = cause.is_typical or problem.check == "disk" or duration_s(report) < QUICK_S
+                why = f"its host is {problem.reason}" if is_related and session.host not in blamed else ""
+            elif cause and _is_evidence(job, report, cause):
+                key = job.id, cause, any(host != session.host for host in blamed)
+                if key not in verdicts:
+                    verdicts[key] = await self._await_verdict(session, job, report, cause, began_s)
+                why = self._follow(verdicts[key], session, job, report, cause)
+            if cause and why and _may_run_again(job, cause, {*blamed, session.host}):
+                recorded[place] = self._not_counted(report, cause, why)
+            else:
+                self._pause_task(job, report)
+        return tuple(recorded)
+
+    def move_hanging(self, session: AgentSession, refs: Sequence[AttemptRef]) -> None:
+        """Moves attempts that hang on a file system, if they may fare better elsewhere. Each task is moved once."""
+        for ref in refs:
+            job = self._job(session, ref)
+            if job is None or job.gangs or not job.spec.restartable or (ref, "moved") in session.killed:
+                continue
+            if not blamed_hosts(job, ref[1]) and any(self._others(job, session.host)):
+                self.blame.note_failure(job, session.host, HANGING, self._context.clock())
+                self._keep_away(session, job, HANGING)
+                self.not_counted_total += 1
+                self._orders.kill(session, [ref], outcome="moved", reason=f"{NOT_COUNTED}{HANGING.words}")
+
+    def pause_reason(self, job: int) -> str:
+        """Returns in one line how a job is held back after failures; empty if it is not."""
+        parts = [
+            f"kept from {host} for now: it failed there with {why}" for host, why in self.pauses.hosts_of(job).items()
+        ]
+        if job in self.pauses.by_job and self.pauses.by_job[job].positions:
+            parts.insert(0, "tasks that failed at once pause before they run again")
+        return "; ".join(parts[:MOST_HOSTS])
+
+    def forget_ended(self) -> None:
+        """Forgets jobs that have ended, and hosts that are gone."""
+        state = self._context.state
+        for known in (self.blame.jobs, self.pauses.by_job):
+            for job in [job for job in known if job not in state.jobs or state.jobs[job].is_final]:
+                del known[job]
+        for host in self.blame.hosts.keys() - state.hosts.keys():
+            del self.blame.hosts[host]
+
+    def _job(self, session: AgentSession, ref: AttemptRef) -> Job | None:
+        """Returns the job of an attempt that lives on the host and is still wanted."""
+        state = self._context.state
+        host = state.hosts.get(session.host)
+        job = state.jobs[ref[0]] if host is not None and ref in host.attempts else None
+        return None if job is None or job.is_cancelled(ref[1]) else job
+
+    async def _causes(self, reports: Sequence[Report]) -> list[Cause | None]:
+        """Returns the cause of each. Of commands of a job that ended alike, the stderr of one is read."""
+        reader = FailureReader(self._context.blobs)
+        stderr: dict[tuple[int, int | None], str] = {}
+        for report in reports:
+            if report.exit_code and report.outcome == "failed" and (report.job, report.exit_code) not in stderr:
+                stderr[report.job, report.exit_code] = await reader.stderr(report.tail) or ""
+        return [cause_of(report, stderr.get((report.job, report.exit_code), "")) for report in reports]
+
+    def _others(self, job: Job, name: str) -> Iterator[Host]:
+        """Yields the other hosts on which the job could run."""
+        hosts, barred = self._context.state.hosts, self.pauses.hosts_of(job.id)
+        for other, session in self._sessions.items():
+            host = hosts.get(other)
+            if host is None or other == name or other in barred or session.unhealthy or session.health.hanging:
+                continue
+            if any(not misfit(request, host, host.slots) for request in job.request.variants):
+                yield host
+
+    async def _await_verdict(
+        self, session: AgentSession, job: Job, report: Report, cause: Cause, began_s: float
+    ) -> Verdict:
+        """Waits while the verdict is open. The attempt keeps its slot meanwhile, so the host fails no further ones."""
+        context = self._context
+        took_s = max(0.0, duration_s(report))
+        while True:
+            verdict = self.blame.verdict(
+                job,
+                session.host,
+                cause,
+                self._others(job, session.host),
+                context.clock(),
+                outlived_at=context.wall() - 2 * took_s - OUTLIVES_S,
+                is_second_host=any(host != session.host for host in blamed_hosts(job, report.task)),
+                has_queue=bool(context.state.ready),
+            )
+            is_late = context.clock() > began_s + min(took_s, QUICK_S) + 2 * OUTLIVES_S
+            if verdict != "open" or job.cancelled:
+                return verdict
+            if is_late:
+                return "host"  # nothing has failed elsewhere in all that time
+            await asyncio.sleep(_LOOK_S)
+
+    def _follow(self, verdict: Verdict, session: AgentSession, job: Job, report: Report, cause: Cause) -> str:
+        """Acts on a verdict. Returns why the attempt should not count; empty if it should."""
+        name, now = session.host, self._context.clock()
+        if verdict == "host":
+            self._keep_away(session, job, cause)
+            if cause.has_begun and not job.spec.restartable:
+                self.blame.note_unprovable(job, name, cause)
+            return f"its host may be at fault ({cause.words})"
+        for host in self.blame.acquit(job, report.task, name, now):
+            self.pauses.let_back(job.id, host)
+        if self.blame.streak_since(name, cause, now) is not None:
+            session.chosen_last = True
+            self._chosen_last[name] = session
+        # A bad host is the emptiest one, and would get all retries.
+        is_repeated = any(past.host == name and past.state == "failed" for past in past_attempts(job, report.task))
+        is_retried = (job.spec.retries or cause is UNPREPARED) and (cause.is_typical or is_repeated)
+        if is_retried and not job.queued and any(host.used < host.slots for host in self._others(job, name)):
+            self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0, cause.words)
+        return ""
+
+    def _keep_away(self, session: AgentSession, job: Job, cause: Cause) -> None:
+        """Keeps a job from a host, for longer each time, and takes back what waits there."""
+        tally = self.blame.record_of(job).on[session.host]
+        if tally.is_blamed and session.host in self.pauses.hosts_of(job.id):
+            return
+        until_s = self._context.clock() + _pause_s(HOST_PAUSE, tally.pauses)
+        tally.is_blamed, tally.pauses = True, tally.pauses + 1
+        self.pauses.keep_away(job.id, session.host, until_s, cause.words)
+        self.take_back(session, job.id)
+
+    def take_back(self, session: AgentSession, job: int | None = None) -> None:
+        """Takes back what has not started on a host, of one job or of all."""
+        host = self._context.state.hosts.get(session.host)
+        attempts = host.attempts.items() if host is not None else ()
+        refs = [ref for ref, attempt in attempts if attempt.started_at is None and job in (None, ref[0])]
+        self._orders.kill(session, refs, outcome="returned", reason="tasks fail on its host")
+
+    def _not_counted(self, report: Report, cause: Cause, why: str) -> Report:
+        """Returns the report with an outcome that costs no retry, and without an end that would make its job seem
+        short."""
+        self.not_counted_total += 1
+        said = report.error.rstrip().rpartition("\n")[2][:_QUOTED_CHARACTERS]
+        outcome = "moved" if cause.has_begun else "returned"
+        return replace(report, outcome=outcome, error=f"{NOT_COUNTED}{why}: {said}", result=None, finished_at=None)
+
+    def _pause_task(self, job: Job, report: Report) -> None:
+        """Keeps a task that may run again from beginning sooner than a pause after it began last."""
+        if report.outcome != "returned" and (job.spec.backoff_s or not job.spec.retries):
+            return
+        history = job.histories.get(report.task - job.first)
+        earlier = report.attempt - 1 if report.outcome == "returned" else history.failures if history else 0
+        left_s = _pause_s(TASK_PAUSE, earlier) - max(0.0, duration_s(report))
+        positions = members(job, gang_of(job, report.task)) if job.request.gang else (report.task - job.first,)
+        for position in positions if left_s > 0 else ():
+            self.pauses.pause_task(job.id, position, self._context.clock() + left_s)
+
+
+def _is_evidence(job: Job, report: Report, cause: Cause) -> bool:
+    """Returns whether a failure says something of its host. The members of a gang fail of each other."""
+    return not job.request.gang and (cause is HANGING or duration_s(report) < QUICK_S)
+
+
+def _may_run_again(job: Job, cause: Cause, blamed: set[str]) -> bool:
+    is_harmless = job.spec.restartable or not (cause.has_begun or job.request.gang)
+    return is_harmless and len(blamed) <= MOST_HOSTS

@@ -1,0 +1,166 @@
+"""Takes unhealthy hosts out of service and brings them back: by their agents' checks, their clocks, and their tasks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from math import inf
+
+from depalma.leader.agent_session import AgentSession
+from depalma.leader.blame import WINDOW_S
+from depalma.leader.context import LeaderContext
+from depalma.leader.failure_review import FailureReview
+from depalma.model.health import HealthReport, HostProblem, failed_check
+from depalma.state.commands import HostRecovered, HostSuspect
+from depalma.state.hosts import Host
+
+#: A clock that is further from the leader's is shown; and keeps work away, as it would keep Kerberos from working.
+CLOCK_SHOWN_S, CLOCK_WRONG_S = 30.0, 300.0
+#: A quarantine is twice as long as the one before.
+FIRST_QUARANTINE_S, LONGEST_QUARANTINE_S = 10, 1800
+#: A host that is tried again gets no tasks ahead for so long.
+TRIAL_S = 5.0
+#: The length of a quarantine is part of the host's reason, where the next leader finds it.
+_QUARANTINE = re.compile(r"unhealthy \(tasks\): (.* tried again after (\d+) s)$")
+_NAMED_JOBS = 5
+
+
+class HostHealth:
+    """Of the hosts that are connected to one leader. `on_change` is called when other work may be placed."""
+
+    def __init__(
+        self,
+        context: LeaderContext,
+        review: FailureReview,
+        sessions: Mapping[str, AgentSession],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._review = review
+        self._sessions = sessions
+        self._on_change = on_change
+        self._quarantines: dict[str, tuple[float, HostProblem]] = {}  #: until when, and why
+        self._last_quarantine: dict[str, tuple[float, int]] = {}  #: its end and its length
+        self._settled_s = -inf  #: by then all agents have found this leader
+
+    def begin(self) -> None:
+        """Takes over the quarantines of earlier leaders."""
+        context = self._context
+        self._settled_s = context.clock() + context.config.settings.lease_times.suspect_s
+        for name, host in context.state.hosts.items():
+            if found := _QUARANTINE.match(host.reason):
+                until_s = context.clock() + int(found[2]) - max(0.0, context.wall() - host.since)
+                self._quarantines[name] = until_s, HostProblem("tasks", found[1])
+                self._last_quarantine[name] = until_s, int(found[2])
+
+    def told(self, session: AgentSession, report: HealthReport | None) -> None:
+        """Takes what a hello or a heartbeat says; agents of earlier releases say nothing."""
+        if report is not None:
+            session.health, session.clock_ahead_s = report, report.at - self._context.wall()
+            self._review.move_hanging(session, report.hanging)
+        self._judge(session)
+
+    def look(self) -> list[HostSuspect | HostRecovered]:
+        """Ends pauses and quarantines that are over. Returns the commands that make the state say what is known."""
+        context, review = self._context, self._review
+        now, hosts = context.clock(), context.state.hosts
+        review.forget_ended()
+        tried = review.pauses.expire(now)
+        for name, (until_s, _) in list(self._quarantines.items()):
+            if now >= until_s or not any(host.state == "up" for host in hosts.values()):
+                del self._quarantines[name]
+                review.blame.release(name, now)
+                tried.add(name)
+        for name in [name for name, record in review.blame.hosts.items() if record.proven]:
+            self._try_to_convict(name, now)
+        for name in sorted(tried & self._sessions.keys()):
+            self._sessions[name].no_ahead_until = now + TRIAL_S
+            self._judge(self._sessions[name])
+        if tried:
+            self._on_change()
+        return [
+            command
+            for name, session in self._sessions.items()
+            if name in hosts and (session.unhealthy or hosts[name].reason)
+            for command in self._commands(session, hosts[name])
+        ]
+
+    def problems_of(self, name: str) -> tuple[HostProblem, ...]:
+        """Returns all that is wrong with a connected host, also what does not take it out of service."""
+        session = self._sessions.get(name)
+        if session is None:
+            return ()
+        found = list(self._problems(session))
+        if session.health.hanging:
+            job, task, _ = session.health.hanging[0]
+            found.append(HostProblem("mount", f"task {job}.{task} waits for a file system that hangs"))
+        paused = [(job, each.hosts[name][1]) for job, each in self._review.pauses.by_job.items() if name in each.hosts]
+        found += [
+            HostProblem("job", f"job {job} is kept away: it failed with {why}") for job, why in paused[:_NAMED_JOBS]
+        ]
+        return tuple(found)
+
+    def _problems(self, session: AgentSession) -> Iterator[HostProblem]:
+        host = self._context.state.hosts.get(session.host)
+        yield from (each for each in session.health.problems if each.check != "gpu" or (host and host.gpu_count))
+        if session.host in self._quarantines:
+            yield self._quarantines[session.host][1]
+        if abs(off_s := session.clock_ahead_s) > CLOCK_SHOWN_S:
+            side = "ahead of" if off_s > 0 else "behind"
+            yield HostProblem("clock", f"its clock is {abs(off_s):.0f} s {side} the leader's; use NTP on both")
+
+    def _judge(self, session: AgentSession) -> None:
+        before = session.unhealthy
+        session.unhealthy = next((each for each in self._problems(session) if self._is_grave(session, each)), None)
+        if (before is None) != (session.unhealthy is None):
+            self._on_change()
+            if session.unhealthy:
+                self._review.take_back(session)
+
+    def _is_grave(self, session: AgentSession, problem: HostProblem) -> bool:
+        """Returns whether a problem takes the host out of service."""
+        if problem.check == "clock":
+            if not abs(session.clock_ahead_s) > CLOCK_WRONG_S:
+                return False
+            if self._context.clock() < self._settled_s:
+                host = self._context.state.hosts.get(session.host)
+                return host is not None and failed_check(host.reason) == "clock"
+            # If most hosts differ from the leader, it is the leader's clock that is wrong.
+            wrong = sum(abs(each.clock_ahead_s) > CLOCK_WRONG_S for each in self._sessions.values())
+            return 2 * wrong <= len(self._sessions)
+        # An update of the driver fails on all hosts in one night, whose processors still work.
+        return problem.check != "gpu" or self._can_spare(session.host)
+
+    def _can_spare(self, name: str) -> bool:
+        """Returns whether half of the hosts would be left without this one."""
+        left = out = 0
+        for other, host in self._context.state.hosts.items():
+            session = self._sessions.get(other)
+            if other == name or (session.unhealthy if session else failed_check(host.reason)):
+                out += 1
+            else:
+                left += host.state == "up" and host.drain is None
+        return left >= out
+
+    def _try_to_convict(self, name: str, now: float) -> None:
+        if name in self._quarantines or name not in self._sessions:
+            return
+        why = self._review.blame.conviction(name, len(self._sessions))
+        if why and self._can_spare(name):
+            ended_s, last_s = self._last_quarantine.get(name, (-inf, 0))
+            is_relapse = self._review.blame.hosts[name].is_on_trial or now < ended_s + WINDOW_S
+            length_s = min(LONGEST_QUARANTINE_S, 2 * last_s) if is_relapse else FIRST_QUARANTINE_S
+            self._quarantines[name] = now + length_s, HostProblem("tasks", f"{why}; tried again after {length_s} s")
+            self._last_quarantine[name] = now + length_s, length_s
+            self._judge(self._sessions[name])
+
+    def _commands(self, session: AgentSession, host: Host) -> Iterator[HostSuspect | HostRecovered]:
+        # Whoever drains a host to repair it waits for the word `drained`.
+        problem = session.unhealthy if host.drain is None else None
+        recorded = failed_check(host.reason) if host.state == "suspect" else ""
+        if recorded == (problem.check if problem else "") or host.incarnation != session.incarnation:
+            return
+        if recorded:
+            yield HostRecovered(host.name, host.incarnation, self._context.wall())
+        if problem and (recorded or host.state == "up"):
+            yield HostSuspect(host.name, host.incarnation, problem.reason, self._context.wall())

@@ -1,0 +1,96 @@
+"""Reports on a disk that is really full, and checks that misbehave."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from depalma.agent.files.agent_folder import ReportJournal
+from depalma.agent.files.disk_space import Reserve
+from depalma.agent.files.report_keeper import ReportKeeper
+from depalma.agent.host.check_program import CheckProgram
+from depalma.agent.host.health_checks import folder_check
+from depalma.model import JobSpec, Report
+from depalma.model.protocol import Assignment
+from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    if os.geteuid() != 0:
+        pytest.skip("mounting needs root")
+    folder = tmp_path / "agent"
+    folder.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", folder], check=True)
+    yield folder
+    subprocess.run(["umount", "-l", folder], check=True)
+
+
+def fill(disk: Path) -> None:
+    with pytest.raises(OSError, match="No space"):
+        (disk / "filler").write_bytes(bytes(5 << 20))
+
+
+def test_reports_take_the_reserve_then_wait_in_the_monitor_for_space(disk: Path) -> None:
+    first, second = (Report(1, task, 1, "failed", error="x" * 9000) for task in (0, 1))
+    reserve, told = Reserve(disk), list[int]()
+    reserve.fill()
+    with contextlib.closing(ReportJournal(disk / "reports")) as journal:
+        keeper = ReportKeeper(journal, reserve, lambda records: told.append(len(records)))
+        for report in (first, second):
+            fill(disk)
+            keeper.keep((report,))
+        assert (journal.load(), told) == ([first], [1])
+        (disk / "filler").unlink()
+        keeper.committed((second,))
+        assert (journal.load(), told) == ([first, second], [1, 0])
+
+
+async def test_a_report_outlives_its_agent_without_any_space(
+    disk: Path, leader: FakeLeader, agent: AgentProcess
+) -> None:
+    await wait_until((disk / "reserve/15").exists, "the reserve")
+    (disk / "reserve").rename(disk / "taken by others")
+    fill(disk)
+    leader.commits = False
+    leader.job(1, JobSpec(kind="command", argv=("true",)))
+    await leader.assign(Assignment(1, 0, 1, 1))
+    report = await leader.report((1, 0, 1))
+    agent.signal(signal.SIGKILL)
+    (gone,) = await wait_until(lambda: leader.gone, "the monitor's word")
+    assert (disk / "reports").stat().st_size == 0
+    assert [msgspec.msgpack.decode(base64.b64decode(each), type=list[Report]) for each in gone["reports"]] == [[report]]
+
+
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        ("sleep 600 & echo fine", ""),
+        ("exit 3", "exit code 3"),
+        ("kill -9 $$", "signal 9"),
+        ("seq 50000; printf '\\033bad \\377\\n' >&2; false", "bad \ufffd"),
+        (folder_check("/"), ""),
+    ],
+)
+async def test_what_a_check_says(command: str, said: str) -> None:
+    assert await CheckProgram(command, os.environ, 60).run() == said
+
+
+async def test_checks_of_a_mount_that_hangs_do_not_pile_up(hanging: Path) -> None:
+    program = CheckProgram(folder_check(str(hanging)), os.environ, 0.2)
+    waiting = hanging.with_name("hanging.waiting")
+    answers = []
+    while len(answers) < 3 or not waiting.read_text():
+        answers.append(await program.run())
+    assert set(answers) == {"no answer within 0.2 s"}
+    assert len(waiting.read_text().split()) == 1
+    os.spawnlp(os.P_WAIT, "umount", "umount", "-f", str(hanging))  # noqa: ASYNC221 - lets go whoever waits
+    await wait_until(program._reap, "the end of the check")
