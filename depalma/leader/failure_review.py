@@ -90,12 +90,13 @@ class FailureReview:
         return tuple(recorded)
 
     def move_hanging(self, session: AgentSession, refs: Sequence[AttemptRef]) -> None:
-        """Moves attempts that hang on a file system, if they may fare better elsewhere. Each task is moved once."""
+        """Moves attempts that hang on a file system, if they may fare better elsewhere."""
         for ref in refs:
             job = self._job(session, ref)
             if job is None or job.gangs or not job.spec.restartable or (ref, "moved") in session.killed:
                 continue
-            if not blamed_hosts(job, ref[1]) and any(self._others(job, session.host)):
+            blamed = blamed_hosts(job, ref[1])
+            if (len(blamed) < MOST_HOSTS or set(blamed) == {session.host}) and any(self._others(job, session.host)):
                 self.blame.note_failure(job, session.host, HANGING, self._context.clock())
                 self._keep_away(session, job, HANGING)
                 self.not_counted_total += 1
@@ -195,6 +196,8 @@ class FailureReview:
         if tally.is_blamed and session.host in self.pauses.hosts_of(job.id):
             return
         until_s = self._context.clock() + _pause_s(HOST_PAUSE, tally.pauses)
+        if cause is HANGING:  # it takes its time to die, and each try takes long
+            until_s += job.spec.grace_s + QUICK_S
         tally.is_blamed, tally.pauses = True, tally.pauses + 1
         self.pauses.keep_away(job.id, session.host, until_s, cause.words)
         self.take_back(session, job.id)

@@ -176,6 +176,7 @@ def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client) -> None:
     h1.stop()
     h1.start(LD_PRELOAD=str(faketime_library()), FAKETIME="+3600", FAKETIME_DONT_FAKE_MONOTONIC="1")
     h1.becomes("suspect", "(clock)", "ahead of")
+    h1.agent.kill()  # `time.sleep` of an orderly stop fails under libfaketime
     h1.stop()
     client.set_host("h1", gpus=1)
     h1.put("nvidia-smi", "#!/bin/sh\necho 'Unable to determine the device handle for GPU 0: Unknown Error'; exit 15")
@@ -186,7 +187,7 @@ def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client) -> None:
 
 def test_tasks_leave_a_mount_that_hangs(h1: BadHost, client: Client, hanging: Path) -> None:
     (h1.home / "data/nfs").symlink_to(hanging)
-    job = client.command(["sh", "-c", "test ! -e ~/data/nfs/file"], array=8)
+    job = client.command(["sh", "-c", "test ! -e ~/data/nfs/file"], array=8, grace_s=0.1)
     assert hosts_of(job) == {"h2"}
     assert any("a file system that hangs" in each.reason for task in job.tasks() for each in task.attempts)
     assert hosts_of(client.command(["true"], on_host="h1")) == {"h1"}
