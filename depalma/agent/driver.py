@@ -123,8 +123,7 @@ class Agent:
         credentials = self._identify()
         self._incarnations.begin(self._core.incarnation)
         host_pause.name_folder(self._root, self._host.name)
-        self._journal = ReportJournal(self._root / "reports")
-        self._reports = ReportKeeper(self._journal, reserve, self._tell_unwritten)
+        self._journal = ReportKeeper(ReportJournal(self._root / "reports"), reserve, self._tell_unwritten)
         self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
         sandboxes = Sandboxes(self._root, self._config, self._file)
         self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
@@ -389,7 +388,7 @@ class Agent:
         }
 
     def _keep_reports(self, action: ev.KeepReports) -> None:
-        self._reports.keep(action.reports)
+        self._journal.keep(action.reports)
         for report in action.reports:
             if report.outcome != "succeeded":
                 self._health.note_failure()
@@ -448,7 +447,7 @@ class Agent:
         for upload in self._uploads.values():
             upload.cancel()
         self._uploads.clear()
-        self._reports.committed(())
+        self._journal.committed(())
         if not rejoin:
             self._exit_code = EXIT_CUT_OFF
             self._exit.set()
@@ -549,7 +548,7 @@ class Agent:
                 self._runner.cut_output()
                 self._check_monitor()
                 # Not at each commit: writing the file costs more than that saves.
-                self._reports.committed((*self._core.pending.values(), *self._core.provisional.values()))
+                self._journal.committed((*self._core.pending.values(), *self._core.provisional.values()))
 
     async def _clean_up_forever(self) -> None:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""

@@ -21,6 +21,7 @@ class ReportKeeper:
 
     def __init__(self, journal: ReportJournal, reserve: Reserve, tell_monitor: Callable[[list[bytes]], None]) -> None:
         self._journal = journal
+        self.load, self.close = journal.load, journal.close
         self._reserve = reserve
         self._tell_monitor = tell_monitor
         self._unwritten: list[bytes] = []

@@ -147,6 +147,10 @@ class Lab(StubLeader):
         await self.execute(c.SubmitJob("", JobSpec(kind="command", argv=("work",), **fields), self.wall()))
         return self.state.jobs[max(self.state.jobs)]
 
+    async def advance(self, seconds: float) -> None:
+        """Lets virtual time pass, which takes no real time."""
+        await asyncio.sleep(seconds)
+
     async def until(self, is_reached: Callable[[], object]) -> None:
         async with asyncio.timeout(2000):
             for _ in iter(lambda: bool(is_reached()), True):

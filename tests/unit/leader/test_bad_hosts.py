@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Callable, Coroutine
 from functools import wraps
@@ -46,7 +45,7 @@ async def test_one_array_is_not_eaten(fate: Fate, lost: int, bad: tuple[str, ...
 async def test_an_array_is_not_eaten_by_a_host_that_turns_bad_nor_after_an_election() -> None:
     lab = Lab(2, lambda host, ref: PLAIN if host == "h1" and ref[1] > 30 else good(1))
     job = await lab.submit(count=400)
-    await asyncio.sleep(60.1)
+    await lab.advance(60.1)
     before = job.counts().failed
     lab.elect()
     assert await lab.failed() == before < 2 * TASKS
@@ -58,7 +57,7 @@ async def test_an_array_is_not_eaten_by_a_host_that_turns_bad_nor_after_an_elect
 async def test_a_queue_waits_for_good_hosts_that_are_busy(fate: Fate, jobs: int, count: int) -> None:
     lab = Lab(2, lambda host, ref: fate if host == "h1" else good(60 if ref[0] == 1 else 1))
     await lab.submit(count=SLOTS, on_host="h2")
-    await asyncio.sleep(10)
+    await lab.advance(10)
     for _ in range(jobs):
         await lab.submit(count=count)
     assert await lab.failed() < TASKS
@@ -81,12 +80,12 @@ async def test_quarantines_grow_also_over_elections_and_end_by_themselves(fate: 
     for number in (1, 2, 3):
         while len(lab.suspected()) < number:
             await lab.submit()
-            await asyncio.sleep(1)
+            await lab.advance(1)
             assert len(lab.state.jobs) < 100
         starts = len(lab.hosts["h1"].starts)
         lab.elect()
         await lab.submit(count=20)
-        await asyncio.sleep(5)
+        await lab.advance(5)
         assert (lab.state.hosts["h1"].state, len(lab.hosts["h1"].starts)) == ("suspect", starts)
     assert [(host, why.split()[-2]) for host, why in lab.suspected()] == [("h1", "10"), ("h1", "20"), ("h1", "40")]
     assert "secret" not in str(lab.suspected())
@@ -103,7 +102,7 @@ async def test_faulty_jobs_take_no_host_down(fate: Fate, hosts: int) -> None:
     lab = Lab(hosts, lambda *_: fate)
     for number in range(30):
         await lab.submit(user=f"user{number % 4}", count=50 if number == 20 else 1)
-        await asyncio.sleep(number < 10)
+        await lab.advance(number < 10)
     assert await lab.failed() == 79
     assert lab.suspected() == []
     assert lab.clock() < 1030
@@ -125,10 +124,10 @@ async def test_faulty_and_flaky_work_among_good_work_takes_no_host_down(seed: in
     lab = Lab(2 + seed % 3, fate)
     for _ in range(80):
         await lab.submit(count=chance.choice([1, 1, 1, 12]), retries=chance.choice([0, 0, 1]))
-        await asyncio.sleep(chance.choice([0, 0, 2]))
+        await lab.advance(chance.choice([0, 0, 2]))
     assert await lab.failed() == sum(each[1]["outcome"] == "failed" for each in fates.values())
     assert lab.suspected() == []
-    await asyncio.sleep(1)
+    await lab.advance(1)
     assert not lab.duties.sessions.review.blame.jobs
     assert not lab.duties.sessions.review.pauses.by_job
 
@@ -147,7 +146,7 @@ async def test_what_is_not_restartable_never_runs_twice_and_the_host_is_found() 
     lab = Lab(2, lambda host, _: PLAIN if host == "h1" else good(0.1))
     for _ in range(40):
         await lab.submit(restartable=False)
-        await asyncio.sleep(0.3)
+        await lab.advance(0.3)
     assert await lab.failed() < 4 * JOBS + 1
     assert sum(len(host.starts) for host in lab.hosts.values()) == 40
     assert lab.suspected()[0][0] == "h1"
@@ -159,9 +158,9 @@ async def test_what_is_not_restartable_never_runs_twice_and_the_host_is_found() 
 async def test_nothing_restarts_without_a_pause_and_others_go_on(fate: Fate, fields: dict[str, int]) -> None:
     lab = Lab(1, lambda _, ref: fate if ref[0] == 1 else good(0.01))
     await lab.submit(retries=1000, **fields)
-    await asyncio.sleep(60)
+    await lab.advance(60)
     other = await lab.submit(count=4)
-    await asyncio.sleep(0.1)
+    await lab.advance(0.1)
     assert other.is_final
     times = [at for at, ref in lab.hosts["h1"].starts if ref[:2] == (1, 0)]
     pauses = [later - earlier for earlier, later in pairwise(times)]
@@ -172,9 +171,9 @@ async def test_nothing_restarts_without_a_pause_and_others_go_on(fate: Fate, fie
 async def test_a_job_that_is_kept_from_a_host_leaves_it_to_others_and_is_queued_ahead_elsewhere() -> None:
     lab = Lab(2, lambda host, ref: NOT_FOUND if (host, ref[0]) == ("h1", 1) else good(0.02))
     await lab.submit(count=1000)
-    await asyncio.sleep(1)
+    await lab.advance(1)
     other = await lab.submit(count=8)
-    await asyncio.sleep(0.2)
+    await lab.advance(0.2)
     assert other.is_final
     assert lab.hosts["h2"].waiting
 
@@ -199,15 +198,15 @@ async def test_clocks_and_gpus_take_no_majority_down_and_a_drain_ends() -> None:
     lab = Lab(3, lambda *_: good(0.1))
     for host in lab.hosts.values():
         host.clock_ahead_s = 4000  # it is the leader's that is wrong
-    await asyncio.sleep(10)
+    await lab.advance(10)
     assert lab.suspected() == []
     for host in lab.hosts.values():
         host.clock_ahead_s, host.problems = 0, (HostProblem("gpu", "no driver"),)
-    await asyncio.sleep(3)
+    await lab.advance(3)
     assert [host.state for host in lab.state.hosts.values()] == ["suspect", "up", "up"]
     with_gpu, without = await lab.submit(gpus=1), await lab.submit()
     await lab.execute(c.DrainHost("", "h1", None, lab.wall()))
-    await asyncio.sleep(3)
+    await lab.advance(3)
     assert (with_gpu.queued, without.is_final, lab.state.hosts["h1"].shown_state) == (1, True, "drained")
     lab.hosts["h3"].problems = ()
     assert await lab.failed() == 0
