@@ -61,7 +61,9 @@ class DispatchLoop:
     def first_assignments(self, command: SubmitJob | AddTasks) -> list[tuple[bytes, Callback]]:
         """Returns the assignments of a submission's first tasks, each with the callback that sends it to its agent."""
         context = self._context
-        if context.state.ready:
+        if context.state.ready or (
+            isinstance(command, AddTasks) and command.job in self._sessions.review.pauses.by_job
+        ):
             return []
         planned = self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term)
         return [(encode(each), partial(self._first_committed, each)) for each in planned]
