@@ -26,7 +26,7 @@ class _Signalled(KeyboardInterrupt):
 @contextmanager
 def watching(jobs: Sequence[int]) -> Iterator[None]:
     """For a command that only looks on: if it is interrupted, it says that the jobs go on, and exits."""
-    with _signals_raise():
+    with signals_raise():
         try:
             yield
         except KeyboardInterrupt as interruption:
@@ -40,7 +40,7 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Itera
 
     It outlives a closed terminal and an error of ours, unless it `needs_us`.
     """
-    with _signals_raise():
+    with signals_raise():
         try:
             # Said now, as nobody reads a terminal that is closed.
             then = "so does closing the terminal" if needs_us else f"after a closed terminal: depalmactl logs -f {job}"
@@ -98,7 +98,7 @@ def _signal_of(interruption: BaseException) -> int:
 
 
 @contextmanager
-def _signals_raise() -> Iterator[None]:
+def signals_raise() -> Iterator[None]:
     """Makes SIGTERM and SIGHUP interrupt as Ctrl-C does, unless they are ignored, as under `nohup`."""
     names = ("SIGTERM", "SIGHUP") if threading.current_thread() is threading.main_thread() else ()
     numbers = [getattr(signal, name) for name in names if hasattr(signal, name)]

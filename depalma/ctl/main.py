@@ -77,6 +77,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "context": ("depalma.ctl.context:context", "Which cluster to talk to: add, use, ls, rm"),
         "config": ("depalma.ctl.config:config", "The cluster file: check"),
         "doctor": ("depalma.ctl.doctor:doctor", "Check the cluster and the connection to it"),
+        "selftest": ("depalma.ctl.selftest.command:selftest", "Show on this cluster that its promises hold"),
         "slurm": ("depalma.ctl.slurm.commands:slurm", "sbatch, squeue, scancel, sinfo, sacct, srun: install"),
         "completion": ("depalma.ctl.completion:completion", "Print the completion script for a shell"),
         "version": ("depalma.ctl.version:version", "Print the version"),

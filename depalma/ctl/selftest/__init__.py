@@ -1,0 +1,1 @@
+"""`selftest`: shows on a cluster in use that its promises hold."""

@@ -1,0 +1,90 @@
+"""The checks that harm nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import statistics
+import time
+
+from depalma.client.job import JobHandle
+from depalma.client.transport import JSON, Request
+from depalma.ctl.selftest.trial import Failed, Result, Trial, only_task
+from depalma.ctl.session import CliSession
+from depalma.ctl.text_format import count
+
+_SINGLES, _ARRAY = 5, 100
+
+
+def masters(trial: Trial) -> Result:
+    """Every master answers and is up to date."""
+    views = trial.client.masters()
+    if away := [master.id for master in views if master.role == "unreachable"]:
+        raise Failed(f"no answer from {', '.join(away)}; see: depalmactl doctor")
+    return Result("ok", f"{count(len(views), 'master')}, all up to date; {trial.leader_of_all()} leads")
+
+
+def hosts(trial: Trial) -> Result:
+    """A task runs on each host that has room, and its output comes back."""
+    views = trial.client.hosts()
+    free = [host.name for host in views if host.state == "up" and host.running < host.slots]
+    left_out = {host.name: "busy" if host.state == "up" else host.state for host in views if host.name not in free}
+    jobs = {name: trial.submit("host", 'echo "$SELFTEST $DEPALMA_HOST"', on_host=name) for name in free}
+    deadline = time.monotonic() + trial.wait_s
+    problems = []
+    for name, job in jobs.items():
+        with contextlib.suppress(TimeoutError):
+            job.wait(max(0.1, deadline - time.monotonic()))
+        task = only_task(job)
+        if task.state == "queued" and not task.attempt and trial.client.host(name).running:
+            left_out[name] = "busy"
+        elif task.state != "succeeded":
+            problems.append(f"{name}: task {task.id} {task.state}: {task.error or '; '.join(job.explain())}")
+        elif job.logs().split() != [trial.mark, name]:
+            problems.append(f"{name}: task {task.id} printed {job.logs()[:80]!r}")
+        else:
+            trial.working_hosts.append(name)
+    detail = f"a task ran on {len(trial.working_hosts)} of {count(len(views), 'host')}"
+    if left_out:
+        detail += f"; left out: {', '.join(f'{name} ({why})' for name, why in left_out.items())}"
+    if problems or not (trial.working_hosts or {"busy", "owner"} & set(left_out.values())):
+        raise Failed("; ".join([detail, *problems]))
+    return Result("ok" if trial.working_hosts else "skip", detail, {"hosts": len(trial.working_hosts)})
+
+
+def repeated_request(trial: Trial, session: CliSession) -> Result:
+    """A request that is sent again, as after a lost answer, takes effect once."""
+    options = trial.options("once")
+    body = json.dumps({"kind": "command", "argv": ["true"], **options}).encode()
+    for _ in range(3):
+        session.call(Request("POST", "/v1/jobs", body, content_type=JSON, key=trial.mark))
+    made = len(trial.client.jobs(tag=trial.mark, name=options["name"]))
+    return Result("ok" if made == 1 else "fail", f"a submission that was sent 3 times made {count(made, 'job')}")
+
+
+def tasks(trial: Trial) -> Result:
+    """Each task of an array has one result; how long tasks take."""
+    busy = Result("skip", "no host has a free slot")
+    if not any(map(trial.has_room, trial.working_hosts)):
+        return busy
+    took_s = []
+    for size in (*[1] * _SINGLES, _ARRAY):
+        began = time.monotonic()
+        job = trial.submit("tasks", "true", array=size)
+        try:
+            results = [task.id for task in job.as_completed(trial.wait_s)]
+        except TimeoutError:
+            if _waits_for_others(trial, job):
+                return busy
+            raise Failed(f"job {job.id} is not over after {trial.wait_s:g} s: {'; '.join(job.explain())}") from None
+        took_s.append(time.monotonic() - began)
+        if not len(results) == len(set(results)) == len(job.tasks("succeeded")) == size:
+            raise Failed(f"not each task of job {job.id} succeeded once; see: depalmactl show {job.id}")
+    single_s, rate = statistics.median(took_s[:-1]), _ARRAY / took_s[-1]
+    detail = f"{_ARRAY} tasks, one result each, {rate:.0f} a second; a single one takes {single_s * 1000:.0f} ms"
+    return Result("ok", detail, {"tasks_per_s": rate, "single_task_s": single_s})
+
+
+def _waits_for_others(trial: Trial, job: JobHandle) -> bool:
+    only_waits = {task.state for task in job.tasks()} <= {"queued", "succeeded"}
+    return only_waits and all(trial.client.host(name).running for name in trial.working_hosts)

@@ -1,0 +1,136 @@
+"""`selftest`: its options, and the order of its checks."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.failures import FAILED, Failure
+from depalma.ctl.interruptions import signals_raise
+from depalma.ctl.option_values import Seconds
+from depalma.ctl.output import Column, Row, show_rows
+from depalma.ctl.session import CliSession
+from depalma.errors import DepalmaError
+
+if TYPE_CHECKING:
+    from depalma.config import ClusterConfig
+    from depalma.ctl.selftest.daemons import Daemons
+    from depalma.ctl.selftest.trial import Trial
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_COLUMNS = (
+    Column("STATE", lambda row: row["status"]),
+    Column("CHECK", lambda row: row["check"]),
+    Column("DETAIL", lambda row: row["detail"]),
+)
+
+
+@command(
+    "selftest",
+    examples=("depalmactl selftest", "depalmactl selftest -f lab.yaml --end-leader --end-agent h3"),
+)
+@click.option("--end-leader", is_flag=True, help="Kill the leader, if three or more masters are all well.")
+@click.option("--end-agent", metavar="HOST", help="Kill the agent of this host, if it runs no other work.")
+@click.option("-f", "--file", type=_FILE, metavar="FILE", help="Test the cluster of this file, and kill over ssh.")
+@click.option("-F", "--ssh-config", type=_FILE, metavar="FILE", help="A configuration file for ssh, not your own.")
+@click.option(
+    "--wait", "wait_s", type=Seconds(min=1), default=60.0, metavar="S", show_default=True,
+    help="Seconds that each step may take.",
+)  # fmt: skip
+@click.pass_obj
+def selftest(
+    session: CliSession,
+    end_leader: bool,
+    end_agent: str | None,
+    file: Path | None,
+    ssh_config: Path | None,
+    wait_s: float,
+) -> None:
+    """Show on this cluster that its promises hold, and print what was measured.
+
+    It runs short tasks with the tag `selftest` and the lowest priority, and touches no other work. It kills only what
+    an administrator names, and waits until that is back. Exit code 1 when a line is fail.
+    """
+    from depalma.client.client import Client
+    from depalma.ctl.selftest import daemons
+    from depalma.ctl.selftest.trial import Trial
+
+    config = _connect_by(session, file) if file else None
+    session.get("/v1/hosts")  # a cluster that does not answer is reported as by every command
+    connection = session.connection
+    ca = connection.trust.authority if connection.trust else None
+    with signals_raise(), contextlib.ExitStack() as stack:
+        client = stack.enter_context(Client(connection.masters, token=connection.token, ca=ca, deadline_s=wait_s))
+        reached = None
+        if end_leader or end_agent is not None:
+            if client.whoami().role != "admin":
+                raise Failure("--end-leader and --end-agent need an administrator's token", code="forbidden")
+            if end_agent is not None and end_agent not in {host.name for host in client.hosts()}:
+                raise click.UsageError(f"--end-agent: there is no host {end_agent!r}; see: depalmactl host ls")
+            if (reached := daemons.on_this_machine(session, file)) is None:
+                if config is None:
+                    raise click.UsageError("daemons are ended over ssh: give the cluster file with -f")
+                reached = stack.enter_context(daemons.over_ssh(config, ssh_config))
+        rows = _run(session, Trial(client, wait_s), reached, end_leader, end_agent)
+    show_rows(session, rows, _COLUMNS, key="check")
+    if any(row["status"] == "fail" for row in rows):
+        sys.exit(FAILED)
+
+
+def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
+    """Uses the file's cluster whatever the context: the one that is watched must be the one that is hit."""
+    from depalma import config as cluster_file
+    from depalma.client.contexts import resolve
+    from depalma.security.certificates import AUTHORITY_FILE
+
+    config = cluster_file.load(file)
+    secrets = cluster_file.secrets_folder(file, config)
+    urls = [config.url(master) for master in config.masters]
+    if (session.context or session.masters) and not set(session.connection.masters) & set(urls):
+        raise click.UsageError(f"{file} and {session.connection.origin} name different masters; give one of them")
+    ca = secrets / AUTHORITY_FILE if config.scheme == "https" else None
+    session.connect_to(resolve(masters=urls, token_file=session.token_file or secrets / "token", ca=session.ca or ca))
+    return config
+
+
+def _run(session: CliSession, trial: Trial, daemons: Daemons | None, leader: bool, agent: str | None) -> list[Row]:
+    from depalma.ctl.selftest import checks, faults
+    from depalma.ctl.selftest.trial import Result
+
+    steps: dict[str, Callable[[], Result]] = {
+        "masters": lambda: checks.masters(trial),
+        "hosts": lambda: checks.hosts(trial),
+        "requests": lambda: checks.repeated_request(trial, session),
+        "tasks": lambda: checks.tasks(trial),
+        "leader": lambda: Result("skip", "only with --end-leader"),
+        "agent": lambda: Result("skip", "only with --end-agent HOST"),
+    }
+    if daemons and leader:
+        steps["leader"] = lambda: faults.end_leader(trial, daemons)
+    if daemons and agent:
+        steps["agent"] = lambda: faults.end_agent(trial, daemons, agent)
+    session.narrate(f"testing with jobs that have the tag {trial.mark} …")
+    rows: list[Row] = []
+    for name, step in steps.items():
+        try:
+            result = step()
+        except DepalmaError as error:
+            result = Result("fail", str(error))
+        finally:
+            _clear(session, trial)
+        measured = {key: round(value, 4) for key, value in (result.measured or {}).items()}
+        rows.append({"status": result.status, "check": name, "detail": result.detail, "measured": measured})
+    return rows
+
+
+def _clear(session: CliSession, trial: Trial) -> None:
+    try:
+        trial.clear()
+    except (DepalmaError, TimeoutError) as error:
+        session.warn(f"jobs with the tag {trial.mark} are left, and will end by their time limit: {error}")

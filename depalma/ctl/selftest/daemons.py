@@ -1,0 +1,106 @@
+"""Kills one daemon so that it is started again. The API has no way to do that: it takes a login on the machine."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Protocol
+
+from depalma.client import contexts
+from depalma.config import ClusterConfig
+from depalma.ctl.selftest.trial import Failed
+from depalma.ctl.session import CliSession
+from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh
+from depalma.errors import ConfigError
+from depalma.local import LocalCluster
+
+_NO_SERVICE = 90
+_SERVICE = f'S="$HOME/.local/state/depalma/clusters/$1/service"; [ -f "$S" ] || exit {_NO_SERVICE}; sh "$S" $2 >&2'
+
+
+class Daemons(Protocol):
+    """The masters and agents of a cluster."""
+
+    def check(self, role: str, name: str) -> None:
+        """Errors: Failed, if the daemon cannot be reached, or would not be started again."""
+
+    def crash(self, role: str, name: str) -> None:
+        """Sends it SIGKILL; does not wait for it to work again. Errors: Failed."""
+
+
+class SupervisedDaemons:
+    """Those of `cluster up`: their supervisors start them again, whatever becomes of this program."""
+
+    def __init__(self, config: ClusterConfig, sockets: Path, options: tuple[str, ...]) -> None:
+        self._cluster = config.cluster
+        targets = {f"master-{master.id}": master.ssh or master.host for master in config.masters}
+        targets |= {f"agent-{host.name}": host.ssh or host.host for host in config.hosts}
+        self._ssh = {daemon: Ssh(target, sockets, options) for daemon, target in targets.items() if target}
+        self._used: set[Ssh] = set()
+
+    def check(self, role: str, name: str) -> None:
+        """See Daemons."""
+        self._ask(role, name, "status")
+
+    def crash(self, role: str, name: str) -> None:
+        """See Daemons."""
+        self._ask(role, name, "crash")
+
+    def close(self) -> None:
+        """Ends the connections."""
+        for ssh in self._used:
+            ssh.close()
+
+    def _ask(self, role: str, name: str, verb: str) -> None:
+        if (ssh := self._ssh.get(f"{role}-{name}")) is None:
+            raise Failed(f"the cluster file has no address of {name}")
+        self._used.add(ssh)
+        try:
+            done = ssh.run(_SERVICE, f"{self._cluster}/{role}-{name}", verb)
+        except HostFailed as error:
+            raise Failed(f"{ssh.target}: {error}") from error
+        if done.code:
+            why = f"nothing would start {name} again" if done.code == _NO_SERVICE else done.last_error()
+            raise Failed(f"{ssh.target}: {why}; run: depalmactl cluster up")
+
+
+class LocalDaemons:
+    """Those of `depalmactl dev`, which this program starts again."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._cluster = cluster
+
+    def check(self, role: str, name: str) -> None:
+        """See Daemons."""
+        if not any((entry.role, entry.id) == (role, name) and entry.pid for entry in self._cluster.processes):
+            raise Failed(f"{name} is no running {role} of {self._cluster.directory}")
+
+    def crash(self, role: str, name: str) -> None:
+        """See Daemons."""
+        try:
+            self._cluster.kill(name)
+        finally:
+            self._cluster.restart(name, wait_s=0)
+            self._cluster.detach()
+
+
+@contextlib.contextmanager
+def over_ssh(config: ClusterConfig, ssh_config: Path | None) -> Iterator[Daemons]:
+    """Yields the daemons of a cluster file."""
+    options = ("-F", str(ssh_config)) if ssh_config else ()
+    with ControlSockets() as sockets, contextlib.closing(SupervisedDaemons(config, sockets, options)) as daemons:
+        yield daemons
+
+
+def on_this_machine(session: CliSession, file: Path | None) -> Daemons | None:
+    """Returns the daemons of the local cluster that the session talks to, if it is one: its files tell its folder."""
+    files = [file, session.token_file, os.environ.get("DEPALMA_TOKEN_FILE")]
+    files += [context.token_file for context in contexts.load().contexts.values()]
+    for folder in (parent for one in files if one for parent in Path(one).absolute().parents[:2]):
+        with contextlib.suppress(ConfigError):
+            cluster = LocalCluster.attach(folder)
+            if set(session.connection.masters) <= set(cluster.masters):
+                return LocalDaemons(cluster)
+    return None

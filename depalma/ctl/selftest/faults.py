@@ -1,0 +1,124 @@
+"""The checks that kill a daemon. Each first makes sure that the cluster can bear it, and that the daemon comes back."""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from depalma.client.job import JobHandle
+from depalma.ctl.selftest import checks
+from depalma.ctl.selftest.daemons import Daemons
+from depalma.ctl.selftest.trial import Failed, Result, Trial, only_task
+from depalma.ctl.text_format import count
+
+_STAY = "exec sleep 86400"
+BESIDE_FIRST = 42
+#: The first attempt stays, and does not make way at once for a job that preempts it. The next one looks for it.
+TWO_ATTEMPTS = f"""\
+if [ "$DEPALMA_ATTEMPT" = 1 ]; then trap "" TERM; export FIRST_OF="$SELFTEST"; {_STAY}; fi
+if grep -qs "FIRST_OF=$SELFTEST" /proc/[0-9]*/environ; then exit {BESIDE_FIRST}; fi"""
+
+
+def end_leader(trial: Trial, daemons: Daemons) -> Result:
+    """Acknowledged writes and a running task outlive the leader."""
+    free = next(filter(trial.has_room, trial.working_hosts), None)
+    try:
+        if (size := len(trial.client.masters())) < 3:
+            raise Failed(f"with {count(size, 'master')} the cluster would stop; it takes three")
+        checks.masters(trial)
+        witness = _running(trial, trial.submit("leader", _STAY, on_host=free)) if free else None
+        leader = trial.leader_of_all()
+        daemons.check("master", leader)
+        if trial.leader_of_all() != leader:
+            raise Failed(f"{leader} lost the lead by itself just now; see: depalmactl doctor")
+    except Failed as error:
+        raise Failed(f"nothing was ended: {error}") from error
+    term = max(master.term for master in trial.client.masters())
+    ledger = trial.submit("writes", "true", open=True, hold=True, arguments=["first"])
+    enough = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        writer = pool.submit(_write, ledger, enough)
+        try:
+            daemons.crash("master", leader)
+            killed_at = time.monotonic()
+            trial.wait_for("an election", lambda: any(master.term > term for master in trial.client.masters()))
+        finally:
+            enough.set()
+        indexes, longest_s = writer.result()
+    successor = trial.leader_of_all()
+    back_s = time.monotonic() - killed_at
+    if (kept := [task.index for task in ledger.tasks()][1:]) != indexes:
+        raise Failed(f"{len(indexes)} tasks were acknowledged for job {ledger.id}, but it has {len(kept)}")
+    detail = f"killed {leader}, {successor} leads: {len(indexes)} writes kept, the slowest took {longest_s:.2f} s"
+    if free and witness:
+        trial.wait_for(f"{free} to find the new leader", lambda: trial.client.host(free).last_seen_s is not None)
+        if (task := only_task(witness)).attempt != 1 or task.state not in ("running", "suspended"):
+            raise Failed(f"task {task.id} did not run on; see: depalmactl why {task.id}")
+        detail += "; a task ran on"
+    measured = {"writes": len(indexes), "slowest_write_s": longest_s, "back_s": back_s}
+    return Result("ok", f"{detail}; {leader} was back after {back_s:.1f} s", measured)
+
+
+def _write(ledger: JobHandle, enough: threading.Event) -> tuple[list[int], float]:
+    """Adds tasks one by one, the last after `enough`; returns their indexes, and how long the slowest took."""
+    indexes, longest_s, is_last = [], 0.0, False
+    while not is_last:
+        is_last = enough.wait(0.01)
+        began = time.monotonic()
+        indexes.append(ledger.add(["next"]))
+        longest_s = max(longest_s, time.monotonic() - began)
+    return indexes, longest_s
+
+
+def end_agent(trial: Trial, daemons: Daemons, host: str) -> Result:
+    """The task of a killed agent runs again, and not beside its first attempt."""
+    try:
+        daemons.check("agent", host)
+        slots = _require_only(trial, host, own=0)
+        # Taking all slots keeps other work away. Unlike a drain, that needs no undoing if this program is killed.
+        job = _running(trial, trial.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots))
+        _require_only(trial, host, own=1)
+    except Failed as error:
+        raise Failed(f"nothing was ended: {error}") from error
+    daemons.crash("agent", host)
+    killed_at = time.monotonic()
+    trial.wait_for(
+        f"job {job.id} to be queued again", lambda: (t := only_task(job)).state != "running" or t.attempt > 1
+    )
+    requeued_s = time.monotonic() - killed_at
+    trial.wait_for(f"{host} to come back", lambda: trial.client.host(host).state in ("up", "owner"))
+    back_s = time.monotonic() - killed_at
+    detail = f"killed the agent of {host}: its task was queued again after {requeued_s:.2f} s"
+    detail += f", {_second_attempt(trial, job, host)}; {host} was back after {back_s:.1f} s"
+    return Result("ok", detail, {"requeued_s": requeued_s, "back_s": back_s})
+
+
+def _second_attempt(trial: Trial, job: JobHandle, host: str) -> str:
+    def is_decided() -> bool:
+        view, task = trial.client.host(host), only_task(job)
+        return job.view().finished_at is not None or (task.state == "queued" and view.running > 0)
+
+    trial.wait_for(f"job {job.id} to run again", is_decided)
+    task = only_task(job)
+    if job.view().finished_at is None:
+        return "behind other work"
+    if task.exit_code == BESIDE_FIRST:
+        raise Failed(f"task {task.id} ran twice at once on {host}")
+    if task.state != "succeeded":
+        raise Failed(f"task {task.id} ended as {task.state}; see: depalmactl why {task.id}")
+    return "and never ran twice at once"
+
+
+def _require_only(trial: Trial, host: str, *, own: int) -> int:
+    """Returns the host's slots. Errors: Failed, unless it is up and runs only so many tasks."""
+    view = trial.client.host(host)
+    if view.state != "up" or view.running != own:
+        how = "runs other work" if view.state == "up" else f"is in the state {view.state}"
+        raise Failed(f"{host} {how}; name a host that is up and idle")
+    return view.slots
+
+
+def _running(trial: Trial, job: JobHandle) -> JobHandle:
+    trial.wait_for(f"job {job.id} to start", lambda: only_task(job).state == "running")
+    return job
