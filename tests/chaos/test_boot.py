@@ -60,7 +60,7 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
 
             def use_the_hosts_copies() -> None:
                 for host in ("ha", "hb", "hc"):
-                    script = 'grep -q whole data && grep -rq 42 "$DEPALMA_CODE_DIR/"'
+                    script = 'grep -q whole data && grep -Rq 42 "$DEPALMA_CODE_DIR/"'
                     job = client.command(["sh", "-c", script], inputs=[f"{tmp_path}/data=data"], on_host=host)
                     assert job.wait(240).state == "succeeded", job.explain()
 

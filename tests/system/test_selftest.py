@@ -102,4 +102,6 @@ def test_it_ends_only_what_the_cluster_and_other_work_can_bear(
             assert unfinished(client) == [other.id]
             assert [(task.state, task.attempt) for task in other.tasks()] == [("running", 1)]
         finally:
-            LocalCluster.attach(cluster.directory).stop()  # it knows the new processes
+            other.cancel()
+            for name in ("h2", leader):  # `cluster` does not know the new processes
+                LocalCluster.attach(cluster.directory).kill(name, signal.SIGTERM)
