@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from chaos.booting_lab import NEEDS, BootingLab, booting_lab
 from chaos.shell import run
 from chaos.waiting import wait_until
 from chaos.workstation import HOME, UID, USER, Workstation
+from depalma.client.job import JobHandle
 
 pytestmark = pytest.mark.timeout(900)
 FOLDER = f"{HOME}/.local/state/depalma/clusters/lab"
@@ -21,6 +23,13 @@ OWN_CRONTAB = "# mine\nMAILTO=ada\n0 3 1 1 * true\n"
 
 def soon(what: str, look: Callable[[], object]) -> None:
     wait_until(look, within_s=240, what=what, every_s=0.25)
+
+
+def finished(job: JobHandle) -> JobHandle:
+    with contextlib.suppress(TimeoutError):
+        job.wait(150)
+    assert job.state == "succeeded", "\n".join(job.explain())
+    return job
 
 
 def daemons(machine: Workstation) -> dict[str, str]:
@@ -62,10 +71,11 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
                 for host in ("ha", "hb", "hc"):
                     script = 'grep -q whole data && grep -Rq 42 "$DEPALMA_CODE_DIR/"'
                     job = client.command(["sh", "-c", script], inputs=[f"{tmp_path}/data=data"], on_host=host)
-                    assert job.wait(240).state == "succeeded", job.explain()
+                    finished(job)
 
-            array = client.command(["sh", "-c", "[ ! -e /run/first-boot ] || exec sleep 3600"], array=1000)
-            soon("1,000 tasks run", lambda: len(array.tasks("running")) == 1000)
+            until_cut = ["sh", "-c", "[ ! -e /run/first-boot ] || exec sleep 3600"]
+            arrays = [client.command(until_cut, array=n, on_host=h) for h, n in (("ha", 334), ("hb", 333), ("hc", 333))]
+            soon("1,000 tasks run", lambda: sum(len(array.tasks("running")) for array in arrays) == 1000)
             large = client.map(bytes, [2_000_000]).wait(240)
             use_the_hosts_copies()
             held = [client.command(["true"], hold=True).id for _ in range(20)]
@@ -86,8 +96,7 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
             a.power_on()
 
             assert a.as_root("cat /var/tmp/unsynced || true") == ""
-            assert array.wait(400).state == "succeeded"
-            assert len(array.tasks("succeeded")) == 1000
+            assert sum(len(finished(array).tasks("succeeded")) for array in arrays) == 1000
             assert [client.job(job).state for job in held] == ["held"] * 20
             assert list(client.job(large.id).results(120)) == [bytes(2_000_000)]
             use_the_hosts_copies()
