@@ -95,9 +95,13 @@ def tear_tail(folder: Path, random: Random) -> str:
     """Appends a part of a group, like an interrupted write that was never acknowledged."""
     path = segments(folder)[-1]
     data = path.read_bytes()
-    group = data[last_group(data) :]
+    begin = last_group(data)
+    found = read_group(data, begin)
+    assert found is not None
+    group = data[begin : found[-1]]
     keep = random.randrange(1, len(group))
-    with path.open("ab") as file:
+    with path.open("r+b") as file:
+        file.seek(found[-1])  # reserved space may follow
         file.write(group[:keep])
     return f"{keep} bytes of an unfinished write at the end of {path.name}"
 
@@ -128,7 +132,7 @@ def judge_flips(trial: Trial, folder: Path, flips: int) -> None:
         shutil.copytree(folder, copy)
         files = [*segments(copy), max(copy.glob("snapshot-*.snap"), default=segments(copy)[0])]
         path = trial.random.choice(files)
-        position = trial.random.randrange(path.stat().st_size)
+        position = trial.random.randrange(len(path.read_bytes().rstrip(b"\0")))
         is_last = path == segments(copy)[-1] and position >= last_group(path.read_bytes())
         _flip(path, position, trial.random.randrange(8))
         detected = _detects(copy)

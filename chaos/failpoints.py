@@ -151,6 +151,10 @@ class DyingFile:
         for kind in kinds:
             self._disk.reach(kind, self._name, "after")
 
+    def reserve(self, size: int) -> None:
+        """Reserves space."""
+        self._file.reserve(size)
+
     def sync(self) -> None:
         """Syncs the file."""
         self._disk.reach("sync", self._name, "before")

@@ -79,7 +79,9 @@ class Core:
         self._disk = disk
         self._store = SnapshotStore(disk)
         #: the log on disk and its Raft; read-only for others
-        self.journal = self.journal_class(disk, segment_bytes=settings.segment_bytes)
+        self.journal = self.journal_class(
+            disk, segment_bytes=settings.segment_bytes, reserve_bytes=settings.reserve_bytes
+        )
         self.engine: Engine
         self.membership = Membership(self.journal.log, () if settings.joining else settings.members)
         self._membership_changes: MembershipChanges

@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -25,10 +25,17 @@ LARGE_BYTES = 1 << 20
 
 
 class AppendFile(Protocol):
-    """A file that only grows."""
+    """A file whose content only grows."""
 
     def write(self, data: bytes) -> None:
         """Append all of `data`. Raises OSError; the file may then hold a part of it."""
+        ...
+
+    def reserve(self, size: int) -> None:
+        """Put up to `size` zeros behind the end, which later writes replace: syncing these changes no metadata.
+
+        The zeros stay in the file after a crash. Raises OSError.
+        """
         ...
 
     def sync(self) -> None:
@@ -102,21 +109,31 @@ def disk_errors(action: str, path: str) -> Iterator[None]:
 
 
 class _File:
-    __slots__ = ("_fd",)
+    __slots__ = ("_end", "_fd", "_reserved_to")
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
+        self._end = self._reserved_to = os.lseek(fd, 0, os.SEEK_END)
 
     def write(self, data: bytes) -> None:
         view = memoryview(data)
         while view:
-            view = view[os.write(self._fd, view) :]
+            written = os.write(self._fd, view)
+            self._end += written
+            view = view[written:]
+
+    def reserve(self, size: int) -> None:
+        # Not fallocate: the first write to each of its blocks still changes metadata.
+        self._reserved_to = self._end + os.pwrite(self._fd, bytes(size), self._end)
 
     def sync(self) -> None:
         os.fdatasync(self._fd)
 
     def close(self) -> None:
         if self._fd >= 0:
+            if self._reserved_to > self._end:
+                with suppress(OSError):  # the disk has failed; zeros do no harm
+                    os.ftruncate(self._fd, self._end)
             os.close(self._fd)
             self._fd = -1
 
@@ -171,11 +188,11 @@ class FileDisk:
             os.close(fd)
 
     def create(self, name: str) -> _File:
-        flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC
+        flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC
         return _File(os.open(self.path(name), flags, 0o600))
 
     def append(self, name: str) -> _File:
-        return _File(os.open(self.path(name), os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC))
+        return _File(os.open(self.path(name), os.O_WRONLY | os.O_CLOEXEC))
 
     def truncate(self, name: str, size: int) -> None:
         fd = os.open(self.path(name), os.O_WRONLY | os.O_CLOEXEC)

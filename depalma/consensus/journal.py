@@ -116,7 +116,7 @@ class Journal:
     depends on them is sent. After a DiskFailed from `flush` the journal is unusable.
     """
 
-    def __init__(self, disk: Disk, *, segment_bytes: int) -> None:
+    def __init__(self, disk: Disk, *, segment_bytes: int, reserve_bytes: int = 0) -> None:
         self.log = Log()
         self.term = 0
         self.voted_for: str | None = None
@@ -128,6 +128,8 @@ class Journal:
         self.syncs = 0
         self._disk = disk
         self._segment_bytes = segment_bytes
+        self._reserve_bytes = reserve_bytes
+        self._reserved_to = 0
         self._segments: list[_Segment] = []
         self._file: AppendFile | None = None
         self._file_bytes = 0
@@ -226,9 +228,13 @@ class Journal:
         self._group += 1
         data = encode_group(records, self._group, self.commit_index)
         file.write(data)
+        self._file_bytes += len(data)
+        # Large groups would be written twice for nothing. A full segment has no zeros: only the last one may.
+        if self._reserved_to <= self._file_bytes < self._segment_bytes and 4 * len(data) <= self._reserve_bytes:
+            self._reserved_to = min(self._file_bytes + self._reserve_bytes, self._segment_bytes)
+            file.reserve(self._reserved_to - self._file_bytes)
         file.sync()
         self.syncs += 1
-        self._file_bytes += len(data)
         self.written_bytes += len(data)
 
     def _remove_before(self, first: int) -> None:
@@ -249,7 +255,7 @@ class Journal:
         number = self._segments[-1].number + 1 if self._segments else 1
         name = f"journal-{number:010d}.seg"
         file = self._disk.create(_TEMPORARY)
-        self._file_bytes = 0
+        self._file_bytes = self._reserved_to = 0
         self._write_group(file, [BaseRecord(index, term, reset, self.joined), VoteRecord(self.term, self.voted_for)])
         self._disk.rename(_TEMPORARY, name)
         self._disk.sync_dir()
@@ -303,7 +309,7 @@ class Journal:
         self.written_bytes += offset
 
     def _cut_tail(self, path: str, data: bytes, offset: int, *, last: bool) -> None:
-        """Accept an unfinished last write. Raises JournalDamaged for anything else."""
+        """Accept an unfinished last write, and reserved space. Raises JournalDamaged for anything else."""
         if not last:
             raise JournalDamaged(path, f"bad group at byte {offset}, and later segments exist")
         if offset == 0:
@@ -316,12 +322,10 @@ class Journal:
             if found is not None and found[1] > self._group + 1:
                 raise JournalDamaged(path, f"bad group at byte {offset}, but a good one at byte {later}")
             later = data.find(MAGIC, later + 1)
-        logger.warning(
-            "%s: cut %d bytes of an unfinished write at byte %d; they were never acknowledged",
-            path,
-            len(data) - offset,
-            offset,
-        )
+        if torn := len(data[offset:].rstrip(b"\0")):
+            logger.warning(
+                "%s: cut %d bytes of an unfinished write at byte %d; they were never acknowledged", path, torn, offset
+            )
 
     def _replay(self, segment: _Segment, record: Record, *, first: bool) -> None:
         path = self._disk.path(segment.name)

@@ -84,6 +84,8 @@ class ReplicaSettings:
     #: entries kept in the log behind a snapshot, so that a follower that lags a little needs no snapshot
     keep_entries: int = 1_000
     segment_bytes: int = 16 * MIB
+    #: zeros that are written ahead of the journal's end
+    reserve_bytes: int = 32 * 1024
     max_command_bytes: int = 4 * MIB
     #: limits of one log entry, which holds a batch of commands
     group_commands: int = 1_024

@@ -65,6 +65,9 @@ class _Unsynced:
     def write(self, data: bytes) -> None:
         self._file.write(data)
 
+    def reserve(self, size: int) -> None:
+        self._file.reserve(size)
+
     def sync(self) -> None:
         pass
 
@@ -81,6 +84,18 @@ class SkipsSync(Core):
     """Messages are sent after the journal was written but not synced."""
 
     journal_class = _UnsyncedJournal
+
+
+class _OverreachingJournal(Journal):
+    def _write_group(self, file: AppendFile, records: list[Record]) -> None:
+        super()._write_group(file, records)
+        file.reserve(self._reserve_bytes)
+
+
+class ReservesPastSegment(Core):
+    """Space is reserved beyond the end of a segment, so that zeros stay between it and the next one."""
+
+    journal_class = _OverreachingJournal
 
 
 class AcknowledgesEarly(Core):
@@ -139,6 +154,7 @@ class IgnoresJoined(Core):
 BUGS: dict[str, type[Core]] = {
     "no-sync": SkipsSync,
     "acknowledged-before-sync": AcknowledgesEarly,
+    "reserved-past-segment": ReservesPastSegment,
     "truncate-always": TruncatesAlways,
     "vote-not-stored": ForgetsVote,
     "snapshot-clears-journal": ClearsJournal,

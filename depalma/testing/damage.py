@@ -66,7 +66,7 @@ def flip_bit(cluster: SimCluster[Any], name: str, random: Random) -> str | None:
     if not files or isinstance(before, str):
         return None
     file = random.choice(files)
-    size = disk.size(file)
+    size = min(disk.size(file), len(disk.read(file).rstrip(b"\0")) + 8)  # little of the reserved space
     offset = size - 1 - random.randrange(min(size, 80)) if random.random() < 0.3 else random.randrange(size)
     bit = random.randrange(8)
     flipped = disk.clone()

@@ -36,6 +36,8 @@ class _Content:
     forsaken: list[tuple[int, int]] = field(default_factory=list)
     #: ranges written again since the last sync
     rewritten: list[tuple[int, int]] = field(default_factory=list)
+    #: zeros follow `data` up to here; they become a part of it when the writer dies
+    reserved_to: int = 0
 
 
 @dataclass(slots=True)
@@ -81,6 +83,8 @@ class SimDisk:
         """The process that used the disk has died. With `power` the machine lost power, and unsynced data may be
         lost."""
         self.repair()
+        for content in (*self._files.values(), *self._durable.values()):
+            content.data, content.reserved_to = content.data.ljust(content.reserved_to, b"\0"), 0
         if not power:
             return
         names = dict(self._durable)
@@ -288,6 +292,10 @@ class SimFile:
     def write(self, data: bytes) -> None:
         """Append all of `data`, or raise OSError or PowerCut with a part of it appended."""
         self._disk.write(self._content, data)
+
+    def reserve(self, size: int) -> None:
+        """Put zeros behind the end."""
+        self._content.reserved_to = len(self._content.data) + size
 
     def sync(self) -> None:
         """Make what was written durable."""

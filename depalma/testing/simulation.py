@@ -100,6 +100,7 @@ class Simulation:
             state_hash=(lambda machine: machine.state_hash) if jobs else Ledger.state_hash,
             snapshot_every_entries=random.choice([10, 40, 1_000] if jobs else [4, 10, 40, 1_000]),
             keep_entries=random.choice([0, 5, 100]),
+            reserve_bytes=2_000,
             segment_bytes=random.choice([500, 4_000, 1_000_000]),
             group_commands=random.choice([1, 3, 100]),
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import shutil
 import threading
 import time
 from pathlib import Path
@@ -329,6 +330,49 @@ def test_what_a_killed_process_left_in_memory_is_synced_before_it_is_trusted(dis
     disk.crash(power=True)
 
     assert content(opened(disk)) == seen
+
+
+@pytest.mark.parametrize("count", [1, 7, 30, 100])
+def test_reserved_space_is_written_over_and_is_no_damage_after_a_kill(
+    tmp_path: Path, count: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    live, killed = tmp_path / "live", tmp_path / "killed"
+    live.mkdir()
+    journal = Journal(FileDisk(live), segment_bytes=2_000, reserve_bytes=700)
+    journal.open()
+    sizes = set()
+    for index in range(2, count + 2):
+        journal.append(b"ends like free space\0\0", index, 1)
+        journal.flush()
+        sizes.add(sum(path.stat().st_size for path in live.iterdir()))
+    shutil.copytree(live, killed)
+    journal.close()
+    assert len(sizes) <= 1 + count // 8
+    assert max(killed.iterdir()).stat().st_size > max(live.iterdir()).stat().st_size
+
+    again = opened(FileDisk(killed))
+    again.close()
+
+    assert content(again) == content(journal)
+    assert max(killed.iterdir()).read_bytes() == max(live.iterdir()).read_bytes()
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("operations", [0, 1])
+def test_a_write_into_reserved_space_is_whole_or_gone_after_a_power_cut(operations: int) -> None:
+    for seed in range(50):
+        disk = SimDisk(Random(seed))
+        journal = Journal(disk, segment_bytes=1 << 20, reserve_bytes=8_000)
+        journal.open()
+        journal.append(b"acknowledged", 2, 1)
+        journal.flush()
+        journal.append(b"several sectors" * 100, 3, 1)
+        disk.power_cut_in = operations
+        with pytest.raises(PowerCut):
+            journal.flush()
+        disk.crash()
+
+        assert content(opened(disk)) in (content(journal), content(journal)[:1])
 
 
 def test_real_files_come_back_and_are_private(tmp_path: Path) -> None:
