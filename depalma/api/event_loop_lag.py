@@ -8,6 +8,10 @@ from bisect import bisect_left
 from collections import deque
 
 PERIOD_S = 0.02
+#: The period once the loop has used less than IDLE_SHARE of a core for IDLE_AFTER_S: else this timer is half its work.
+IDLE_PERIOD_S = 0.2
+IDLE_SHARE = 0.03
+IDLE_AFTER_S = 5.0
 #: Upper bounds of the histogram; delays below the first are noise on any machine.
 BOUNDS_S = (0.01, 0.02, 0.03, 0.04, 0.06, 0.08, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0)
 _SLOT_S = 10.0
@@ -15,18 +19,20 @@ _SLOTS = 6
 
 
 class EventLoopLag:
-    """Counts stalls from `start` to `stop`. A stall is reported up to PERIOD_S too short."""
+    """Counts stalls from `start` to `stop`. A stall is reported up to a period too short."""
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BOUNDS_S) + 1)  #: by upper bound; the last: longer than all bounds
         self.total_s = 0.0
         self._worst: deque[tuple[int, float]] = deque(maxlen=_SLOTS)  #: time slot, worst stall in it
         self._due_s = 0.0
+        self._busy_s = 0.0  #: when the loop was last found busy or stalled
+        self._looked = (0.0, 0.0)  #: when its processor time was last read, and that time
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
         """Starts measuring the running event loop."""
-        self._due_s = time.monotonic() + PERIOD_S
+        self._busy_s = self._due_s = time.monotonic() + PERIOD_S
         self._timer = asyncio.get_running_loop().call_later(PERIOD_S, self._beat)
 
     def stop(self) -> None:
@@ -42,8 +48,17 @@ class EventLoopLag:
     def _beat(self) -> None:
         now = time.monotonic()
         self._note(now, max(0.0, now - self._due_s))
-        self._due_s = now + PERIOD_S
-        self._timer = asyncio.get_running_loop().call_later(PERIOD_S, self._beat)
+        period_s = self._period_s(now)
+        self._due_s = now + period_s
+        self._timer = asyncio.get_running_loop().call_later(period_s, self._beat)
+
+    def _period_s(self, now: float) -> float:
+        looked_s, spent_s = self._looked
+        if now - looked_s >= IDLE_PERIOD_S:
+            self._looked = now, time.thread_time()
+            if self._looked[1] - spent_s > IDLE_SHARE * (now - looked_s) or now - self._due_s > PERIOD_S:
+                self._busy_s = now
+        return PERIOD_S if now - self._busy_s < IDLE_AFTER_S else IDLE_PERIOD_S
 
     def _note(self, now: float, stall: float) -> None:
         self.counts[bisect_left(BOUNDS_S, stall)] += 1

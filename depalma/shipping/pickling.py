@@ -58,7 +58,8 @@ def dumps(value: object, *, stored: bool = False) -> bytes:
 
     `stored`: it is known to be used often, and its arrays arrive read-only. Errors: whatever pickling raises.
     """
-    if not _by_value_wanted():
+    of_script = type(value) is types.FunctionType and value.__module__ == "__main__"
+    if not (of_script or _by_value_wanted()):
         try:
             return _Dump(stored).of(value, _PlainPickler)
         except (pickle.PicklingError, AttributeError, TypeError):
