@@ -82,7 +82,7 @@ class _HastyDuties(LeaderDuties):
         proposals = super().first_assignments(command)
         for data, _ in proposals:
             planned, state = decode(data), self._context.state
-            if isinstance(command, SubmitJob) and isinstance(planned, AssignTasks):
+            if isinstance(command, SubmitJob) and isinstance(planned, AssignTasks) and not command.spec.gpus:
                 job = JobTemplate(state.next_job, command.spec, 0, "")
                 tasks = tuple(Assignment(*ref, state.version + 2) for ref in planned.tasks)
                 order = Assign(self.sessions.orders.next_order(), planned.term, (job,), tasks)

@@ -31,6 +31,7 @@ from depalma.consensus.errors import (
     SnapshotDamaged,
     TransferFailed,
 )
+from depalma.consensus.messages import Append, decode
 from depalma.consensus.settings import Member, ReplicaSettings, StateMachine
 from depalma.consensus.snapshotter import InlineSnapshots
 from depalma.consensus.tick_schedule import TICK_S
@@ -332,6 +333,11 @@ class SimCluster(Generic[MachineT]):
         damaged = isinstance(error, (JournalDamaged, SnapshotDamaged)) and disk.damage
         if not (failed or damaged or isinstance(error, Removed)):
             raise Violation(f"{name} stopped: {type(error).__name__}: {error}") from error
+
+    def check_sent(self, node: SimNode[MachineT], frame: bytes) -> None:
+        """Check that nothing but a leader's entries leaves a replica before its journal is flushed."""
+        if node.core is not None and node.core.journal._pending and not isinstance(sent := decode(frame), Append):
+            raise Violation(f"{node.name} sends {sent} before its journal is on disk")
 
     def check_node(self, node: SimNode[MachineT]) -> None:
         """Check that a term has one leader at most, and that only committed entries of the log are applied."""

@@ -128,6 +128,7 @@ class SimNode(Generic[MachineT]):
 
     def send(self, peer: str, frame: bytes) -> None:
         """Send a frame over the network."""
+        self._cluster.check_sent(self, frame)
         self._cluster.on_send(self.name, peer, frame)
         self._cluster.network.send(self.name, peer, frame)
 

@@ -56,6 +56,34 @@ async def test_work_goes_out_once_and_its_report_is_committed(tmp_path: Path) ->
         assert master.state.jobs[job].state() == "succeeded"
 
 
+@pytest.mark.parametrize("caller", ["waits", "is gone"])
+async def test_a_submission_and_its_first_assignment_take_one_sync(tmp_path: Path, caller: str) -> None:
+    async with running_master(tmp_path) as master, agent(master) as one:
+        await one.next(Welcome)
+        await eventually(lambda: master.replica.is_quiet and bool(master.state.masters))
+        journal = master.replica._core.journal
+        before = journal.syncs
+        submitting = asyncio.create_task(submit(master))
+        if caller == "is gone":
+            asyncio.get_running_loop().call_soon(submitting.cancel)
+        order = await one.next(Assign)
+        await asyncio.wait([submitting])
+
+        assert [(task.job, task.task, task.attempt) for task in order.tasks] == [(1, 0, 1)]
+        assert journal.syncs == before + 1
+
+
+async def test_submissions_of_one_moment_get_no_more_than_the_free_slots(tmp_path: Path) -> None:
+    async with running_master(tmp_path) as master, agent(master) as one:
+        await one.next(Welcome)
+        await asyncio.gather(*(submit(master) for _ in range(5)))
+        sent: list[int] = []
+        while len(sent) < 2:
+            sent += [task.job for task in (await one.next(Assign)).tasks]
+
+        assert sent == [job for job, _, _ in master.state.hosts["h1"].attempts] == [1, 2]
+
+
 async def test_a_report_that_is_said_twice_is_recorded_once_and_answered_twice(tmp_path: Path) -> None:
     async with running_master(tmp_path) as master, agent(master) as one:
         job = await submit(master)
