@@ -41,6 +41,7 @@ class Tally:
     successes: int = 0
     failures: int = 0
     streak: int = 0  #: failures since the last success
+    streak_since_s: float = 0.0
     pauses: int = 0  #: how often it was kept away since then
     is_blamed: bool = False
     is_proven: bool = False
@@ -123,6 +124,8 @@ class Blame:
         tally, record = self.record_of(job).on[host], self.hosts[host]
         tally.failures += 1
         tally.streak += 1
+        if tally.streak == 1:
+            tally.streak_since_s = now
         if tally.streak == 1 or job.id not in record.failed:
             record.failed[job.id] = now, cause
             record.proven.discard(job.id)
@@ -201,7 +204,9 @@ class Blame:
             return "job"
         good = [other for other in others if other.name not in record.on or record.on[other.name].is_good]
         for other in good:
-            if record.on[other.name].successes or _outlives(other, outlived_at, job.id):
+            # Earlier successes say nothing of a job that has just begun to fail everywhere.
+            is_current = job.id not in other.by_job or self.hosts[other.name].succeeded_s > tally.streak_since_s
+            if (record.on[other.name].successes and is_current) or _outlives(other, outlived_at, job.id):
                 return "host"
         if any(job.id in other.by_job for other in good):
             return "open"

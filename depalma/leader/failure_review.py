@@ -185,8 +185,11 @@ class FailureReview:
             self._chosen_last[name] = session
         # A bad host is the emptiest one, and would get all retries.
         is_repeated = any(past.host == name and past.state == "failed" for past in past_attempts(job, report.task))
-        is_retried = (job.spec.retries or cause is UNPREPARED) and (cause.is_typical or is_repeated)
-        if is_retried and not job.queued and any(host.used < host.slots for host in self._others(job, name)):
+        is_retried = job.spec.retries and (cause.is_typical or is_repeated)
+        if cause is UNPREPARED:  # its other tasks need the same
+            earlier = self.blame.record_of(job).on[name].streak - 1
+            self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, earlier), cause.words)
+        elif is_retried and not job.queued and any(host.used < host.slots for host in self._others(job, name)):
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0, cause.words)
         return ""
 

@@ -210,3 +210,19 @@ async def test_clocks_and_gpus_take_no_majority_down_and_a_drain_ends() -> None:
     assert (with_gpu.queued, without.is_final, lab.state.hosts["h1"].shown_state) == (1, True, "drained")
     lab.hosts["h3"].problems = ()
     assert await lab.failed() == 0
+
+
+@virtual
+async def test_an_array_whose_inputs_fit_nowhere_is_not_tried_task_after_task() -> None:
+    lab = Lab(1, lambda *_: NO_INPUTS)
+    await lab.submit(count=1000)
+    await lab.advance(2)
+    assert len(lab.hosts["h1"].starts) < 10 * SLOTS
+
+
+@virtual
+async def test_a_job_that_begins_to_fail_everywhere_runs_nothing_twice() -> None:
+    lab = Lab(2, lambda host, ref: good(0.5) if ref[1] < 16 else (0.01 if host == "h1" else 0.5, PLAIN[1]))
+    await lab.submit(count=60)
+    assert await lab.failed() == 44
+    assert sum(len(host.starts) for host in lab.hosts.values()) == 60
