@@ -98,6 +98,11 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     health: str = ""  #: a command of the shell on each host; one where it fails gets no work
     health_folders: tuple[str, ...] = ()  #: mounts without which a host gets no work
     health_interval_s: float = 30.0  #: how often these are checked, and how long that may take
+    backup_every_s: float = 3600.0  #: each master saves a backup this often; 0 = never
+    backup_dir: str = ""  #: a second place for them, on the masters' machines; empty = none
+    backup_days: int = 7  #: one backup of each of so many days is kept, besides the newest three
+    backup_bytes: int = 4 * 1024**3  #: what the older backups may add to the size of the newest
+    backup_secrets: bool = True  #: whether backups hold the master's tokens and keys
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""
@@ -296,6 +301,8 @@ LIMITS: dict[str, tuple[float, float]] = {
     "environments_kept": (1, 1000),
     "blob_grace_s": (60, 1e9),
     "health_interval_s": (1, 86_400),
+    "backup_days": (0, 1000),
+    "backup_bytes": (0, 1 << 50),
 }
 
 
@@ -322,6 +329,13 @@ def _settings_problem(settings: Settings) -> str:
                 return f"settings.{field}: {folder!r} given; allowed: paths that begin with / or ~/"
     if "\0" in settings.health:
         return f"settings.health: {settings.health!r} given; allowed: a command of the shell"
+    for folder in settings.shared_folders:
+        if not folder.startswith(("/", "~/")) or not folder.isprintable():
+            return f"settings.shared_folders: {folder!r} given; allowed: paths that begin with / or ~/"
+    if settings.backup_every_s and not 1 <= settings.backup_every_s <= 1e9:
+        return f"settings.backup_every_s: {settings.backup_every_s} given; allowed: 0 (never), or 1 to 1000000000"
+    if settings.backup_dir and not (settings.backup_dir.startswith(("/", "~/")) and settings.backup_dir.isprintable()):
+        return f"settings.backup_dir: {settings.backup_dir!r} given; allowed: a path that begins with / or ~/"
     if not 0.5 <= settings.lease_s <= 3600:
         return f"settings.lease_s: {settings.lease_s} given; allowed: 0.5 to 3600"
     if not 0.15 <= settings.lease_margin <= 10:

@@ -30,11 +30,12 @@ from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.master_status import master_statuses
 from depalma.audit.archive import AuditArchive
+from depalma.backup.schedule import BackupSchedule
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Member, NotLeader, OperatorError, OutcomeUnknown, Removed, Replica, ReplicaSettings
-from depalma.errors import ConfigError, Rejected
+from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.garbage_collection import spare_old_objects
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.jobarchive.history import ClusterHistory
@@ -44,6 +45,7 @@ from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_duties import LeaderDuties
 from depalma.leader.rates import Rates
 from depalma.model import MasterAddress
+from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import Trust
@@ -163,6 +165,8 @@ class Master:
             master_id, directory, config.settings.archive_days, lambda: self.machine.state, self.replica, self.blobs
         )
         self._history_task: asyncio.Task[None] | None = None
+        self.backups = BackupSchedule(config, master_id, secrets.folder, lambda: self.state, self._current_snapshot)
+        self._backup_task: asyncio.Task[None] | None = None
         self._runner: web.AppRunner | None = None
         self._listener: Listener | None = None
         self._own_config = own
@@ -217,6 +221,10 @@ class Master:
             raise NotLeader(self.replica.leader_id)
         await self.replica.barrier()
 
+    def backup_view(self) -> BackupView:
+        """Returns how old this master's newest backup is."""
+        return self.backups.view()
+
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""
         return dict(self._listener.refused) if self._listener is not None else {}
@@ -249,6 +257,17 @@ class Master:
             return None
         return await self.blobs.version_of(leader)
 
+    async def _current_snapshot(self) -> Path:
+        """Returns a snapshot of everything acknowledged so far: an old state must not pass for a new backup."""
+        version = None
+        for _ in range(50):
+            version = await self._newest_version() if version is None else version
+            if version is not None and self.state.version >= version:
+                await self.audit.write()
+                return await self.replica.snapshot()
+            await asyncio.sleep(0.2)
+        raise DepalmaError("this master reaches no leader, or is behind it")
+
     # ------------------------------------------------------------ start and stop
 
     async def start(self) -> None:
@@ -280,6 +299,8 @@ class Master:
         self._archive_task.add_done_callback(self._task_ended)
         self._history_task = asyncio.create_task(self.history.run(), name="history")
         self._history_task.add_done_callback(self._task_ended)
+        self._backup_task = asyncio.create_task(self.backups.run(), name="backups")
+        self._backup_task.add_done_callback(self._task_ended)
         url = self.config.url(self._own_config)
         log.info("master %s serves %s, raft on port %d", self.master_id, url, self._own_config.raft_port)
 
@@ -304,6 +325,9 @@ class Master:
             await self._listener.close()
         if self._runner is not None:
             await self._runner.cleanup()
+        if self._backup_task is not None:
+            self._backup_task.cancel()
+            await asyncio.wait([self._backup_task])
         await self.archive.close()
         await self.history.close()
         await self.blobs.close()

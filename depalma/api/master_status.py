@@ -40,6 +40,7 @@ def own_view(api: Api) -> MasterView:
         state_hash=services.machine.state_hash,
         last_contact_s=0.0,
         version=depalma.__version__,
+        backup=services.backup_view(),
     )
 
 

@@ -12,6 +12,7 @@ from depalma.api.context import Api
 from depalma.api.event_loop_lag import BOUNDS_S, EventLoopLag
 from depalma.api.route import Mode, Right, Route
 from depalma.model.health import failed_check
+from depalma.model.views import BackupView
 
 
 async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
@@ -50,6 +51,7 @@ async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
     _add(lines, "depalma_archive_bytes", "gauge", "Size of this master's archive", archive.size_bytes)
     _add(lines, "depalma_archive_missing", "gauge", "Finished jobs that no archive has", archive.missing)
     _add(lines, "depalma_archive_paused", "gauge", "1 if the archive cannot be used", int(bool(archive.problem)))
+    _add_backups(lines, services.backup_view())
     _add(lines, "depalma_result_streams", "gauge", "Open result streams", len(api.streams))
     _add(lines, "depalma_loop_stall_seconds_max", "gauge", "Longest time that the event loop was blocked, last minute",
          round(services.event_loop_lag.worst_s(), 4))  # fmt: skip
@@ -81,6 +83,13 @@ def _add_health(lines: list[str], api: Api) -> None:
         lines.extend(f'{name}{{host="{host}",check="{check}"}} 1\n' for host, check in sorted(found))
     total = sessions.review.not_counted_total
     _add(lines, "depalma_attempts_not_counted_total", "counter", "Failures that this leader blamed on hosts", total)
+def _add_backups(lines: list[str], backup: BackupView) -> None:
+    places = [("own", backup.age_s, backup.problem)]
+    places += [("copy", backup.copy_age_s, backup.copy_problem)] if backup.copy_to else []
+    ages = {place: int(age_s) for place, age_s, _ in places if age_s is not None}
+    _add_many(lines, "depalma_backup_age_seconds", "gauge", "Age of the newest saved snapshot", "place", ages)
+    failing = {place: int(bool(problem)) for place, _, problem in places}
+    _add_many(lines, "depalma_backup_failing", "gauge", "1 if the last backup had a problem", "place", failing)
 
 
 def _add_stalls(lines: list[str], lag: EventLoopLag) -> None:

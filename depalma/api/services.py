@@ -14,6 +14,7 @@ from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import ChangeNotifier
 from depalma.leader.rates import Rates
+from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
 from depalma.security.trust import Trust
 from depalma.state.commands import AnyCommand, Applied
@@ -44,6 +45,9 @@ class Services(Protocol):
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""
+
+    def backup_view(self) -> BackupView:
+        """Returns how old this master's newest backup is."""
 
     def refused_requests(self) -> dict[str, int]:
         """Returns how many connections the API's port refused, by reason."""

@@ -43,6 +43,11 @@ def merged(*lists: Iterable[AuditEntry]) -> list[AuditEntry]:
     return sorted(dict.fromkeys(entry for entries in lists for entry in entries), key=attrgetter("index", "at"))
 
 
+def file_names(folder: Path) -> list[str]:
+    """Returns the files of a folder that are not known to be damaged. Their contents never change."""
+    return [path.name for path in folder.glob("*") if (match := _NAME.fullmatch(path.name)) and not match[5]]
+
+
 class AuditFiles:
     """One folder, for one thread at a time. Errors of all methods: OSError."""
 

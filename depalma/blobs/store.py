@@ -35,6 +35,11 @@ def is_digest(text: str) -> bool:
     return _DIGEST.fullmatch(text) is not None
 
 
+def blob_path(directory: Path, digest: str) -> Path:
+    """Returns where a store in this folder has a blob."""
+    return directory / digest[:2] / digest[2:]
+
+
 class BlobStore:
     """The blob files of one master. Disk errors raise OSError; incomplete files are never visible."""
 
@@ -63,7 +68,7 @@ class BlobStore:
         """Returns the path of a blob's file, whether it exists or not. Errors: ValueError if this is no digest."""
         if not is_digest(digest):
             raise ValueError(f"{digest!r} is not a SHA-256")
-        return self._directory / digest[:2] / digest[2:]
+        return blob_path(self._directory, digest)
 
     def size(self, digest: str) -> int | None:
         """Returns the blob's length in bytes; None if it is not here, complete and durable."""

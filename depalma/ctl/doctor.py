@@ -15,6 +15,7 @@ import click
 
 from depalma import __version__
 from depalma.ctl import failures
+from depalma.ctl.backup_findings import backup_findings
 from depalma.ctl.command import command
 from depalma.ctl.output import Column, show_rows
 from depalma.ctl.session import CliSession
@@ -135,6 +136,7 @@ def _leader(session: CliSession) -> Iterator[Finding]:
     versions = sorted({master["version"] for master in masters if master["version"]} | {__version__})
     if len(versions) > 1:
         yield Finding("warn", "versions", f"masters and this program differ: {listed(versions)}")
+    yield from map(Finding._make, backup_findings(masters))
 
 
 def _hosts(session: CliSession) -> Iterator[Finding]:

@@ -16,7 +16,7 @@ from depalma.ctl import failures
 from depalma.ctl.command import SubGroup
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import count, listed, size
+from depalma.ctl.text_format import count, listed, moment, size
 
 if TYPE_CHECKING:
     from depalma.config import ClusterConfig
@@ -29,6 +29,15 @@ _WRITE_S = 120.0
 _READ_S = 60.0
 
 _FILE = click.Path(dir_okay=False, path_type=Path)
+_FILE_OR_FOLDER = click.Path(path_type=Path)
+_BACKUP_COLUMNS = (
+    Column("SAVED", lambda row: moment(row["saved_at"])),
+    Column("CLUSTER", lambda row: row["cluster"]),
+    Column("MASTER", lambda row: row["master"]),
+    Column("COMMANDS", lambda row: row["commands"], right=True),
+    Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
+    Column("FILE", lambda row: row["file"]),
+)
 _MASTER_COLUMNS = (
     Column("MASTER", lambda row: row["id"]),
     Column("DIRECTORY", lambda row: row["directory"]),
@@ -169,17 +178,47 @@ def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> No
     "inspect",
     examples=("depalmactl snapshot inspect lab.snap", "depalmactl snapshot inspect lab.snap -o json | jq .jobs"),
 )
-@click.argument("file", type=_FILE, metavar="FILE")
+@click.argument("file", type=_FILE_OR_FOLDER, metavar="FILE")
 @click.pass_obj
 def inspect_command(session: CliSession, file: Path) -> None:
     """Read a whole snapshot and print what it holds; exit code 1 and the reason if it is damaged.
 
-    Also reads the snapshot files in a master's folder `raft`. Needs no cluster.
+    Also reads the snapshot files in a master's folder `raft`, and the backups that masters save by themselves: of a
+    folder, the newest. Needs no cluster.
     """
+    from depalma.backup.choice import choose, is_backup
     from depalma.offline.inspection import inspect
 
-    value = _fields(inspect(file))
+    if is_backup(file):
+        damage: list[str] = []
+        choice = choose(file, "", damage.append)
+        if damage:
+            raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
+        value = {**_fields(inspect(choice.snapshot, choice.blobs)), "file": str(choice.path)}
+    else:
+        value = _fields(inspect(file))
     show_value(session, value, _lines(value), key="state_hash")
+
+
+@snapshot.command("ls", examples=("depalmactl snapshot ls /mnt/backup/depalma", "depalmactl snapshot ls ~/depalma/m1"))
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="FOLDER")
+@click.pass_obj
+def list_command(session: CliSession, folder: Path) -> None:
+    """List the backups in `settings.backup_dir` or in a master's folder, newest first. Needs no cluster."""
+    from depalma.backup.choice import backups_in
+
+    rows = [
+        {
+            "saved_at": backup.saved_at,
+            "cluster": backup.cluster,
+            "master": backup.master,
+            "commands": backup.version,
+            "size_bytes": sum(backup.sizes.values()),
+            "file": str(path),
+        }
+        for path, backup in backups_in(folder, session.warn)
+    ]
+    show_rows(session, rows, _BACKUP_COLUMNS, key="file")
 
 
 def _fields(found: Inspection | RestoreResult) -> dict[str, Any]:
@@ -231,7 +270,7 @@ def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
         "depalmactl snapshot restore lab.snap -f lab.yaml --force    # what is there is moved aside",
     ),
 )
-@click.argument("file", type=_FILE, metavar="FILE")
+@click.argument("file", type=_FILE_OR_FOLDER, metavar="FILE")
 @click.option(
     "-f",
     "--file",
@@ -249,14 +288,27 @@ def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tu
 
     Every master of the cluster file must be prepared, from the same FILE, before the first of them is started. Stop all
     masters and agents first: an agent that still runs could repeat a task that a restored master has given to another.
-    Tasks that ran when the state was saved run again.
+    Tasks that ran when the state was saved run again. FILE may also be a backup that a master has saved, or a folder
+    of them. `cluster restore` does all these steps over ssh.
     """
     from depalma import config
+    from depalma.backup.choice import choose, is_backup
+    from depalma.backup.restoring import restore_masters, restore_secrets
     from depalma.offline.restore import restore
 
     wanted = config.load(cluster_file)
     chosen, elsewhere = _chosen(wanted, ids)
-    done = restore(file, wanted, chosen, force=force)
+    if is_backup(file):
+        choice = choose(file, wanted.cluster, session.warn)
+        file = choice.path
+        session.narrate(f"restoring {file}")
+        done = restore_masters(choice, wanted, chosen, session.warn, force=force)
+        if not (secrets := config.secrets_folder(cluster_file, wanted)).exists():
+            restore_secrets(choice, cluster_file, session.narrate)
+            if elsewhere:
+                session.narrate(f"copy {secrets} to the machines of {listed(elsewhere)} first")
+    else:
+        done = restore(file, wanted, chosen, force=force)
     value = {**_fields(done), "elsewhere": elsewhere}
     if session.structured:
         show_value(session, value, [], key="index")

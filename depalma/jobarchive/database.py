@@ -222,6 +222,16 @@ class Database(Connection):
         """
         return self._db.execute(sql, {"first": first, "last": last}).fetchall()
 
+    def blocks(self, ids: int) -> list[tuple[int, int, int]]:
+        """Returns first id, number of jobs and a sum of their end times for each range of so many ids that has any."""
+        sql = "SELECT count(*), sum(CAST(finished * 1000 AS INTEGER) % 1000000007) FROM jobs WHERE id >= ? AND id < ?"
+        found, end = [], 0
+        while (job := self._db.execute("SELECT min(id) FROM jobs WHERE id >= ?", (end,)).fetchone()[0]) is not None:
+            end = job - job % ids + ids
+            count, ends = self._db.execute(sql, (end - ids, end)).fetchone()
+            found.append((end - ids, count, ends))
+        return found
+
     def detail(self, job: int) -> bytes | None:
         """Returns the detail of a job."""
         found = self._db.execute("SELECT detail FROM records WHERE id = ?", (job,)).fetchone()

@@ -136,6 +136,17 @@ class HostView(Struct, frozen=True, kw_only=True):
     problems: tuple[HostProblem, ...] = ()  #: what is wrong with it, also if it still gets work
 
 
+class BackupView(Struct, frozen=True, kw_only=True):
+    """The backups that a master saves by itself."""
+
+    every_s: float  #: 0 = it saves none
+    age_s: float | None = None  #: of the newest; None = there is none
+    problem: str = ""
+    copy_to: str = ""  #: the second place; empty = there is none
+    copy_age_s: float | None = None
+    copy_problem: str = ""
+
+
 class MasterView(Struct, frozen=True, kw_only=True):
     id: str
     url: str
@@ -146,6 +157,7 @@ class MasterView(Struct, frozen=True, kw_only=True):
     state_hash: str
     last_contact_s: float | None
     version: str
+    backup: BackupView | None = None  #: None = it is unreachable, or of a release without backups
 
 
 class CodeView(Struct, frozen=True, kw_only=True):

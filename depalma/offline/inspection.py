@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from types import MappingProxyType
 from typing import BinaryIO
 
 from msgspec import Struct
 
-from depalma.blobs.attached import attachments_of, table_in_file
+from depalma.blobs.attached import attachments_of, table_at, table_in_file
 from depalma.blobs.backup import BackupDamaged, StoredBlob, check, read_blobs
 from depalma.consensus import SnapshotDamaged, SnapshotTooNew
 from depalma.consensus.recovery import SavedSnapshot, read_file
 from depalma.errors import DepalmaError
+from depalma.model.attachments import Table
 from depalma.offline.errors import Damaged
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.snapshot.new_cluster import blobs_of
@@ -63,8 +65,8 @@ def load(path: Path) -> Loaded:
             return Loaded(saved, machine, tuple(_checked(file, saved.end)))
 
 
-def inspect(path: Path) -> Inspection:
-    """Returns the summary of a saved snapshot. Errors: Damaged, OSError."""
+def inspect(path: Path, beside: Mapping[str, Path] = MappingProxyType({})) -> Inspection:
+    """Returns the summary of a saved snapshot; `beside`: blobs in files of their own. Errors: Damaged, OSError."""
     loaded = load(path)
     saved, state = loaded.saved, loaded.machine.state
     tasks: Counter[str] = Counter()
@@ -73,10 +75,14 @@ def inspect(path: Path) -> Inspection:
         tasks.update({field: getattr(counts, field) for field in _TASK_FIELDS})
     offsets = {blob.digest: blob.offset for blob in loaded.blobs}
     with path.open("rb") as file:
-        attached = attachments_of(
-            state, lambda digest: table_in_file(file, offsets[digest]) if digest in offsets else ()
-        )
-    named, included = blobs_of(state) | attached, set(offsets)
+
+        def table(digest: str) -> Table:
+            if digest in beside:
+                return table_at(beside[digest])
+            return table_in_file(file, offsets[digest]) if digest in offsets else ()
+
+        attached = attachments_of(state, table)
+    named, included = blobs_of(state) | attached, {*offsets, *beside}
     return Inspection(
         file=str(path),
         size_bytes=os.stat(path).st_size,
@@ -94,7 +100,7 @@ def inspect(path: Path) -> Inspection:
         code_index=state.code_index,
         blobs_named=len(named),
         blobs_included=len(included),
-        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs),
+        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs) + sum(map(os.path.getsize, beside.values())),
         blobs_missing=tuple(sorted(named - included)),
     )
 

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import os
+import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from msgspec import Struct, structs
 
 from depalma import __version__
 from depalma.blobs.attached import attachments_of, table_at
-from depalma.blobs.backup import CHUNK_BYTES, BlobWriter, StoredBlob, chunks_of
+from depalma.blobs.backup import CHUNK_BYTES, BlobWriter, chunks_of
 from depalma.blobs.store import BlobStore
 from depalma.config import ClusterConfig
 from depalma.consensus import recovery
@@ -24,8 +26,9 @@ from depalma.errors import DepalmaError
 from depalma.offline.errors import DirectoryOccupied, converted_errors
 from depalma.offline.inspection import Loaded, load
 from depalma.offline.secrets_removal import NO_STATE_HASH
+from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot.new_cluster import blobs_of
+from depalma.state.snapshot.new_cluster import NUMBERS_JUMP, blobs_of
 
 #: The folders of the log and of the blobs in a master's directory.
 _RAFT, _BLOBS = "raft", "blobs"
@@ -65,18 +68,52 @@ class RecoverResult(Struct, frozen=True, kw_only=True):
     founded: RestoreResult | None = None
 
 
-def restore(file: Path, config: ClusterConfig, ids: Sequence[str], *, force: bool) -> RestoreResult:
+class Additions(Struct, frozen=True):
+    """What a backup has besides its snapshot."""
+
+    blobs: dict[str, Path] = {}
+    newest_version: int = 0  #: that the cluster is known to have reached, perhaps after other restores
+    amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
+
+
+_NO_ADDITIONS = Additions()
+
+
+def load_whole(file: Path) -> Loaded:
+    """Returns a saved file that can be restored. Errors: Damaged, DepalmaError, OSError."""
+    loaded = load(file)
+    if loaded.machine.state_hash == NO_STATE_HASH:
+        raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
+    return loaded
+
+
+def restore(
+    file: Path, config: ClusterConfig, ids: Sequence[str], *, force: bool, additions: Additions = _NO_ADDITIONS
+) -> RestoreResult:
     """Creates the directories of these masters so that they start with the state of a saved file.
 
     With `force`, existing contents are moved aside; blobs stay where they are. Each directory is replaced completely or
     not at all. Errors: Damaged, DirectoryOccupied (nothing was changed), DepalmaError, OSError.
     """
-    loaded = load(file)
-    if loaded.machine.state_hash == NO_STATE_HASH:
-        raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
+    loaded = load_whole(file)
     for master_id in ids:
         _check_free(_raft_folder(config, master_id), force)
-    return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", lambda: _copied(file, loaded))
+    blobs = partial(_copied, file, loaded, additions.blobs)
+    return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", blobs, additions)
+
+
+def has_state(config: ClusterConfig, master_id: str) -> bool:
+    """Returns whether a master has run in its directory. Errors: OSError."""
+    return recovery.has_state(_raft_folder(config, master_id))
+
+
+def set_aside(config: ClusterConfig, master_id: str) -> str:
+    """Moves a master's log away, if there is one, and returns where to. Errors: DirectoryOccupied, OSError."""
+    folder = _raft_folder(config, master_id)
+    if not folder.exists():
+        return ""
+    with _held(folder):
+        return str(folder.rename(tempfile.mkdtemp(prefix=f"{_RAFT}.before-replace-{_stamp()}-", dir=folder.parent)))
 
 
 def examine(config: ClusterConfig, master_id: str) -> RecoverResult:
@@ -153,12 +190,18 @@ def _found(
     machine: ClusterStateMachine,
     header: Header,
     suffix: str,
-    blobs: Callable[[], Iterator[tuple[StoredBlob, Iterator[bytes]]]],
+    blobs: Callable[[], Iterator[tuple[str, Iterator[bytes]]]],
+    additions: Additions = _NO_ADDITIONS,
 ) -> RestoreResult:
     """Creates the masters' directories. The result depends on the state only, so masters that are restored on different
     machines match."""
-    requeued = machine.begin_anew("the cluster began anew with a saved state")
-    founding = recovery.new_cluster_header(header, cluster=config.cluster, sequence=machine.state.version)
+    requeued, founding = 0, header
+    # Once more for each restore since the state was saved: that cluster's terms and job ids are used up too.
+    for _ in range(1 + max(0, round((additions.newest_version - machine.state.version) / NUMBERS_JUMP))):
+        requeued += machine.begin_anew("the cluster began anew with a saved state")
+        founding = recovery.new_cluster_header(founding, cluster=config.cluster, sequence=machine.state.version)
+    if additions.amend is not None:
+        additions.amend(machine.state)
     return RestoreResult(
         masters=tuple(_prepare(config, master_id, founding, machine, suffix, blobs()) for master_id in ids),
         index=founding.index,
@@ -198,7 +241,7 @@ def _prepare(
     founding: Header,
     machine: ClusterStateMachine,
     suffix: str,
-    blobs: Iterable[tuple[StoredBlob, Iterator[bytes]]],
+    blobs: Iterable[tuple[str, Iterator[bytes]]],
 ) -> PreparedDirectory:
     """Creates one master's directory. Blobs first, so that the state never references missing ones."""
     directory = config.master(master_id).directory
@@ -217,15 +260,13 @@ def _prepare(
     )
 
 
-async def _store(
-    folder: Path, blobs: Iterable[tuple[StoredBlob, Iterator[bytes]]], machine: ClusterStateMachine
-) -> set[str]:
+async def _store(folder: Path, blobs: Iterable[tuple[str, Iterator[bytes]]], machine: ClusterStateMachine) -> set[str]:
     """Copies blobs into a master's folder; returns the referenced ones that are still missing."""
     store = BlobStore(folder)
     try:
-        for blob, chunks in blobs:
-            if store.size(blob.digest) is None:
-                await store.put(_stream(chunks), blob.digest, _BLOB_LIMIT_BYTES)
+        for digest, chunks in blobs:
+            if store.size(digest) is None:
+                await store.put(_stream(chunks), digest, _BLOB_LIMIT_BYTES)
         return {digest for digest in _named(machine, store) if store.size(digest) is None}
     finally:
         store.close()
@@ -236,10 +277,12 @@ async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _copied(file: Path, loaded: Loaded) -> Iterator[tuple[StoredBlob, Iterator[bytes]]]:
+def _copied(file: Path, loaded: Loaded, others: dict[str, Path]) -> Iterator[tuple[str, Iterator[bytes]]]:
     with file.open("rb") as opened:
         for blob in loaded.blobs:
-            yield blob, chunks_of(opened, blob)
+            yield blob.digest, chunks_of(opened, blob)
+    for digest, path in others.items():
+        yield digest, _read(path)
 
 
 def _stamp() -> str:

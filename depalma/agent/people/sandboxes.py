@@ -52,6 +52,7 @@ class Sandboxes:
             *((path, HIDDEN) for path in _homes()),
             *((path, SHARED) for path in settings.shared_folders),
             *((path, HIDDEN) for path in self._secrets()),
+            *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
             *((path, READ) for path in (self._root / "code", own / "given")),
             *((path, OWN) for path in (own / "work", own / "home")),
         ]

@@ -10,6 +10,8 @@ import contextlib
 import glob
 import json
 import os
+import select
+import signal
 import sys
 from collections.abc import Callable
 from typing import NamedTuple
@@ -32,6 +34,9 @@ _LONGEST_TMPDIR = 70
 #: Sockets in /tmp by which a process makes a login session run commands or use its keys.
 _SESSIONS = ("/tmp/ssh-*", "/tmp/tmux-*", "/tmp/krb5cc_*", "/run/screen/S-*")
 _PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER = 28, 3
+#: In requests: hidden, and perhaps on a file server that does not answer.
+HIDDEN_AFAR = "hidden afar"
+_ANSWER_S = 2.0
 
 
 class SandboxRequest(NamedTuple):
@@ -66,6 +71,26 @@ def _succeeds(work: Callable[[], None]) -> bool:
         finally:
             os._exit(1)
     return os.waitpid(child, 0)[1] == 0
+
+
+def _answering(path: str) -> str:
+    """Returns a path, or the nearest folder above it that does not hang: hiding that one hides it too."""
+    for folder in (path, *reversed(_above(path))):
+        reading, writing = os.pipe()
+        child = os.fork()
+        if child == 0:
+            os.dup2(writing, 0)
+            os.closerange(1, os.sysconf("SC_OPEN_MAX"))  # it may hang for longer than the sandbox lives
+            os.path.exists(f"{folder}/.")  # the dot wakes an automounter
+            os._exit(0)
+        os.close(writing)
+        answers = select.select([reading], [], [], _ANSWER_S)[0]
+        os.close(reading)
+        if answers:
+            os.waitpid(child, 0)
+            return folder
+        os.kill(child, signal.SIGKILL)
+    return path
 
 
 def _unshare() -> None:
@@ -148,7 +173,8 @@ def _confine(method: str, view: dict[str, str]) -> None:
 
 def _run(request: SandboxRequest) -> int:
     method = ACCOUNTS if request.own_account else os.environ[METHOD]
-    view, environment = view_of(request.paths, method), request.environment
+    paths = [(_answering(path), HIDDEN) if access == HIDDEN_AFAR else (path, access) for path, access in request.paths]
+    view, environment = view_of(paths, method), request.environment
     if method == ACCOUNTS:
         del environment["TMPDIR"]  # the usual permissions keep her files in /tmp apart
         words = ["sudo", "-n", run_as.PROGRAM, request.person, json.dumps([view, request.argv, environment])]

@@ -39,6 +39,7 @@ from depalma.leader.rates import Rates
 from depalma.model import HostFacts, JobSpec, LoadHistory, Report, protocol
 from depalma.model.lease import lease_times
 from depalma.model.protocol import AskLoadHistory, AskOutput, AskProcesses, Hello, LoadHistoryAnswer, Output, Processes
+from depalma.model.views import BackupView
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     AddHost,
@@ -170,6 +171,9 @@ class OneMaster:
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         return outcome
+
+    def backup_view(self) -> BackupView:
+        return BackupView(every_s=0)
 
     def stop_leading(self, leader: str | None = None) -> None:
         self.replica.is_leader, self.replica.leader_id = False, leader

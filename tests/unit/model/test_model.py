@@ -51,7 +51,7 @@ def test_views_have_the_promised_fields():
         "code_digest reason attempts",
         model.AttemptView: "number host state started_at finished_at reason",
         model.HostView: "name state groups labels priority slots running code_index cpus memory_bytes load last_seen_s",
-        model.MasterView: "id url role term commit_index applied_index state_hash last_contact_s version",
+        model.MasterView: "id url role term commit_index applied_index state_hash last_contact_s version backup",
         model.CodeView: "index name kind digest size added_at added_by acknowledged missing",
         model.ProcessView: "task host pid ppid user state cpu_percent rss_bytes threads elapsed_s command",
     }

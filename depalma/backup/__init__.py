@@ -1,0 +1,1 @@
+"""The backups that each master saves by itself; DESIGN.md tells how."""

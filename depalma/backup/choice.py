@@ -1,0 +1,100 @@
+"""Finds what to restore in a copy: a backup, a folder with backups of any masters, or a file of `snapshot save`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from depalma.backup.access import Access, access_of
+from depalma.backup.folder import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.manifest import Manifest
+from depalma.errors import DepalmaError
+from depalma.offline.errors import Damaged
+from depalma.offline.restore import load_whole
+
+Tell = Callable[[str], None]
+
+
+@dataclass(frozen=True)
+class Choice:
+    """What is restored. All of its files have been checked."""
+
+    path: Path
+    snapshot: Path
+    access: Access  #: the newest that is known
+    manifest: Manifest | None = None  #: None: a file of `snapshot save`
+    files: dict[str, Path] = field(default_factory=dict)  #: by digest; damaged ones are left out
+    secrets: dict[str, Path] = field(default_factory=dict)  #: by name; the newest that are known
+    newest_version: int = 0  #: of any backup in the copy
+
+    @property
+    def blobs(self) -> dict[str, Path]:
+        """The files that are blobs."""
+        named = self.manifest.blobs if self.manifest else ()
+        return {digest: self.files[digest] for digest in named if digest in self.files}
+
+
+def is_backup(source: Path) -> bool:
+    """Returns whether a path means backups of masters, and not a single snapshot."""
+    return source.is_dir() or source.suffix == ENDING
+
+
+def backups_in(source: Path, warn: Tell) -> list[tuple[Path, Manifest]]:
+    """Returns the backups in a folder, a master's folder, or the folders in it, newest first. Errors: DepalmaError."""
+    found = []
+    for below in ("", "*/", f"*/{FOLDER}/"):
+        for path in sorted(source.glob(f"{below}*{ENDING}")):
+            try:
+                found.append((path, read_manifest(path)))
+            except (Damaged, OSError) as error:
+                warn(f"{error}; it is passed over")
+    if not found:
+        raise DepalmaError(f"{source} holds no backup; give settings.backup_dir, or the folder {FOLDER} of a master")
+    return sorted(found, key=lambda each: each[1].order, reverse=True)
+
+
+def choose(source: Path, cluster: str, warn: Tell) -> Choice:
+    """Returns the backup that is named, or the newest sound one; `cluster` decides between several clusters.
+
+    Errors: Damaged, DepalmaError, OSError.
+    """
+    if not is_backup(source):
+        return Choice(source, source, access_of(load_whole(source).machine.state))
+    if source.is_dir():
+        candidates = known = _of_cluster(backups_in(source, warn), cluster, source)
+    else:
+        named, around = read_manifest(source), source.resolve().parent
+        around = around.parent if around.name == copy_name(named.cluster, named.master) else around
+        candidates, known = [(source, named)], _of_cluster(backups_in(around, warn), named.cluster, source)
+    folders = [BackupFolder(root) for root in dict.fromkeys(path.parent for path, _ in known)]
+
+    def sound(digest: str) -> Path | None:
+        return next((folder.path(digest) for folder in folders if folder.is_sound(digest)), None)
+
+    for path, manifest in candidates:
+        if (snapshot := sound(manifest.snapshot)) is None:
+            warn(f"the snapshot of {path} is damaged or missing; it is passed over")
+            continue
+        load_whole(snapshot)
+        files = {digest: file for digest in manifest.sizes if (file := sound(digest))}
+        if lost := len(manifest.sizes) - len(files):
+            warn(f"{lost} of the {len(manifest.sizes)} files of {path} are damaged or missing")
+        secrets = {name: file for name, digest in dict(_secrets(known)).items() if (file := sound(digest))}
+        newest = known[0][1]
+        return Choice(path, snapshot, newest.access, manifest, files, secrets, newest.version)
+    raise Damaged(f"{source} holds no sound backup; take another copy. Nothing was changed")
+
+
+def _secrets(backups: list[tuple[Path, Manifest]]) -> Iterator[tuple[str, str]]:
+    for _, manifest in reversed(backups):
+        yield from manifest.secrets.items()
+
+
+def _of_cluster(backups: list[tuple[Path, Manifest]], cluster: str, source: Path) -> list[tuple[Path, Manifest]]:
+    clusters = sorted({manifest.cluster for _, manifest in backups})
+    if len(clusters) == 1:
+        return backups
+    if cluster not in clusters:
+        raise DepalmaError(f"{source} holds backups of the clusters {', '.join(clusters)}; give a folder of only one")
+    return [each for each in backups if each[1].cluster == cluster]

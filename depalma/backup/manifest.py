@@ -1,0 +1,63 @@
+"""What a backup consists of, and which backups are kept. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from depalma.backup.access import Access
+
+#: So many of the newest backups are kept besides one of each day.
+KEEP_NEWEST = 3
+_DAY_S = 86_400
+
+#: Both become parts of paths.
+Digest = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+FileName = Annotated[str, Meta(pattern=r"\A\w[\w.-]*\Z")]
+
+
+class Manifest(Struct, frozen=True, kw_only=True):
+    """One backup: a snapshot, and further files by their SHA-256. Fields are only added, with defaults."""
+
+    name: FileName
+    cluster: str
+    master: str
+    saved_at: float
+    version: int  #: of the state
+    snapshot: Digest
+    access: Access = Access()
+    blobs: tuple[Digest, ...] = ()
+    archive: dict[str, Digest] = {}  #: blocks of finished jobs
+    audit: dict[FileName, Digest] = {}
+    history: Digest | None = None
+    secrets: dict[FileName, Digest] = {}
+    cluster_file: Digest | None = None
+    sizes: dict[Digest, int] = {}  #: of all these files, in bytes
+
+    @property
+    def order(self) -> tuple[int, float]:
+        """Is larger for a newer backup. The state decides: clocks may be wrong, and a cluster that was started
+        empty by mistake must not displace the backups of the lost one."""
+        return self.version, self.saved_at
+
+
+def kept(backups: Sequence[Manifest], current: Manifest, days: int, limit_bytes: int) -> list[Manifest]:
+    """Returns the newest backups, and the last one of each of the last `days` days that have any.
+
+    The newest and `current` always stay; the others as far as they add at most `limit_bytes`.
+    """
+    ordered = sorted(backups, key=lambda backup: backup.order, reverse=True)
+    daily: dict[float, Manifest] = {}
+    for backup in ordered:
+        daily.setdefault(backup.saved_at // _DAY_S, backup)
+    found = {backup.name: backup for backup in (*ordered[:1], current)}
+    held = {digest for backup in found.values() for digest in backup.sizes}
+    for backup in (*ordered[:KEEP_NEWEST], *list(daily.values())[:days]):
+        more_bytes = sum(size for digest, size in backup.sizes.items() if digest not in held)
+        if more_bytes <= limit_bytes:
+            limit_bytes -= more_bytes
+            held.update(backup.sizes)
+            found[backup.name] = backup
+    return list(found.values())

@@ -1,0 +1,99 @@
+"""What `cluster restore` and `master replace` do in a master's folder, over ssh: `python -m depalma.backup.on_machine`.
+
+Stdin has an order as a line of JSON, then the files that it lists. The report is the last line of stdout.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import IO, Literal
+
+import msgspec
+from msgspec import Struct
+
+from depalma.backup.access import Access
+from depalma.backup.choice import Choice
+from depalma.backup.manifest import Manifest
+from depalma.backup.restoring import restore_masters
+from depalma.config import ClusterConfig
+from depalma.errors import DepalmaError
+from depalma.offline.restore import RestoreResult, has_state, set_aside
+
+_SNAPSHOT = "snapshot"
+
+
+class Order(Struct, frozen=True):
+    action: Literal["look", "set aside", "restore"]
+    config: ClusterConfig
+    master: str
+    access: Access = Access()
+    manifest: Manifest | None = None
+    newest_version: int = 0
+    sizes: dict[str, int] = {}  #: of the files that follow
+
+
+class Report(Struct):
+    had_state: bool = False
+    moved_aside: str = ""
+    restored: RestoreResult | None = None
+    warnings: list[str] = []
+    problem: str = ""
+
+
+def send(order: Order, choice: Choice | None, stream: IO[bytes]) -> None:
+    """Writes an order, with what is to be restored. Errors: OSError."""
+    files = {}
+    if choice is not None:
+        files = {name: path for name, path in choice.files.items() if path != choice.snapshot}
+        files[_SNAPSHOT] = choice.snapshot
+        sizes = {name: path.stat().st_size for name, path in files.items()}
+        order = msgspec.structs.replace(
+            order, access=choice.access, manifest=choice.manifest, newest_version=choice.newest_version, sizes=sizes
+        )
+    stream.write(msgspec.json.encode(order) + b"\n")
+    for path in files.values():
+        with path.open("rb") as file:
+            shutil.copyfileobj(file, stream)
+
+
+def carry_out(stream: IO[bytes]) -> Report:
+    """Does what the order in a stream says."""
+    order, report = msgspec.json.decode(stream.readline(), type=Order), Report()
+    try:
+        report.had_state = has_state(order.config, order.master)
+        if order.action == "set aside":
+            report.moved_aside = set_aside(order.config, order.master)
+        elif order.action == "restore":
+            report.restored = _restore(order, stream, report.warnings)
+    except (DepalmaError, OSError) as error:
+        report.problem = str(error)
+    return report
+
+
+def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreResult:
+    incoming = order.config.master(order.master).directory / "restoring"
+    incoming.mkdir(parents=True, exist_ok=True)
+    try:
+        files = {name: _receive(stream, size_bytes, incoming / name) for name, size_bytes in order.sizes.items()}
+        snapshot = files[_SNAPSHOT]
+        choice = Choice(snapshot, snapshot, order.access, order.manifest, files, newest_version=order.newest_version)
+        return restore_masters(choice, order.config, [order.master], warnings.append, force=True)
+    finally:
+        shutil.rmtree(incoming)
+
+
+def _receive(stream: IO[bytes], left_bytes: int, path: Path) -> Path:
+    with path.open("wb") as file:
+        while left_bytes:
+            if not (data := stream.read(min(left_bytes, 1 << 20))):
+                raise DepalmaError("the transfer broke off; nothing was changed there")
+            left_bytes -= file.write(data)
+    return path
+
+
+if __name__ == "__main__":
+    os.umask(0o077)
+    sys.stdout.buffer.write(b"\n" + msgspec.json.encode(carry_out(sys.stdin.buffer)) + b"\n")

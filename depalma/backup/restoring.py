@@ -1,0 +1,99 @@
+"""Puts a backup back on this machine: the folders of masters, and the cluster file and secrets if they are lost."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from depalma import config as cluster_file
+from depalma.backup.access import impose
+from depalma.backup.choice import Choice, Tell
+from depalma.backup.manifest import Manifest
+from depalma.config import ClusterConfig
+from depalma.errors import ConfigError
+from depalma.jobarchive.export import DatabaseFailed, import_archive, import_history
+from depalma.offline.restore import Additions, RestoreResult, restore
+from depalma.security import secret_files
+from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, member_file
+
+
+def restore_masters(
+    choice: Choice, config: ClusterConfig, ids: Sequence[str], warn: Tell, *, force: bool
+) -> RestoreResult:
+    """Creates the folders of these masters. Errors: as `offline.restore.restore`."""
+    manifest, files = choice.manifest, choice.files
+    additions = Additions(choice.blobs, choice.newest_version, lambda state: impose(choice.access, state))
+    done = restore(choice.snapshot, config, ids, force=force, additions=additions)
+    if manifest is not None:
+        for master in done.masters:
+            try:
+                _restore_records(manifest, files, Path(master.directory))
+            except (DatabaseFailed, OSError) as error:
+                warn(f"{master.id} lacks archived jobs or other records, and will ask the other masters: {error}")
+    return done
+
+
+def _restore_records(manifest: Manifest, files: dict[str, Path], directory: Path) -> None:
+    (directory / "audit").mkdir(mode=0o700, exist_ok=True)
+    for name, digest in manifest.audit.items():
+        if digest in files:
+            shutil.copyfile(files[digest], directory / "audit" / name)
+    if manifest.history in files:
+        import_history(directory, files[manifest.history].read_bytes())
+    if manifest.archive:
+        import_archive(directory, (files[each].read_bytes() for each in manifest.archive.values() if each in files))
+
+
+def restore_cluster_file(choice: Choice, file: Path, tell: Tell) -> None:
+    """Writes the cluster file of the backup. Errors: ConfigError if it has none, OSError."""
+    saved = choice.files.get(choice.manifest.cluster_file or "") if choice.manifest else None
+    if saved is None:
+        raise ConfigError(f"{file}: there is no such file, and {choice.path} holds no cluster file; write one")
+    _create(file, saved.read_bytes())
+    tell(f"{file} was missing, and is taken from the backup")
+
+
+def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
+    """Completes the secrets of a cluster file from the backup, and makes the rest. Those that are there stay.
+
+    Errors: ConfigError, OSError.
+    """
+    config = cluster_file.load(file)
+    folder = cluster_file.secrets_folder(file, config)
+    addresses = {master.id: master.host for master in config.masters}
+    wanted = set(map(member_file, addresses))
+    saved = {name: path for name, path in choice.secrets.items() if name in wanted or not name.startswith("master-")}
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if missing := sorted(name for name in saved if not (folder / name).exists()):
+        for name in missing:
+            _create(folder / name, saved[name].read_bytes())
+        tell(f"{folder}: {', '.join(missing)} taken from the backup")
+    networked = not all(host in ("localhost", "::1") or host.startswith("127.") for host in addresses.values())
+
+    def prepare() -> set[str]:
+        steps = secret_files.prepare(
+            folder, config.cluster, addresses, renew_within_days=0, addresses=addresses, api_tls=networked
+        )
+        return {step.file for step in steps if step.action == "made"}
+
+    try:
+        new = prepare()
+    except ConfigError:
+        if (folder / AUTHORITY_KEY_FILE).exists() or folder.stat().st_mode & 0o077:
+            raise
+        secret_files.add_new_authority(folder, config.cluster)  # masters never have its key, so no backup has
+        new = prepare() | {AUTHORITY_FILE}
+    secret_files.sync(folder)
+    new |= {name for name, path in saved.items() if path.read_bytes() != (folder / name).read_bytes()}
+    if for_users := [str(folder / name) for name in ("token", AUTHORITY_FILE) if name in new]:
+        tell(f"users need the new {' and '.join(for_users)}; hosts that joined by string need a new `host invite`")
+
+
+def _create(file: Path, data: bytes) -> None:
+    descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
+    with os.fdopen(descriptor, "wb") as opened:
+        opened.write(data)
+    os.replace(name, file)

@@ -1,0 +1,119 @@
+"""Makes a backup from the files of a master, which may be running. Everything blocks."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from pathlib import Path
+from typing import IO
+
+import msgspec
+from msgspec.structs import replace
+
+from depalma.audit.files import file_names
+from depalma.backup.access import access_of
+from depalma.backup.folder import BackupFolder
+from depalma.backup.manifest import Manifest
+from depalma.blobs.attached import attachments_of, table_at
+from depalma.blobs.store import blob_path
+from depalma.config import ClusterConfig, Settings
+from depalma.jobarchive.export import DatabaseFailed, export_archive, export_history
+from depalma.offline.inspection import load
+from depalma.security.certificates import AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
+from depalma.security.secret_files import TOKEN_FILES
+from depalma.state.cluster_state import ClusterState
+from depalma.state.snapshot.new_cluster import blobs_of
+
+
+class NewBackup:
+    """Collects one backup. What cannot be read, but for the snapshot, is left out and named in `lacks`."""
+
+    def __init__(self, folder: BackupFolder, config: ClusterConfig, master_id: str, secrets: Path) -> None:
+        self.lacks: list[str] = []
+        self._folder = folder
+        self._config = config
+        self._master_id = master_id
+        self._directory = config.master(master_id).directory
+        self._secrets = secrets
+        self._previous = next(iter(folder.manifests()), None)
+
+    def save(self, snapshot: IO[bytes], at: float) -> Manifest:
+        """Saves it, if a state can be restored from the snapshot. Errors: Damaged, OSError."""
+        folder = self._folder
+        snapshot.seek(0)
+        digest = folder.add(snapshot)
+        state = load(folder.path(digest)).machine.state
+        made = Manifest(
+            name=f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(at))}-{state.version}",
+            cluster=self._config.cluster,
+            master=self._master_id,
+            saved_at=at,
+            version=state.version,
+            snapshot=digest,
+            access=access_of(state),
+            blobs=self._blobs(state),
+            archive=self._archive(),
+            audit=self._audit(),
+            history=self._history(),
+            secrets=self._secret_files(),
+            cluster_file=folder.add_bytes(self._cluster_file(state)),
+        )
+        named = (*made.archive.values(), *made.audit.values(), *made.secrets.values())
+        files = filter(None, (digest, made.history, made.cluster_file, *named, *made.blobs))
+        made = replace(made, sizes={file: folder.path(file).stat().st_size for file in files})
+        folder.commit(made)
+        return made
+
+    def _blobs(self, state: ClusterState) -> tuple[str, ...]:
+        def linked(digests: set[str]) -> set[str]:
+            return {each for each in digests if self._folder.link(blob_path(self._directory / "blobs", each), each)}
+
+        named = blobs_of(state)
+        found = linked(named)
+        attached = attachments_of(state, lambda digest: table_at(self._folder.path(digest)))
+        found |= linked(attached)
+        if missing := (named | attached) - found:
+            self.lacks.append(f"{len(missing)} of its blobs, which are missing or damaged on this master")
+        return tuple(sorted(found))
+
+    def _still_here(self, files: dict[str, str]) -> dict[str, str]:
+        return {name: digest for name, digest in files.items() if self._folder.size(digest) is not None}
+
+    def _archive(self) -> dict[str, str]:
+        known = self._still_here(self._previous.archive if self._previous else {})
+        try:
+            blocks = export_archive(self._directory, known)
+            return {name: known[name] if data is None else self._folder.add_bytes(data) for name, data in blocks}
+        except DatabaseFailed as error:
+            self.lacks.append(f"the latest archived jobs ({error})")
+            return known
+
+    def _audit(self) -> dict[str, str]:
+        known, source = self._still_here(self._previous.audit if self._previous else {}), self._directory / "audit"
+        found = {}
+        for name in file_names(source):
+            with contextlib.suppress(FileNotFoundError):  # it just got more entries; the latest are in the snapshot too
+                found[name] = known.get(name) or self._folder.add_bytes((source / name).read_bytes())
+        return found
+
+    def _history(self) -> str | None:
+        try:
+            data = export_history(self._directory)
+        except DatabaseFailed as error:
+            self.lacks.append(f"the history ({error})")
+            return None
+        return None if data is None else self._folder.add_bytes(data)
+
+    def _secret_files(self) -> dict[str, str]:
+        if not self._config.settings.backup_secrets:
+            return {}
+        names = (*TOKEN_FILES, AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(self._master_id))
+        paths = (self._secrets / name for name in names)
+        return {path.name: self._folder.add_bytes(path.read_bytes()) for path in paths if path.exists()}
+
+    def _cluster_file(self, state: ClusterState) -> bytes:
+        hosts = tuple(host for host in self._config.hosts if host.name not in state.removed)
+        raw = msgspec.to_builtins(replace(self._config, hosts=hosts, secrets="./secrets"))
+        defaults = msgspec.to_builtins(Settings())
+        raw["settings"] = {key: value for key, value in raw["settings"].items() if value != defaults[key]}
+        return msgspec.yaml.encode(raw)

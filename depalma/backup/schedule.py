@@ -1,0 +1,169 @@
+"""`BackupSchedule`: when a master saves and copies backups, and what it says of them. No failure stops the master."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from depalma.backup.access import Access, access_of
+from depalma.backup.folder import FOLDER
+from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest, run_worker
+from depalma.config import ClusterConfig
+from depalma.consensus import ConsensusError
+from depalma.errors import DepalmaError
+from depalma.model.views import BackupView
+from depalma.state.cluster_state import ClusterState
+
+log = logging.getLogger(__name__)
+
+#: The first backup after a start, and the first retry; further ones wait twice as long each.
+FIRST_S = 60.0
+#: How often a change of who has access is looked for.
+LOOK_S = 5.0
+
+
+class _Place(Struct):
+    """What is known of the master's own folder, or of the second place."""
+
+    folder: str
+    newest: Outcome = Outcome()
+    runs: int = 0
+    problem: str = ""
+
+    def tell(self, problem: str) -> None:
+        if problem and problem != self.problem:
+            log.warning("backups in %s: %s; nothing else is affected", self.folder, problem)
+        elif self.problem and not problem:
+            log.info("backups in %s work again", self.folder)
+        self.problem = problem
+
+    def age_s(self) -> float | None:
+        at = self.newest.saved_at
+        return None if at is None else max(0.0, (time.time() - at) // 1)
+
+
+class BackupSchedule:
+    """One master's backups. `snapshot` returns a file with all that is acknowledged, or raises why there is none."""
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        master_id: str,
+        secrets: Path,
+        state: Callable[[], ClusterState],
+        snapshot: Callable[[], Awaitable[Path]],
+    ) -> None:
+        self._config = config
+        self._master_id = master_id
+        self._secrets = secrets
+        self._state = state
+        self._snapshot = snapshot
+        self._every_s = config.settings.backup_every_s
+        self._first_s = min(FIRST_S, self._every_s)
+        self._file = config.master(master_id).directory / FOLDER / "status.json"
+        known = self._remembered()
+        self._own, self._second = (
+            known.get(folder) or _Place(folder) for folder in (str(self._file.parent), config.settings.backup_dir)
+        )
+        self._saved = asyncio.Event()
+        self._noting = asyncio.Lock()
+
+    def view(self) -> BackupView:
+        """Returns how old the newest backup and its copy are."""
+        return BackupView(
+            every_s=self._every_s,
+            age_s=self._own.age_s(),
+            problem=self._own.problem,
+            copy_to=self._second.folder,
+            copy_age_s=self._second.age_s(),
+            copy_problem=self._second.problem,
+        )
+
+    async def run(self) -> None:
+        """Saves and copies until cancelled; neither waits for the other."""
+        if not self._every_s:
+            return
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_saving())
+            if self._second.folder:
+                group.create_task(self._keep_copying())
+
+    async def save(self) -> None:
+        """Saves a backup now. One call at a time."""
+        own, at = self._own, time.time()
+        try:
+            descriptor = os.open(await self._snapshot(), os.O_RDONLY)
+        except (ConsensusError, DepalmaError, OSError) as error:
+            own.tell(str(error))
+            return
+        try:
+            request = SaveRequest(self._config, self._master_id, own.runs, descriptor, str(self._secrets), at)
+            outcome = await run_worker(request, own.tell)
+        finally:
+            await asyncio.to_thread(os.close, descriptor)  # frees the file if it was replaced, which takes time
+        await self._note(own, outcome)
+        if outcome.name:
+            self._saved.set()
+
+    async def copy(self) -> None:
+        """Copies the newest backup to the second place now. One call at a time."""
+        second = self._second
+        request = CopyRequest(self._config, self._master_id, second.runs, self._own.newest.name, second.newest.mount)
+        await self._note(second, await run_worker(request, second.tell))
+
+    async def _keep_saving(self) -> None:
+        await asyncio.sleep(self._first_s)
+        retry_s = 0.0
+        while True:
+            access = access_of(self._state())
+            await self.save()
+            retry_s = self._next_retry_s(retry_s, self._own)
+            await self._wait(retry_s or self._every_s, access)
+
+    async def _wait(self, for_s: float, access: Access) -> None:
+        """Returns after the time, or when access has changed: a restore must not bring a revoked token back."""
+        due_s = time.clock_gettime(time.CLOCK_BOOTTIME) + for_s
+        while (left_s := due_s - time.clock_gettime(time.CLOCK_BOOTTIME)) > 0:
+            await asyncio.sleep(min(LOOK_S, left_s))
+            if access_of(self._state()) != access:
+                return
+
+    async def _keep_copying(self) -> None:
+        retry_s = 0.0
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(retry_s or None):
+                    await self._saved.wait()
+            self._saved.clear()
+            await self.copy()
+            retry_s = self._next_retry_s(retry_s, self._second)
+
+    def _next_retry_s(self, last_s: float, place: _Place) -> float:
+        return min(self._every_s, 2 * last_s or self._first_s) if place.problem else 0.0
+
+    def _remembered(self) -> dict[str, _Place]:
+        try:
+            return {place.folder: place for place in msgspec.json.decode(self._file.read_bytes(), type=list[_Place])}
+        except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+            return {}
+
+    async def _note(self, place: _Place, outcome: Outcome) -> None:
+        place.runs += 1
+        place.newest = outcome if outcome.name else place.newest
+        place.tell(outcome.problem)
+        async with self._noting:
+            await asyncio.to_thread(self._remember, msgspec.json.encode([self._own, self._second]))
+
+    def _remember(self, data: bytes) -> None:
+        with contextlib.suppress(OSError):  # a disk that refuses this has failed the backup too, which was reported
+            new = self._file.with_suffix(".new")
+            new.write_bytes(data)
+            new.replace(self._file)

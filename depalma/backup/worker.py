@@ -1,0 +1,104 @@
+"""The process that saves or copies one backup for a master, started by worker_process.py.
+
+The request is on stdin. Stdout gets a space now and then as a sign of progress, and the outcome at the end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import gc
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from depalma.backup.copying import copy, mount_point
+from depalma.backup.folder import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.manifest import Manifest, kept
+from depalma.backup.saving import NewBackup
+from depalma.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest
+from depalma.errors import DepalmaError
+
+#: Each run reads one of so many parts of the older files again: all of them in a day, by default.
+SCRUB_PARTS = 24
+_PR_SET_PDEATHSIG = 1
+
+
+def carry_out(request: SaveRequest | CopyRequest, progress: Callable[[], None]) -> Outcome:
+    """Does what a request says; what goes wrong is in the outcome."""
+    own = BackupFolder(request.config.master(request.master).directory / FOLDER, progress)
+    try:
+        return _save(request, own) if isinstance(request, SaveRequest) else _copy(request, own)
+    except OSError as error:
+        return Outcome(problem=f"{error.strerror or error}" + (f" ({error.filename})" if error.filename else ""))
+    except DepalmaError as error:
+        return Outcome(problem=str(error))
+
+
+def _save(request: SaveRequest, own: BackupFolder) -> Outcome:
+    own.create()
+    backup = NewBackup(own, request.config, request.master, Path(request.secrets))
+    with os.fdopen(request.snapshot, "rb", closefd=False) as snapshot:
+        made = _add(request, own, lambda: backup.save(snapshot, request.at))
+    problem = f"the newest backup lacks {' and '.join(dict.fromkeys(backup.lacks))}" if backup.lacks else ""
+    return Outcome(made.name, made.saved_at, problem)
+
+
+def _copy(request: CopyRequest, own: BackupFolder) -> Outcome:
+    place = Path(request.config.settings.backup_dir).expanduser()
+    mount = mount_point(place, request.last_mount)
+    root = place / copy_name(request.config.cluster, request.master)
+    is_own_disk = place.stat().st_dev == own.root.stat().st_dev
+    target = BackupFolder(root, own.progress) if is_own_disk else BackupFolder(root, own.progress, reserve_bytes=0)
+    target.create()
+    manifest = read_manifest(own.root / f"{request.name}{ENDING}")
+    _add(request, target, lambda: copy(manifest, own, target))
+    problem = ""
+    if (newest := target.manifests()[0]).version > manifest.version:
+        problem = f"{root / newest.name}{ENDING} holds more than this cluster has done; restore it, or move {root} away"
+    return Outcome(manifest.name, manifest.saved_at, problem, mount)
+
+
+def _add(request: Request, folder: BackupFolder, make: Callable[[], Manifest]) -> Manifest:
+    """Adds a backup, and deletes old ones. On a full disk all but the newest make way."""
+    settings = request.config.settings
+    folder.scrub(request.number % SCRUB_PARTS, SCRUB_PARTS)
+    try:
+        try:
+            made = make()
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            folder.keep_only(folder.manifests()[:1])
+            made = make()
+    except (OSError, DepalmaError):
+        folder.keep_only(folder.manifests())  # failed attempts must not add up
+        raise
+    folder.keep_only(kept(folder.manifests(), made, settings.backup_days, settings.backup_bytes))
+    return made
+
+
+def main() -> None:
+    """Carries out the request on stdin."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    os.nice(10)
+    with contextlib.suppress(OSError):  # if memory is short, this process is to die, not the master
+        Path("/proc/self/oom_score_adj").write_text("1000")
+    gc.disable()
+    told_s = 0.0
+
+    def progress() -> None:
+        nonlocal told_s
+        if time.monotonic() > told_s + 0.5:
+            told_s = time.monotonic()
+            os.write(1, b" ")
+
+    progress()  # fails if the master died before the first line
+    request = msgspec.msgpack.Decoder(SaveRequest | CopyRequest).decode(sys.stdin.buffer.read())
+    sys.stdout.buffer.write(msgspec.json.encode(carry_out(request, progress)))

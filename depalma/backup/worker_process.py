@@ -1,0 +1,90 @@
+"""A master's side of the process that saves or copies a backup (worker.py), and their messages."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+import depalma
+from depalma.config import ClusterConfig
+
+#: A worker that shows no progress is reported after the first time, and killed after the second.
+STALLED_S, GIVE_UP_S = 60.0, 900.0
+_LOOK_S = 0.1
+#: The master may have found its package in a way that a new interpreter would not.
+_PROGRAM = "import sys; sys.path.append(sys.argv[1]); from depalma.backup.worker import main; main()"
+
+
+class Request(Struct, frozen=True, tag=True):
+    config: ClusterConfig
+    master: str
+    number: int  #: counts the runs
+
+
+class SaveRequest(Request, frozen=True):
+    snapshot: int  #: an open descriptor, which stays readable when the master replaces the file
+    secrets: str
+    at: float
+
+
+class CopyRequest(Request, frozen=True):
+    name: str
+    last_mount: str
+
+
+class Outcome(Struct, frozen=True):
+    name: str = ""  #: of the backup that is there now; empty if it failed
+    saved_at: float | None = None
+    problem: str = ""
+    mount: str = ""  #: the mount point of the second place
+
+
+async def run_worker(request: SaveRequest | CopyRequest, on_stall: Callable[[str], None]) -> Outcome:
+    """Returns when the worker has ended, so that workers that cannot be killed do not pile up."""
+    try:
+        process = _start(request)
+    except OSError as error:
+        return Outcome(problem=f"no process can be started: {error}")
+    assert process.stdout is not None
+    os.set_blocking(process.stdout.fileno(), False)
+    answer, silent_s = b"", 0.0  # looks are counted: a machine that was suspended has not waited
+    stalled = "it hangs; check the disk, or its server"
+    try:
+        while process.poll() is None:
+            await asyncio.sleep(_LOOK_S)
+            data = process.stdout.read() or b""
+            answer, silent_s = answer + data, 0.0 if data else silent_s + _LOOK_S
+            if silent_s > STALLED_S:
+                on_stall(stalled)
+            if silent_s > GIVE_UP_S:
+                process.kill()
+        return msgspec.json.decode(answer + (process.stdout.read() or b""), type=Outcome)
+    except msgspec.MsgspecError:
+        ended = f"its process ended with status {process.returncode}; see the master's log, and its free memory"
+        return Outcome(problem=stalled if silent_s > GIVE_UP_S else ended)
+    finally:
+        process.kill()
+        process.stdout.close()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(0.2)  # it has ended already, unless the master is stopping
+
+
+def _start(request: SaveRequest | CopyRequest) -> subprocess.Popen[bytes]:
+    with os.fdopen(os.memfd_create("backup"), "w+b") as stdin:
+        stdin.write(msgspec.msgpack.encode(request))
+        stdin.seek(0)
+        return subprocess.Popen(
+            [sys.executable, "-P", "-c", _PROGRAM, str(Path(depalma.__file__).parents[1])],
+            bufsize=0,
+            stdin=stdin,
+            stdout=subprocess.PIPE,
+            pass_fds=[request.snapshot] if isinstance(request, SaveRequest) else [],
+        )

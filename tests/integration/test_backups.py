@@ -1,0 +1,320 @@
+"""Backups of a real master's files: what they hold, what is kept, and what damaged, full and missing disks do."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import random
+import shutil
+import subprocess
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from depalma import config as cluster_file
+from depalma.audit.archive import AuditQuery
+from depalma.backup import on_machine, schedule, worker_process
+from depalma.backup.choice import choose
+from depalma.backup.copying import mount_point
+from depalma.backup.folder import BackupFolder, read_manifest
+from depalma.backup.manifest import Manifest, kept
+from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
+from depalma.backup.worker import SCRUB_PARTS, carry_out
+from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest
+from depalma.ctl.backup_findings import backup_findings
+from depalma.errors import DepalmaError
+from depalma.master import Master
+from depalma.model import Payload
+from depalma.offline.errors import Damaged
+from depalma.state.commands import AddPerson, CancelJobs, ForgetJobs, RemoveHost, RevokeTokens
+from depalma.state.commands.origin import Origin
+from depalma.testing.one_master import COMMAND, eventually, running_master, submit
+
+DAY_S = 86_400
+
+
+class Lab:
+    """A master whose backups the test makes, in this process."""
+
+    def __init__(self, master: Master, folder: Path) -> None:
+        self.master, self.config = master, master.config
+        self.own, self.place = BackupFolder(folder / "m1/backups"), folder / "nas"
+        self.second = BackupFolder(self.place / "depalma-m1")
+        self.name = self.mount = ""
+
+    async def job_with_blob(self, size_bytes: int = 5000) -> tuple[int, str]:
+        digest = await self.master.blobs.put_bytes(os.urandom(size_bytes))
+        return await submit(self.master, replace(COMMAND, stdin=Payload(digest=digest, size_bytes=size_bytes))), digest
+
+    async def forget(self, job: int) -> None:
+        await self.master.execute(CancelJobs("", (job,), time.time()), Origin("ada", False, "shared", ""))
+        await self.master.archive.keep([job])
+        await self.master.execute(ForgetJobs((job,), time.time()))
+
+    async def save(self) -> Outcome:
+        await self.master.audit.write()
+        with (await self.master.replica.snapshot()).open("rb") as file:
+            request = SaveRequest(self.config, "m1", 0, file.fileno(), str(self.master.secrets.folder), time.time())
+            outcome = carry_out(request, lambda: None)
+        self.name = outcome.name or self.name
+        return outcome
+
+    def copy(self, number: int = 0) -> str:
+        outcome = carry_out(CopyRequest(self.config, "m1", number, self.name, self.mount), lambda: None)
+        self.mount = outcome.mount or self.mount
+        return outcome.problem
+
+    async def back_up(self) -> Path:
+        assert not (await self.save()).problem
+        assert not self.copy()
+        return self.second.root / f"{self.name}.backup"
+
+
+@pytest.fixture
+async def lab(tmp_path: Path) -> AsyncIterator[Lab]:
+    (tmp_path / "nas").mkdir()
+    async with running_master(tmp_path, backup_every_s=0, backup_dir=str(tmp_path / "nas")) as master:
+        yield Lab(master, tmp_path)
+
+
+@asynccontextmanager
+async def restored(source: Path, folder: Path, master_id: str = "m1") -> AsyncIterator[tuple[Master, str]]:
+    """Yields a master that is made of nothing but a copy, and what was said meanwhile."""
+    said: list[str] = []
+    choice, file = choose(source, "", said.append), folder / "lab.yaml"
+    folder.mkdir()
+    restore_cluster_file(choice, file, said.append)
+    text = file.read_text().replace("id: m1", f"id: {master_id}").replace("127.0.0.1", "127.0.0.2")
+    file.write_text(text.replace(str(folder.parent / "m1"), str(folder / "state")))
+    restore_secrets(choice, file, said.append)
+    config, stream = cluster_file.load(file), io.BytesIO()
+    on_machine.send(on_machine.Order("restore", config, master_id), choice, stream)
+    assert "broke off" in on_machine.carry_out(io.BytesIO(stream.getvalue()[:-1])).problem
+    report = await asyncio.to_thread(on_machine.carry_out, io.BytesIO(stream.getvalue()))
+    assert (report.problem, report.warnings, report.had_state) == ("", [], False)
+    master = Master(config, cluster_file.load_secrets(folder / "secrets", master_id), master_id)
+    await master.start()
+    try:
+        await eventually(lambda: master.leading)
+        master.state.check_invariants()
+        yield master, "\n".join(said)
+    finally:
+        await master.stop()
+
+
+@contextmanager
+def mounted(folder: Path, size: str) -> Iterator[None]:
+    if os.geteuid():
+        pytest.skip("only root can mount")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(folder)], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "-l", str(folder)], check=True)
+
+
+def damage(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+async def add_ada(master: Master) -> None:
+    await master.execute(AddPerson("", "ada", "admin", (), "0123456789ab", "a" * 64, time.time() + DAY_S, time.time()))
+
+
+async def test_a_copy_alone_brings_back_jobs_blobs_records_and_secrets(lab: Lab, tmp_path: Path) -> None:
+    archived = [await submit(lab.master) for _ in range(2)]
+    job, digest = await lab.job_with_blob()
+    terms = await lab.master.history.read(lambda database: database.terms(1e12, 9))
+    for each in archived:  # the second backup has to notice that a block of the archive has changed
+        await lab.forget(each)
+        lab.master.state.audit.clear()  # as many commands later
+        await lab.back_up()
+
+    async with restored(lab.place, tmp_path / "new") as (master, said):
+        assert list(master.state.jobs) == [job]
+        assert await master.blobs.read(digest) == await lab.master.blobs.read(digest)
+        assert [(await master.archive.job(each)).id for each in archived] == archived
+        assert len((await master.audit.search(AuditQuery(action="job.cancel"))).entries) == 2
+        assert (await master.history.read(lambda database: database.terms(1e12, 9)))[-1][:3] == terms[0][:3]
+        assert master.secrets.token == lab.master.secrets.token
+        assert "users need" not in said
+    assert not (tmp_path / "new/secrets/ca.key").exists()
+    assert not [path for path in lab.place.rglob("*") if path.stat().st_mode & 0o077]
+    async with restored(lab.own.root.parent, tmp_path / "renamed", "n1") as (master, said):
+        assert f"users need the new {tmp_path}/renamed/secrets/ca.crt;" in said
+
+
+async def test_an_older_backup_brings_back_no_token_and_no_host(lab: Lab, tmp_path: Path) -> None:
+    await add_ada(lab.master)
+    older = await lab.back_up()
+    await lab.master.execute(RevokeTokens("", "ada", None, time.time()))
+    await lab.master.execute(RemoveHost("", "h2", False, time.time()))
+    await submit(lab.master)
+    damage(lab.second.path(read_manifest(await lab.back_up()).snapshot))
+
+    async with restored(lab.place, tmp_path / "new") as (master, said):
+        assert "is damaged or missing; it is passed over" in said
+        assert (master.state.jobs, list(master.state.hosts)) == ({}, ["h1"])
+        assert (list(master.state.people.by_name), master.state.people.by_token) == (["ada"], {})
+        term, next_job = master.term, master.state.next_job
+        await Lab(master, tmp_path).back_up()
+
+    choice, config = choose(older, "", print), cluster_file.load(tmp_path / "new/lab.yaml")
+    again = await asyncio.to_thread(restore_masters, choice, config, ["m1"], print, force=True)
+    assert again.term > term
+    assert again.next_job > next_job
+
+
+async def test_damage_is_never_saved_and_is_mended_in_the_copy(lab: Lab) -> None:
+    _, digest = await lab.job_with_blob()
+    await lab.back_up()
+    damage(lab.second.path(digest))
+    said: list[str] = []
+    assert not choose(lab.place, "", said.append).blobs
+    assert "1 of the" in said[0]
+    assert not any(map(lab.copy, range(SCRUB_PARTS)))
+    assert lab.second.is_sound(digest)
+
+    damage(lab.master.blobs.path((await lab.job_with_blob())[1]))
+    assert "lacks 1 of its blobs" in (await lab.save()).problem
+
+    before = set(lab.own.root.rglob("*"))
+    damage(await lab.master.replica.snapshot())
+    assert "is damaged" in (await lab.save()).problem
+    assert set(lab.own.root.rglob("*")) == before
+
+
+async def test_a_changed_manifest_is_refused_or_means_the_same(lab: Lab) -> None:
+    path, chance = await lab.back_up(), random.Random(1)
+    sound, data = read_manifest(path), path.read_bytes()
+    for _ in range(300):
+        at = chance.randrange(len(data))
+        path.write_bytes(data[:at] + chance.choice([b"", chance.randbytes(1) + data[at + 1 :]]))
+        assert lab.second.manifests() in ([], [sound])
+    lab.second.commit(replace(sound, secrets={"../token": sound.snapshot}))
+    with pytest.raises(Damaged):
+        read_manifest(path)
+
+
+async def test_a_second_place_that_is_full_or_not_mounted_is_told_and_loses_nothing(lab: Lab) -> None:
+    with mounted(lab.place, "1m"):
+        for _ in range(3):  # the first makes way for the third
+            job, _ = await lab.job_with_blob(400_000)
+            newest = await lab.back_up()
+            await lab.forget(job)
+        await lab.job_with_blob(2_000_000)
+        await lab.save()
+        assert "No space left" in lab.copy()
+        assert choose(lab.place, "", pytest.fail).path == newest
+    assert f"nothing is mounted at {lab.place}" in lab.copy()
+    lab.place.rmdir()
+    assert "no such folder" in lab.copy()
+    assert not lab.place.exists()
+
+
+async def test_backups_leave_room_for_the_log(lab: Lab) -> None:
+    lab.own.root.mkdir()
+    with mounted(lab.own.root, "100m"):
+        assert "the disk is full" in (await lab.save()).problem
+        assert shutil.disk_usage(lab.own.root).used == 0
+
+
+def test_a_disk_that_was_never_mounted_is_known_from_fstab(tmp_path: Path) -> None:
+    (tmp_path / "my nas/lab").mkdir(parents=True)
+    (tmp_path / "fstab").write_text(f"# {tmp_path}\n\nnas:/x {tmp_path}/my\\040nas/ nfs defaults 0 0\n")
+    assert os.path.ismount(mount_point(tmp_path, "", tmp_path / "fstab"))
+    with pytest.raises(DepalmaError, match=r"nothing is mounted at .*my nas;"):
+        mount_point(tmp_path / "my nas/lab", "", tmp_path / "fstab")
+
+
+async def test_secrets_go_nowhere_that_others_can_read(lab: Lab) -> None:
+    lab.second.create()
+    lab.second.root.chmod(0o755)
+    await lab.save()
+    assert "others may look into" in lab.copy()
+    lab.config = replace(lab.config, settings=replace(lab.config.settings, backup_secrets=False))
+    await lab.back_up()
+    token = lab.master.secrets.token.encode()
+    assert not [path for path in lab.second.root.glob("files/*") if token in path.read_bytes()]
+
+
+async def test_a_cluster_that_began_empty_displaces_no_backup(lab: Lab, tmp_path: Path) -> None:
+    for _ in range(20):
+        await submit(lab.master)
+    precious = await lab.back_up()
+    async with running_master(tmp_path / "empty", backup_every_s=0, backup_dir=str(lab.place)) as master:
+        empty = Lab(master, tmp_path / "empty")
+        for _ in range(5):
+            await submit(master)
+            await empty.save()
+            assert "holds more than this cluster has done" in empty.copy()
+    assert choose(lab.place, "", pytest.fail).path == precious
+
+
+@pytest.mark.parametrize(("limit_bytes", "hours"), [(99, [0, 1, 2, 24, 48]), (10, [0, 1]), (0, [0])])
+def test_what_is_kept_after_a_month(limit_bytes: int, hours: list[int]) -> None:
+    backups: list[Manifest] = []
+    for hour in range(720):
+        name = str(hour)
+        sizes = {name: 10, "shared": 1000}
+        new = Manifest(name=name, cluster="", master="", saved_at=hour * 3600, version=1, snapshot=name, sizes=sizes)
+        backups = kept([*backups, new], new, 3, limit_bytes)
+    assert [719 - int(backup.name) for backup in backups] == hours
+
+
+@pytest.fixture
+def _reaped(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """A worker that hangs in the kernel outlives its master, and ends with the file system."""
+    workers, start = [], worker_process._start
+    monkeypatch.setattr(worker_process, "_start", lambda request: workers.append(start(request)) or workers[-1])
+    yield
+    for worker in workers:
+        worker.wait(60)
+
+
+@pytest.mark.usefixtures("_reaped")
+async def test_a_revocation_is_saved_at_once_while_the_second_place_hangs(
+    tmp_path: Path, hanging: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schedule, "FIRST_S", 0.1)
+    monkeypatch.setattr(schedule, "LOOK_S", 0.1)
+    monkeypatch.setattr(worker_process, "STALLED_S", 0.5)
+    own, waiting = BackupFolder(tmp_path / "m1/backups"), hanging.with_name("hanging.waiting")
+    async with running_master(tmp_path, backup_dir=f"{hanging}/lab") as master:
+        await add_ada(master)
+        await eventually(lambda: bool(waiting.read_text()) and "hangs" in master.backup_view().copy_problem, 100)
+        revoked = await master.execute(RevokeTokens("", "ada", None, time.time()))
+        await eventually(lambda: own.manifests()[0].version >= revoked.version, 100)
+    assert len(set(waiting.read_text().split())) == 1
+    after_restart = schedule.BackupSchedule(
+        master.config, "m1", tmp_path, lambda: master.state, master.replica.snapshot
+    )
+    assert after_restart.view().age_s is not None
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, [("ok", "no snapshot yet")]),
+        ({"age_s": 200}, [("ok", "is 3m20s old, of m1")]),
+        ({"age_s": DAY_S}, [("warn", "is 1d00h old")]),
+        ({"every_s": 0}, [("warn", "backup_every_s")]),
+        (
+            {"age_s": 20, "copy_to": "/nas", "copy_problem": "it hangs"},
+            [("ok", "20s"), ("warn", "no snapshot is saved (/nas)"), ("warn", "m1: it hangs")],
+        ),
+    ],
+)
+def test_what_doctor_says(fields: dict[str, object], expected: list[tuple[str, str]]) -> None:
+    backup = {"every_s": 3600, "age_s": None, "problem": "", "copy_to": "", "copy_age_s": None, "copy_problem": ""}
+    found = backup_findings([{"id": "m1", "backup": backup | fields}, {"id": "old"}, {"id": "gone", "backup": None}])
+    for (status, _, detail), (wanted, words) in zip(found, expected, strict=True):
+        assert status == wanted
+        assert words in detail
