@@ -329,9 +329,6 @@ def _settings_problem(settings: Settings) -> str:
                 return f"settings.{field}: {folder!r} given; allowed: paths that begin with / or ~/"
     if "\0" in settings.health:
         return f"settings.health: {settings.health!r} given; allowed: a command of the shell"
-    for folder in settings.shared_folders:
-        if not folder.startswith(("/", "~/")) or not folder.isprintable():
-            return f"settings.shared_folders: {folder!r} given; allowed: paths that begin with / or ~/"
     if settings.backup_every_s and not 1 <= settings.backup_every_s <= 1e9:
         return f"settings.backup_every_s: {settings.backup_every_s} given; allowed: 0 (never), or 1 to 1000000000"
     if settings.backup_dir and not (settings.backup_dir.startswith(("/", "~/")) and settings.backup_dir.isprintable()):

@@ -83,6 +83,8 @@ def _add_health(lines: list[str], api: Api) -> None:
         lines.extend(f'{name}{{host="{host}",check="{check}"}} 1\n' for host, check in sorted(found))
     total = sessions.review.not_counted_total
     _add(lines, "depalma_attempts_not_counted_total", "counter", "Failures that this leader blamed on hosts", total)
+
+
 def _add_backups(lines: list[str], backup: BackupView) -> None:
     places = [("own", backup.age_s, backup.problem)]
     places += [("copy", backup.copy_age_s, backup.copy_problem)] if backup.copy_to else []

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 #: Arguments above this size are fetched by the agent itself, so that one frame stays small.
 _ARGUMENT_LIMIT_BYTES = 16 * INLINE_LIMIT_BYTES
 #: Beyond this number a connection's sent jobs are forgotten; an agent may get a template twice.
-MAX_SENT_JOBS = 100_000
+MAX_SENT_JOBS = 2_000
 #: Limit of templates and arguments in one frame; more of them are spread over several.
 _FRAME_LIMIT_BYTES = 1024 * 1024
 

@@ -136,6 +136,20 @@ class CodeFolder:
         finally:
             shutil.rmtree(building, ignore_errors=True)
 
+    def built(self) -> set[int]:
+        """Returns the indices of the trees that are here, without the empty one."""
+        return {int(path.name) for path in self._trees.glob("[1-9]*") if path.name.isdecimal()}
+
+    def remove(self, indices: set[int]) -> None:
+        """Removes trees, and the archives that no other tree has (blocks)."""
+        for index in indices:
+            remove_tree(self._trees / str(index))
+        needed = {entry.digest for index in self.built() for entry in tree_at(self.entries, index).values()}
+        for listing in list(self._store.glob("*.files")):
+            if listing.stem not in needed:
+                listing.unlink()
+                remove_tree(listing.with_suffix(""))
+
     def is_built(self, index: int, tree: dict[str, CodeEntry]) -> bool:
         """Returns whether the tree at `index` is there, with exactly the links that it should have (blocks)."""
         target = self._trees / str(index)

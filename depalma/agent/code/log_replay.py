@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+from collections.abc import Callable
 
 from msgspec import Struct
 
@@ -26,6 +27,8 @@ log = logging.getLogger(__name__)
 _ACKNOWLEDGED_AT_ONCE = 1000
 #: After so long a missing blob is reported; a transfer may take longer.
 _FETCH_FOR_S = 10.0
+#: The newest trees stay although nothing uses them.
+TREES_KEPT = 10
 
 
 class EntryApplied(Struct, frozen=True):
@@ -213,6 +216,15 @@ class CodeLogReplay:
                     broken.add(index)
                     await asyncio.get_running_loop().run_in_executor(None, self.folder.build, index, tree)
         return frozenset(broken)
+
+    async def evict(self, in_use: Callable[[], frozenset[int]], on_evicted: Callable[[int], None]) -> None:
+        """Removes old trees that nothing uses; `have` builds them again. Errors: OSError."""
+        async with self._lock:
+            old = set(sorted(self.folder.built())[:-TREES_KEPT]) - in_use()
+            if old and not self._applying.locked():  # the tree of an entry that is being applied is not in the log yet
+                for index in old:
+                    on_evicted(index)  # first, so that a task that comes meanwhile waits for the lock
+                await asyncio.to_thread(self.folder.remove, old)
 
     async def _complete(self, tree: dict[str, CodeEntry]) -> bool:
         """Fetches the archives of a tree that are missing or were changed; returns whether there were any."""

@@ -136,6 +136,7 @@ class CodeReconciler:
             loop = asyncio.get_running_loop()
             begin_s = loop.time()
             try:
+                await self.sync.evict(self._in_use, lambda index: self._deliver(ev.Evicted(f"tree:{index}")))
                 broken = await self.sync.repair(self._in_use())
             except (DepalmaError, OSError) as error:
                 log.error("the code cannot be put right: %s", error)

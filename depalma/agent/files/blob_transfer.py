@@ -27,6 +27,8 @@ _STALL_S = 10.0
 _CONNECT_S, _SLOW_CONNECT_S = 2.0, 10.0
 _OFFER_S = 5.0
 _REMEMBERED = 10_000
+#: Small blobs would never reach the limit of bytes, and every fetch looks at all of them.
+MOST_CACHED = 1_000
 
 
 class BlobUnavailable(DepalmaError):
@@ -154,7 +156,7 @@ class BlobTransfer:
         total = sum(size for _, size, _ in entries)
         evicted = []
         for _, size, path in sorted(entries):
-            if total <= self._limit_bytes and not is_short():
+            if total <= self._limit_bytes and len(entries) - len(evicted) <= MOST_CACHED and not is_short():
                 break
             if path.suffix != ".part" and not in_use(path.name):
                 with contextlib.suppress(OSError):  # a read-only disk

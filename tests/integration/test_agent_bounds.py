@@ -1,0 +1,52 @@
+"""What an agent keeps does not grow with the years."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import aiohttp
+
+from depalma.agent.code.log_replay import TREES_KEPT
+from depalma.agent.files.blob_transfer import MOST_CACHED, BlobTransfer
+from depalma.archive import pack
+from depalma.model import JobSpec
+from depalma.model.code_tree import CodeEntry
+from depalma.model.protocol import Assignment
+from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+
+
+async def test_old_code_goes_unless_it_is_used_and_comes_back_when_needed(
+    leader: FakeLeader, agent: AgentProcess, tmp_path: Path
+) -> None:
+    async def add(index: int) -> None:
+        (tmp_path / "tool.py").write_text(f"raise SystemExit({100 + index})\n")
+        name, kind, data = pack(tmp_path / "tool.py")
+        about = {"digest": leader.put(data), "size_bytes": len(data), "added_at": 0.0, "added_by": "test"}
+        await leader.code(CodeEntry(index=index, name=name, kind=kind, **about))
+        await wait_until(lambda: leader.acknowledged and leader.acknowledged[-1].index == index, "acknowledgement")
+
+    await add(1)
+    await add(2)
+    leader.job(1, JobSpec(kind="command", argv=(sys.executable, "-m", "tool")), code_index=1)
+    leader.job(2, JobSpec(kind="command", argv=("sleep", "600")), code_index=2)
+    await leader.assign(Assignment(1, 0, 1, 1), Assignment(2, 0, 1, 1))
+    assert (await leader.report((1, 0, 1))).exit_code == 101
+    for index in range(3, 4 + TREES_KEPT):
+        await add(index)
+
+    (code,) = (path.parent for path in tmp_path.rglob("trees"))
+    await wait_until(lambda: len(os.listdir(code / "store")) == 2 * (TREES_KEPT + 1), "the end of old archives")
+    assert sorted(map(int, os.listdir(code / "trees"))) == [0, 2, *range(4, 4 + TREES_KEPT)]
+    await leader.assign(Assignment(1, 1, 1, 1))
+    assert (await leader.report((1, 1, 1))).exit_code == 101
+
+
+async def test_small_blobs_are_limited_by_number(tmp_path: Path) -> None:
+    async with aiohttp.ClientSession() as http:
+        blobs = BlobTransfer(tmp_path, http, list, 1 << 30, None)
+        for number in range(MOST_CACHED + 2):
+            (path := tmp_path / "blobs/cache" / str(number)).touch()
+            os.utime(path, (number, number))
+        assert blobs.evict(lambda digest: digest == "0") == ["1", "2"]
