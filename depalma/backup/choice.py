@@ -29,6 +29,11 @@ class Choice:
     newest_version: int = 0  #: of any backup in the copy
 
     @property
+    def cluster_file(self) -> Path | None:
+        """The cluster file of the master that saved it."""
+        return self.files.get(self.manifest.cluster_file or "") if self.manifest else None
+
+    @property
     def blobs(self) -> dict[str, Path]:
         """The files that are blobs."""
         named = self.manifest.blobs if self.manifest else ()

@@ -1,6 +1,6 @@
 """What `cluster restore` and `master replace` do in a master's folder, over ssh: `python -m depalma.backup.on_machine`.
 
-Stdin has an order as a line of JSON, then the files that it lists. The report is the last line of stdout.
+Stdin has an order as a line of JSON, then the files that it lists. The report is a line of stdout.
 """
 
 from __future__ import annotations
@@ -22,11 +22,14 @@ from depalma.config import ClusterConfig
 from depalma.errors import DepalmaError
 from depalma.offline.restore import RestoreResult, has_state, set_aside
 
+Action = Literal["look", "set aside", "restore"]
+#: Before the report, as login scripts may print too.
+MARK = b"\ndepalma-report "
 _SNAPSHOT = "snapshot"
 
 
 class Order(Struct, frozen=True):
-    action: Literal["look", "set aside", "restore"]
+    action: Action
     config: ClusterConfig
     master: str
     access: Access = Access()
@@ -68,6 +71,7 @@ def carry_out(stream: IO[bytes]) -> Report:
             report.moved_aside = set_aside(order.config, order.master)
         elif order.action == "restore":
             report.restored = _restore(order, stream, report.warnings)
+            report.moved_aside = report.restored.masters[0].moved_aside
     except (DepalmaError, OSError) as error:
         report.problem = str(error)
     return report
@@ -96,4 +100,4 @@ def _receive(stream: IO[bytes], left_bytes: int, path: Path) -> Path:
 
 if __name__ == "__main__":
     os.umask(0o077)
-    sys.stdout.buffer.write(b"\n" + msgspec.json.encode(carry_out(sys.stdin.buffer)) + b"\n")
+    sys.stdout.buffer.write(MARK + msgspec.json.encode(carry_out(sys.stdin.buffer)) + b"\n")

@@ -49,7 +49,7 @@ def _restore_records(manifest: Manifest, files: dict[str, Path], directory: Path
 
 def restore_cluster_file(choice: Choice, file: Path, tell: Tell) -> None:
     """Writes the cluster file of the backup. Errors: ConfigError if it has none, OSError."""
-    saved = choice.files.get(choice.manifest.cluster_file or "") if choice.manifest else None
+    saved = choice.cluster_file
     if saved is None:
         raise ConfigError(f"{file}: there is no such file, and {choice.path} holds no cluster file; write one")
     _create(file, saved.read_bytes())

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from depalma.ctl import cluster_machines
+from depalma.ctl import cluster_machines, recovery
 from depalma.ctl.command import SubGroup
 from depalma.ctl.output import Column, show_rows
 from depalma.ctl.revoke import rotate
@@ -31,7 +31,7 @@ def cluster() -> None:
     """A cluster of several machines: its secrets, and starting and stopping it over ssh."""
 
 
-for _command in (cluster_machines.up, cluster_machines.down, cluster_machines.status):
+for _command in (cluster_machines.up, cluster_machines.down, cluster_machines.status, recovery.restore):
     cluster.add_command(_command)
 cluster.add_command(rotate)
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from depalma.ctl import failures, master_changes
+from depalma.ctl import failures, master_changes, recovery
 from depalma.ctl.command import SubGroup
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.revoke import master_revoke
@@ -55,6 +55,7 @@ def master_ls(session: CliSession) -> None:
 for _change in (master_changes.add, master_changes.set_, master_changes.remove, master_changes.transfer):
     master.add_command(_change)
 master.add_command(master_revoke)
+master.add_command(recovery.replace)
 
 # ---------------------------------------------------------------- recover
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 if __name__ == "__main__":  # started isolated (-I -S): the package is found above this file
     sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
 
-from depalma.agent.supervisor import landlock, lifeline, namespaces, process_tree, run_as
+from depalma.agent.supervisor import landlock, lifeline, mounts, namespaces, process_tree, run_as
 from depalma.agent.supervisor.cgroups import GROUPS
 from depalma.agent.supervisor.namespaces import FRESH, HIDDEN, READ, SHARED
 
@@ -36,7 +36,7 @@ _SESSIONS = ("/tmp/ssh-*", "/tmp/tmux-*", "/tmp/krb5cc_*", "/run/screen/S-*")
 _PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER = 28, 3
 #: In requests: hidden, and perhaps on a file server that does not answer.
 HIDDEN_AFAR = "hidden afar"
-_ANSWER_S = 2.0
+_ANSWER_S = 3.0
 
 
 class SandboxRequest(NamedTuple):
@@ -74,23 +74,27 @@ def _succeeds(work: Callable[[], None]) -> bool:
 
 
 def _answering(path: str) -> str:
-    """Returns a path, or the nearest folder above it that does not hang: hiding that one hides it too."""
+    """Returns a path or, if it hangs, the folder above its file system: not even a mount on top of that would end."""
+    reading, writing = os.pipe()
+    child = os.fork()
+    if child == 0:
+        os.dup2(writing, 0)
+        os.closerange(1, os.sysconf("SC_OPEN_MAX"))  # it may hang for longer than the sandbox lives
+        os.path.exists(f"{path}/.")  # the dot wakes an automounter
+        os._exit(0)
+    os.close(writing)
+    answers = select.select([reading], [], [], _ANSWER_S)[0]
+    os.close(reading)
+    if answers:
+        os.waitpid(child, 0)
+        return path
+    os.kill(child, signal.SIGKILL)
+    table = mounts.Mounts()
     for folder in (path, *reversed(_above(path))):
-        reading, writing = os.pipe()
-        child = os.fork()
-        if child == 0:
-            os.dup2(writing, 0)
-            os.closerange(1, os.sysconf("SC_OPEN_MAX"))  # it may hang for longer than the sandbox lives
-            os.path.exists(f"{folder}/.")  # the dot wakes an automounter
-            os._exit(0)
-        os.close(writing)
-        answers = select.select([reading], [], [], _ANSWER_S)[0]
-        os.close(reading)
-        if answers:
-            os.waitpid(child, 0)
+        with contextlib.suppress(mounts.MayHang):
+            table.check(folder)
             return folder
-        os.kill(child, signal.SIGKILL)
-    return path
+    sys.exit(f"{path} hangs, and so cannot be hidden from tasks")
 
 
 def _unshare() -> None:

@@ -1,0 +1,51 @@
+"""Gives orders to on_machine.py on the machines of masters."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+
+from depalma.backup import on_machine
+from depalma.backup.choice import Choice
+from depalma.backup.on_machine import Action, Order, Report
+from depalma.deploy.cluster import Deployment
+from depalma.errors import DepalmaError
+
+_TIMEOUT_S = 120.0
+#: A backup may be of any size, and ssh notices a dead machine by itself.
+_RESTORE_TIMEOUT_S = 86_400.0
+
+
+def order_all(
+    deployment: Deployment, action: Action, ids: Sequence[str], choice: Choice | None = None
+) -> dict[str, Report]:
+    """Returns the report of each master. Errors: DepalmaError, OSError."""
+    with ThreadPoolExecutor() as pool:
+        reports = pool.map(lambda name: _order(deployment, Order(action, deployment.config, name), choice), ids)
+        return dict(zip(ids, reports, strict=True))
+
+
+def _order(deployment: Deployment, order: Order, choice: Choice | None) -> Report:
+    reading, writing = os.pipe()
+
+    def send() -> None:
+        with contextlib.suppress(BrokenPipeError), os.fdopen(writing, "wb") as stream:  # the other side says why
+            on_machine.send(order, choice, stream)
+
+    with ThreadPoolExecutor(1) as pool, os.fdopen(reading, "rb") as stdin:
+        sending = pool.submit(send)
+        done = deployment.run_for(
+            order.master, on_machine.__name__, stdin, _RESTORE_TIMEOUT_S if choice else _TIMEOUT_S
+        )
+    sending.result()
+    _, found, rest = done.output.rpartition(on_machine.MARK)
+    if not found:
+        raise DepalmaError(f"{order.master}: {done.last_error()}")
+    report = msgspec.json.decode(rest.partition(b"\n")[0], type=Report)
+    if report.problem:
+        raise DepalmaError(f"{order.master}: {report.problem}")
+    return report
