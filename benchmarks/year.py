@@ -4,8 +4,8 @@
 This process is a real master with the default limits; one agent is real and runs its thirtieth of the jobs, the others
 are those of `agents.py`. Their calendar jumps a day when the day's jobs have ended, and what a master does every minute
 or hour is called. Each day also brings a change of code, a host that is drained, and clients over HTTP. The history's
-samples of the skipped seconds are written into its file. A backup is saved at each measurement. The run goes on past the year,
-when archive and audit record begin to drop their oldest.
+samples of the skipped seconds are written into its file. A backup is saved at each measurement. The run goes on
+past the year, when archive and audit record begin to drop their oldest.
 """
 
 from __future__ import annotations

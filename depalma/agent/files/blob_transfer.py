@@ -154,7 +154,7 @@ class BlobTransfer:
                 status = path.stat()
                 entries.append((status.st_mtime, status.st_size, path))
         total = sum(size for _, size, _ in entries)
-        evicted = []
+        evicted: list[str] = []
         for _, size, path in sorted(entries):
             if total <= self._limit_bytes and len(entries) - len(evicted) <= MOST_CACHED and not is_short():
                 break
