@@ -136,6 +136,9 @@ ALONE = {
     "slurm install",
     "completion",
     "version",
+    "cluster restore",
+    "master replace",
+    "snapshot ls",
 }
 
 
