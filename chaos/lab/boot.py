@@ -44,7 +44,6 @@ class Boot(msgspec.Struct, frozen=True):
 
 def _become_machine(boot: Boot) -> None:
     call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    os.setsid()
     with open(os.devnull, "rb") as nothing, open(boot.log, "ab") as log:
         for target, source in enumerate((nothing, log, log)):
             os.dup2(source.fileno(), target)

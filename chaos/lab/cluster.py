@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import signal
 import subprocess
 import sys
@@ -35,6 +36,7 @@ class LabCluster(ChaosCluster):
         self._booter = subprocess.Popen(
             [sys.executable, "-m", boot.__name__], stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
         )
+        _weigh(self._booter.pid, -10)
 
     def _describe(self, settings: dict[str, Any]) -> dict[str, Any]:
         roaming = [{"name": name, "slots": SLOTS, "dir": str(self.folder(name))} for name in self.agents]
@@ -45,6 +47,7 @@ class LabCluster(ChaosCluster):
         for name in names:
             if name in self.masters:
                 super().start(name)
+                _weigh(self.pid(name), -7)
             else:
                 self._boot(name)
         if not names:
@@ -99,6 +102,15 @@ class LabCluster(ChaosCluster):
         self.power_off(*self._machines)
         self._booter.communicate()
         return stop_all(self.daemons.values(), 30.0)
+
+
+def _weigh(pid: int, niceness: int) -> None:
+    """Sets the share of the processors for a session, where sessions have shares.
+
+    All agents are one session: as hundreds they would starve the masters, which real hosts cannot.
+    """
+    with contextlib.suppress(OSError):
+        Path(f"/proc/{pid}/autogroup").write_text(str(niceness))
 
 
 def _role(pid: int) -> str:

@@ -17,7 +17,7 @@ OF_MASTERS = (
     "leader killed", "leader frozen", "leader unplugged", "leader restarted", "follower killed", "all masters killed",
 )  # fmt: skip
 #: faults of hosts that begin in the time of one lease
-RATE = 10
+RATE = 15
 #: one in so many strikes a room, which is a tenth of the lab
 ROOM_EVERY = 100
 

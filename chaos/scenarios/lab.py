@@ -45,7 +45,7 @@ class LabTrial(Trial):
         settings = {
             "lease_s": lease_s,
             "heartbeat_s": 0.0,
-            "election_s": [lease_s / 20, lease_s / 10],
+            "election_s": [max(0.3, lease_s / 20), max(0.6, lease_s / 10)],
             "snapshot_every_entries": 5000,
             "api_tls": "prefer",  # agents use TLS, the harness need not
         }
@@ -69,7 +69,7 @@ class LabTrial(Trial):
 
 
 @scenario("F29", "a whole lab under random faults", short={"hosts": 8, "seconds": 15, "lease_s": 5.0},
-          whole={"hosts": 250, "seconds": 3600, "lease_s": 40.0}, needs=("flock", "tc", "mount", "setpriv"),
+          whole={"hosts": 250, "seconds": 3600, "lease_s": 60.0}, needs=("flock", "tc", "mount", "setpriv"),
           trial=LabTrial)  # fmt: skip
 def whole_lab(trial: LabTrial, hosts: int, seconds: int, lease_s: float) -> None:
     """Nothing may be lost, run twice or get stuck, and in the end every host must work."""

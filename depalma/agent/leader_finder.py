@@ -30,7 +30,7 @@ _EAGER_PAUSE_S = 0.05
 _EAGER_TRIES = 25
 _LONGEST_PAUSE_S = 0.5
 #: Short tries notice soon that a link is back; once one has run out, long ones go beside them, for a slow link.
-_TRY_S, _LONG_TRY_S = 2.0, 20.0
+_TRY_S, _LONG_TRIES = 2.0, 10
 #: The election timeout for which the pauses are meant.
 ELECTION_S = 0.3
 _COMPLAIN_AFTER_S = 2.0
@@ -64,6 +64,7 @@ class LeaderFinder:
         election_s: float = ELECTION_S,
     ) -> None:
         self._host = host
+        self._try_s = max(_TRY_S, 4 * election_s)
         self._slower = min(max(1.0, election_s / ELECTION_S), 10.0)
         self._session = session
         self._headers = {HOST_HEADER: host}
@@ -117,7 +118,7 @@ class LeaderFinder:
                 found.set_exception(error)
 
         for url in self.masters:
-            hunt(url, _TRY_S)
+            hunt(url, self._try_s)
         try:
             if not avoid:
                 await asyncio.wait([found], timeout=_COMPLAIN_AFTER_S)
@@ -145,14 +146,13 @@ class LeaderFinder:
                     await socket.close()
                 return
             if leader:
-                hunt(leader, _TRY_S)
+                hunt(leader, self._try_s)
             if took_s >= try_s:
-                hunt(url, _LONG_TRY_S)
-            elif try_s == _LONG_TRY_S:
-                pause_s = _TRY_S
-            else:
-                pause_s = min(_LONGEST_PAUSE_S, max(pause_s, took_s))  # a master that is slow to refuse is busy
-            await asyncio.sleep(self._slower * pause_s * random.uniform(0.7, 1.3))
+                hunt(url, _LONG_TRIES * self._try_s)
+                extra_s = 0.0
+            else:  # a master that is slow to refuse is busy
+                extra_s = self._try_s if try_s > self._try_s else min(2 * took_s, self._try_s / 4)
+            await asyncio.sleep((self._slower * pause_s + extra_s) * random.uniform(0.7, 1.3))
             pause_s = min(_LONGEST_PAUSE_S if number > _EAGER_TRIES else _EAGER_PAUSE_S, pause_s * 1.3)
 
     async def renew(self, incarnation: str, within_s: float) -> int | None:
@@ -169,10 +169,20 @@ class LeaderFinder:
             log.debug("%s has not renewed the lease: %r", self.leader, error)
             return None
 
+    async def _check_leads(self, url: str) -> None:
+        """Asks without an upgrade, whose refusal would close the connection: a TLS handshake for each question of
+        hundreds of agents leaves the masters no time to elect. Errors: ClientResponseError from a follower."""
+        async with self._session.get(f"{url}/v1/agent", headers=self._headers, ssl=verifying(self._trust)) as answer:
+            await answer.read()
+            if answer.status in (421, 503):
+                answer.raise_for_status()
+
     async def _try(self, url: str, try_s: float) -> tuple[Socket | None, str]:
         """Returns a connection, or the leader that the master names instead."""
         try:
             async with asyncio.timeout(try_s):
+                if url.startswith("https:"):
+                    await self._check_leads(url)
                 socket = await self._session.ws_connect(
                     f"{url}/v1/agent",
                     headers=self._headers,
@@ -183,7 +193,7 @@ class LeaderFinder:
                 )
             self._problems.pop(url, None)
             return socket, ""
-        except aiohttp.WSServerHandshakeError as error:
+        except aiohttp.ClientResponseError as error:
             self._problems[url] = f"HTTP {error.status}" + (" (does it speak TLS?)" if error.status == 400 else "")
             leader = error.headers.get("Depalma-Leader", "") if error.headers and error.status == 421 else ""
             return None, "".join(self._with_scheme([leader]))

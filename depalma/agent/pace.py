@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import random
 
@@ -26,6 +25,15 @@ def _phase_s() -> float:
     return random.uniform(0, 60)
 
 
+async def rest(event: asyncio.Event, most_s: float) -> None:
+    """Waits for an event, and sets it after that time: a timeout would cost two exceptions."""
+    timer = asyncio.get_running_loop().call_later(most_s, event.set)
+    try:
+        await event.wait()
+    finally:
+        timer.cancel()
+
+
 def round_s(heartbeat_s: float) -> int:
     """Returns how often to measure the load and to clean up: a leader learns of it only with heartbeats."""
     return min(max(1, int(heartbeat_s)), _LONGEST_ROUND_S)
@@ -42,10 +50,8 @@ class TickPace:
         """Returns when the next tick is due."""
         if self._is_calm():
             self._stirred.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(until_round_s()):
-                    await self._stirred.wait()
-            if not self._stirred.is_set():
+            await rest(self._stirred, until_round_s())
+            if self._is_calm():
                 return
         await asyncio.sleep(_TICK_S)
 

@@ -102,6 +102,7 @@ class LeaderSession:
     ) -> None:
         #: A leader that has not answered for so long may be replaced: the others are asked whether one of them leads.
         self._patience_s = max(ELECTION_S, election_s)
+        self._reconnect_s = max(_HELLO_WAIT_S, 4 * election_s)
         self.finder = finder
         self.allowed = asyncio.Event()  #: clear between a cut-off and the rejoin
         self.allowed.set()
@@ -271,13 +272,13 @@ class LeaderSession:
                 await self._asked.wait()
             await asyncio.sleep(max(_LOOK_S, self._patience_s - self._silent_s(since_s)))
             silent_s = self._silent_s(since_s)
-            if silent_s < max(self._patience_s, 0.0 if self._core.connected else _HELLO_WAIT_S):
+            if silent_s < (self._patience_s if self._core.connected else self._reconnect_s):
                 continue
             # After a while the same master is asked too: the connection may be dead without an error.
-            again = silent_s > _HELLO_WAIT_S
+            again = silent_s > self._reconnect_s
             hunt = asyncio.create_task(self.finder.find("" if again else url))
             try:
-                while self._silent_s(since_s) > _LOOK_S and (again or silent_s < _HELLO_WAIT_S):
+                while self._silent_s(since_s) > _LOOK_S and (again or silent_s < self._reconnect_s):
                     await asyncio.wait([hunt], timeout=_LOOK_S)
                     if hunt.done():
                         break

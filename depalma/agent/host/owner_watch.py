@@ -7,7 +7,6 @@ needs them. This works without a leader too, by the last policy that one has sen
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -22,7 +21,7 @@ from depalma.agent.core.agent_core import OWNER
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
 from depalma.agent.host import file_watch, owner_activity
-from depalma.agent.pace import until_round_s
+from depalma.agent.pace import rest, until_round_s
 from depalma.host_pause import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import OwnerReport, Welcome
@@ -85,9 +84,7 @@ class OwnerWatch:
                     self._wake.clear()
                     await self.look()
                     is_calm = is_told and not self._state.reason and not self._policy.watches
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(until_round_s() if is_calm else _PAUSE_S):
-                            await self._wake.wait()
+                    await rest(self._wake, until_round_s() if is_calm else _PAUSE_S)
 
     async def look(self) -> None:
         """Takes those readings that are due, and applies the rules."""
