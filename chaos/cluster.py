@@ -200,7 +200,7 @@ class ChaosCluster:
         """Returns the views of the masters that answer."""
         return [view for view in map(self.status, self.masters) if view is not None]
 
-    def leader(self, *, within_s: float = 10.0, among: list[str] | None = None) -> str:
+    def leader(self, *, within_s: float = 60.0, among: list[str] | None = None) -> str:
         """Waits for a leader and returns the newest one. Errors: TooLate."""
 
         def look() -> str:

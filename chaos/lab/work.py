@@ -34,14 +34,17 @@ while [ $other -lt $DEPALMA_ATTEMPT ]; do
 done
 if [ $((DEPALMA_TASK_INDEX % 4)) = 3 ]; then trap '' TERM; (setsid sleep 9999 &); fi
 shift $DEPALMA_TASK_INDEX
+left=$((WORK_ENDS_S - ${up%.*}))
+[ ${1%.*} -lt $left ] || set -- $((left > 0 ? left : 0))
 sleep $1 && echo "$task" && say stop
 """
 
 
 class SteadyWork:
-    """Submits jobs, and follows each until it has ended."""
+    """Submits jobs, and follows each until it has ended. No task sleeps beyond `ends_s` (since boot)."""
 
-    def __init__(self, client: Client, ledger: Ledger, directory: Path) -> None:
+    def __init__(self, client: Client, ledger: Ledger, directory: Path, ends_s: float) -> None:
+        self._env = {"WORK_ENDS_S": f"{ends_s:.0f}"}
         self.jobs: dict[int, JobHandle] = {}
         self.ended: dict[int, list[TaskView]] = {}
         self.live = 0  #: tasks that have not ended
@@ -54,17 +57,19 @@ class SteadyWork:
         (directory / "locks").mkdir()
         (directory / "work-log").touch()
 
-    def fill(self, tasks: int, lease_s: float, left_s: float) -> None:
-        """Submits jobs until so many tasks wait or run; none takes longer than `left_s`."""
+    def fill(self, tasks: int, lease_s: float) -> None:
+        """Submits jobs until so many tasks wait or run."""
         while self.live < tasks:
-            takes_s = [min(left_s, leases * lease_s) for leases in LEASES]
+            takes_s = [leases * lease_s for leases in LEASES]
             self.submit(takes_s, restartable=len(self.jobs) % ONCE_EVERY != 1)
 
     def submit(self, takes_s: list[float], *, restartable: bool = True, **options: Any) -> None:
         """Submits a job whose tasks take these times."""
         argv = ["/bin/sh", "-c", _SCRIPT, str(self._directory), *(f"{each:.2f}" for each in takes_s)]
         name = f"work-{len(self.jobs)}"
-        job = self._client.command(argv, name=name, array=len(takes_s), restartable=restartable, **options)
+        job = self._client.command(
+            argv, name=name, env=self._env, array=len(takes_s), restartable=restartable, **options
+        )
         assert job.id not in self.jobs, f"I1: job {job.id} was acknowledged, and its id is given again"
         self.jobs[job.id], self._takes_s[job.id] = job, takes_s
         self.live += len(takes_s)

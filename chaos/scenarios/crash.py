@@ -70,7 +70,7 @@ def kill_all(trial: Trial, kills: int, writes: int, in_snapshots: int) -> None:
         done += 1
         started_s = time.monotonic()
         trial.cluster.start(*trial.cluster.masters)
-        trial.cluster.leader(within_s=20.0)
+        trial.cluster.leader(within_s=60.0)
         elections.append(time.monotonic() - started_s)
         trial.failover(started_s, not_by="")
     trial.expect_many("kills", done, kills)

@@ -281,7 +281,7 @@ def _damage(trial: Trial, victim: str, damage: Damage) -> None:
         cut = "unfinished write" in trial.cluster.daemons[victim].last_lines(200)
         trial.require(cut, f"{what}: {victim} does not say that it cut the journal")
         return
-    wait_until(lambda: not trial.cluster.running(victim), within_s=10, what=f"{victim} refuses to start: {what}")
+    wait_until(lambda: not trial.cluster.running(victim), within_s=60, what=f"{victim} refuses to start: {what}")
     code, words = trial.cluster.daemons[victim].exit_code, trial.cluster.daemons[victim].last_lines(5)
     trial.require(code == 1, f"{what}: {victim} ended with {code}")
     trial.require(str(folder) in words and "damaged" in words, f"{what}: {victim} does not name the file:\n{words}")

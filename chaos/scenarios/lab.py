@@ -102,11 +102,10 @@ class LabRun:
         self._lease_s = lease_s
         self._stuck_s = stuck_s
         self._ledger = Ledger(stuck_s, SURVIVE_S * trial.slack)
-        self._work = SteadyWork(client, self._ledger, trial.directory)
+        self._work = SteadyWork(client, self._ledger, trial.directory, boottime() + seconds)
         self._struck: Counter[str] = Counter()
         self._up = 0
         self._began_s = boottime()
-        self._ends_s = self._began_s + seconds
         self._told = (self._began_s, _cpu_s())
 
     def strike(self, faults: list[Fault], working: Future[None]) -> None:
@@ -139,7 +138,7 @@ class LabRun:
     def work(self) -> None:
         """Keeps a task for each host under way until all faults are over."""
         while not self.repaired.is_set():
-            self._work.fill(len(self._cluster.agents), self._lease_s, max(0.0, self._ends_s - boottime()))
+            self._work.fill(len(self._cluster.agents), self._lease_s)
             self._trial.foreign.update(self._work.jobs)
             self.repaired.wait(self._lease_s / 8)
             self._check()

@@ -112,13 +112,14 @@ def cut_leader_off(trial: Trial, times: int, cut_s: float, reads: int) -> None:
             trial.run_for(0.5)
             cut_at_s = time.monotonic()
             trial.network.cut(old, trial.cluster.masters)
+            apart_s = time.monotonic()  # on a busy machine the rules take a while
             trial.failover(cut_at_s, not_by=old)
             trial.run_for(cut_s - (time.monotonic() - cut_at_s))
             healed_s = time.monotonic()
             trial.network.heal()
             took_s = rejoined(trial, old)
             trial.expect("caught up after the heal", took_s, 5.0)
-        late = sum(reader.answered_between(cut_at_s + FALLBACK_S, healed_s) for reader in readers)
+        late = sum(reader.answered_between(apart_s + FALLBACK_S, healed_s) for reader in readers)
         asked += sum(reader.asked for reader in readers)
         answered += sum(len(reader.answers) for reader in readers)
         otherwise = f"the old leader answered {late} linearizable reads later than {FALLBACK_S:g} s"

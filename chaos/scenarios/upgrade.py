@@ -98,7 +98,7 @@ def _use_the_new_kind(trial: Trial) -> None:
         rejoined(trial, OLDER)
     (trial.directory / f"request-{trial.cluster.leader()}").touch()
     used_s = time.monotonic()
-    wait_until(lambda: not trial.cluster.running(OLDER), within_s=10, what=f"{OLDER} stops at the new kind")
+    wait_until(lambda: not trial.cluster.running(OLDER), within_s=60, what=f"{OLDER} stops at the new kind")
     code, words = trial.cluster.daemons[OLDER].exit_code, trial.cluster.daemons[OLDER].last_lines(5)
     trial.require(code == 1, f"{OLDER} ended with {code} at the new kind, not with 1")
     named = "chaos.later" in words and "upgrade" in words

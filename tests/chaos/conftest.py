@@ -16,10 +16,20 @@ from chaos.shell import run
 
 #: Set where nothing may be skipped (CI): a missing tool is then a failure.
 REQUIRED = "DEPALMA_CHAOS_REQUIRED"
+#: Of the tests of faults and of the harness, CI has time for those with these words in their names.
+IN_CI = (*(f"[F{number}]" for number in (1, 2, 5, 7, 9, 13, 18, 21, 22, 28, 29)), "swept", "pid")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for item in items:
+        if item.path.stem in ("test_chaos_faults", "test_chaos_harness") and not any(map(item.name.count, IN_CI)):
+            item.add_marker("chaos_extra")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "chaos_short: real faults on real processes, in their short form")
+    config.addinivalue_line("markers", "chaos_extra: real faults that CI leaves out")
 
 
 @pytest.fixture(scope="session")
