@@ -37,7 +37,7 @@ def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
         yield Finding("warn", "identity", f"{listed(names)} are one machine and offer it more than once: {advice}")
     if names := view["without_key"]:
         advice = "upgrade the agent, or delete a revoked host.key in its folder and restart it"
-        yield Finding("warn", "identity", f"{listed(names, limit=10)} could not fetch new credentials: {advice}")
+        yield Finding("warn", "identity", f"{listed(names, limit=10)} cannot follow a change of secrets: {advice}")
     if names := view["revoked"]:
         yield Finding("ok", "revoked", f"shut out: {listed(names, limit=10)}")
 
