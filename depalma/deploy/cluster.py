@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from depalma import config as cluster_file
 from depalma.client.client import Client
 from depalma.config import ClusterConfig, HostConfig
-from depalma.deploy import draining, plan, release_upload
+from depalma.deploy import draining, plan, release_upload, secret_upkeep
 from depalma.deploy.fleet import Fleet, MachineOutcome, Options, Placed
 from depalma.deploy.messages import Action
 from depalma.deploy.plan import Machine
@@ -44,15 +44,28 @@ class Deployment:
         self.config: ClusterConfig = cluster_file.load(file)
         self.secrets = cluster_file.secrets_folder(file, self.config)
         self.release = release_upload.release()
-        self.machines = plan.machines(self.config, self.secrets, self.release, autostart=options.autostart)
         self.cluster_problem = ""  #: what keeps the cluster as a whole from working
         self.fleet = Fleet(self.config, self.release, options, tell)
-        for machine in self.machines:
-            self.fleet.add(machine)
         self.outcomes = self.fleet.outcomes
-        self._masters = {d.id: Placed(machine, d) for machine in self.machines for d in machine.only("master")}
-        self._unlisted = Unlisted(self.fleet, self.config, self.secrets)
         self._tell = tell
+        self._refreshed = False
+        self._read_secrets()
+
+    def _read_secrets(self) -> None:
+        fleet = self.fleet
+        planned = plan.machines(self.config, self.secrets, self.release, autostart=fleet.options.autostart)
+        self.machines = [fleet.add(machine) for machine in planned]
+        self._revoked = secret_upkeep.revoked(self.config, self.secrets)
+        fleet.revoked = {m.target: d.id for m in planned for d in m.daemons if (d.role, d.id) in self._revoked}
+        self._masters = {d.id: Placed(machine, d) for machine in planned for d in machine.only("master")}
+        self._unlisted = Unlisted(fleet, self.config, self.secrets)
+
+    def _refresh_secrets(self) -> None:
+        """Before any are sent: the cluster may have replaced a token or revoked a machine."""
+        if not self._refreshed:
+            secret_upkeep.refresh(self.config, self.secrets)
+            self._read_secrets()
+            self._refreshed = True
 
     def __enter__(self) -> Deployment:
         self.fleet.__enter__()
@@ -96,6 +109,7 @@ class Deployment:
     def up(self) -> list[MachineOutcome]:
         """Installs and starts what the cluster file says, and waits until it works. What runs already is left alone."""
         fleet = self.fleet
+        self._refresh_secrets()
         fleet.prepare(self._survey(fleet.look))
         upgrade = Upgrade(fleet)
         try:
@@ -135,6 +149,7 @@ class Deployment:
 
     def install_for(self, master_ids: Iterable[str]) -> None:
         """Checks the machines of these masters and installs this release there. Errors: HostFailed."""
+        self._refresh_secrets()
         by_target = {self._masters[name].machine.target: self._masters[name].machine for name in master_ids}
         self.fleet.each(by_target.values(), self.fleet.look)
         self.fleet.prepare(list(by_target.values()))
@@ -215,7 +230,7 @@ class Deployment:
         fleet, unlisted = self.fleet, self._unlisted
         due = self._those(fleet.placed("agent"), "start", "restart", "update")
         if not self._a_master_runs() and not due:
-            return
+            return  # nobody would answer
         if due or unlisted.hosts is not None or any(outcome.changed for outcome in self.outcomes.values()):
             with self._asking() as client:
                 unlisted.hosts = client.hosts()
@@ -223,8 +238,8 @@ class Deployment:
                 unlisted.retire(client)
                 self._add_hosts(client)
         starts = [agent for agent in due if not self._waits(agent)] + unlisted.stopped_by_down()
-        awaited = self._those(starts, "start", "restart")
         self._start(starts)
+        awaited = [agent for agent in starts if fleet.report(*agent).did in ("started", "restarted")]
         outdated = self._those([*fleet.placed("agent"), *unlisted.agents()], "upgrade")
         outdated = [agent for agent in outdated if not fleet.problem(*agent)]
         if any(fleet.problem(*master) for master in self._masters.values()):
@@ -284,7 +299,7 @@ class Deployment:
         known = {host.name for host in client.hosts()}
         known.update(agent.daemon.id for agent in self.fleet.placed("agent") if self._waits(agent))
         for host in self.config.hosts:
-            if host.name not in known:
+            if host.name not in known and ("agent", host.name) not in self._revoked:
                 _add(client, host)
         members = {master.id for master in client.masters()}
         for master in self.config.masters:

@@ -98,6 +98,7 @@ class Fleet:
         self.tell = tell
         self.machines: dict[str, Machine] = {}  #: those that the cluster file does not name have no daemons
         self.outcomes: dict[str, MachineOutcome] = {}
+        self.revoked: dict[str, str] = {}  #: machines that are never contacted, and for which daemon
         self._config = config
         self._connections: dict[str, Ssh] = {}
 
@@ -203,6 +204,8 @@ class Fleet:
         return self._ssh(machine).run('cd && exec "$1" -I -m "$2"', python, module, stdin=stdin, timeout_s=timeout_s)
 
     def _ssh(self, machine: Machine) -> Ssh:
+        if name := self.revoked.get(machine.target):
+            raise HostFailed(f"{name} is revoked, so this machine is not contacted: take it out of the cluster file")
         return self._connections.setdefault(machine.target, Ssh(machine.target, self._sockets, self.options.ssh))
 
     # ------------------------------------------------------------ checking and installing

@@ -64,6 +64,11 @@ def is_remote(address: str) -> bool:
         return address != "localhost" and all(map(_NAME.fullmatch, address.split(".")))
 
 
+def login(account: str, address: str) -> str:
+    """Returns the name for `ssh` of a host that has said so of itself."""
+    return f"{account}@{address}" if _NAME.fullmatch(account) else address
+
+
 def unreachable(config: ClusterConfig) -> list[str]:
     """Returns the hosts without an address, which cannot be started from here."""
     return [host.name for host in config.hosts if not (host.ssh or host.host)]
@@ -103,14 +108,14 @@ def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str)
     if config.settings.api_tls != "off":
         files[f"secrets/{AUTHORITY_FILE}"] = _read(secrets / AUTHORITY_FILE)
     # Only masters use groups, labels, priority and owner policy: a change must not restart the agent and its tasks.
-    # Agents learn from the masters while they run whether to use https.
+    # Agents learn from the masters while they run whether to use https, and a new token.
     settings = msgspec.structs.asdict(config.settings)
     settings = {name: value for name, value in settings.items() if not name.startswith(("api_tls", "backup_"))}
     reads = msgspec.structs.replace(own, groups=(), labels={}, priority=0, owner=OwnerPolicy())
     return DaemonSpec(
         role="agent",
         id=host.name,
-        fingerprint=_fingerprint(release, config.cluster, reads, settings, token),
+        fingerprint=_fingerprint(release, config.cluster, reads, settings),
         files=files,
         files_digest=digest(files),
     )

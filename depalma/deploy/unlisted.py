@@ -34,12 +34,12 @@ class Unlisted:
 
     def find_machines(self) -> list[Machine]:
         """Adds to the fleet, and returns, the other machines on which a daemon of this cluster may run."""
-        targets = [seen.machine for seen in self._seen]
+        targets = [seen.machine for seen in self._seen if seen.role == "master" or self._is_member(seen.id)]
         remembered = {seen.id for seen in self._seen if seen.role == "agent"}
         for host in self._unreported():
             # The address of a host that is away may be another machine's by now.
             if host.name not in remembered and draining.is_connected(host) and plan.is_remote(host.address):
-                targets.append(host.address)
+                targets.append(plan.login(host.account, host.address))
         return [self._fleet.add(Machine(t, ())) for t in dict.fromkeys(targets) if t not in self._fleet.machines]
 
     def agents(self) -> list[Placed]:
@@ -106,11 +106,15 @@ class Unlisted:
         for machine, report in self._reports(failed_too=True):
             shown[machine.target].reports.append(report)
         for target, outcome in shown.items():
-            if not fleet.machines[target].daemons and not outcome.changed:  # nobody has said that ssh reaches it
+            machine = fleet.machines[target]
+            is_expected = machine.only("master") or (machine.daemons and target not in fleet.revoked)
+            if outcome.problem and not is_expected and not outcome.changed:
                 outcome.problem, outcome.note = "", outcome.problem
         remembered = {seen.id: seen.machine for seen in self._seen if seen.role == "agent"}
         for host in self._unreported():
-            target = remembered.get(host.name) or host.address or host.name
+            target = remembered.get(host.name) or (
+                plan.login(host.account, host.address) if host.address else host.name
+            )
             outcome = shown.setdefault(target, MachineOutcome(machine=target))
             outcome.version = outcome.version or host.version
             runs = draining.is_connected(host)
@@ -142,9 +146,10 @@ class Unlisted:
     def _still_matters(self, seen: Seen) -> bool:
         if listed := self._listed.get(f"{seen.role}-{seen.id}"):
             return not self._fleet.report(*listed).running
-        if self.hosts is None:
-            return True
-        return seen.role == "agent" and any(host.name == seen.id for host in self.hosts)
+        return self._is_member(seen.id) if seen.role == "agent" else self.hosts is None
+
+    def _is_member(self, name: str) -> bool:
+        return self.hosts is None or any(host.name == name for host in self.hosts)
 
     def _placed(self, machine: Machine, host: str, config: str = "", python: str = "") -> Placed:
         fingerprint = python or self._fleet.release

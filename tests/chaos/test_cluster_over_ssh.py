@@ -387,4 +387,16 @@ def test_hosts_that_the_file_does_not_name(needs: Callable[..., None], tmp_path:
             made.write({"m1": "a"}, {"newer": "a"})
             made.ctl("up")
             assert states(client) == {"newer": "up", "dropped": "lost", "guest": "up"}
+
+            # A stolen machine that is still in the file gets nothing, and the new token restarts no agent.
+            made.write({"m1": "a"}, {"newer": "a", "dropped": "b"})
+            token = made.ssh.home("a") / ".local/state/depalma/clusters" / CLUSTER / "agent-newer/secrets/agent.token"
+            former = token.read_text()
+            made.use("host", "revoke", "dropped")
+            wait_until(lambda: token.read_text() != former, within_s=60, what="the agent has the new token")
+            rows, _ = made.ctl("up")
+            assert "dropped is revoked" in rows[1]["reason"]
+            assert actions(rows).get("newer") in (None, "updated")
+            assert token.read_text() != former
+            assert "dropped" not in states(client)
             made.ctl("down")
