@@ -19,6 +19,7 @@ ROOT = Path(__file__).parents[3]
 LEAVES = leaves()
 #: Arguments with which each command needs the cluster; the exit code when there is none.
 NEEDS_CLUSTER = {
+    "selftest": ([], 4),
     "submit": (["--", "true"], 4),
     "map": (["true", ":::", "a"], 4),
     "run": (["--", "true"], 125),
