@@ -12,8 +12,9 @@ Prints a JSON line a measure with its goal. Times in the browser are taken by th
   and fifty sockets of fifty people watch those, spread over the masters. They are read after a turn, since
   unpacking is the work of the people's machines. Calls a second vary by a third, so each of `--turns` seconds with
   the sockets is compared with those before and after it; the figure is the median, with its standard error.
-- `day`: what the socket brought in some seconds is played again and again, as fast as the tab takes it, for `--day-s`
-  seconds at most. All 345,600 ticks of a day take much longer than the default: `--only day --day-s 7200`.
+- `day`: what the socket brought in some seconds is played again and again. First all 345,600 ticks of a day, of which
+  the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes most of an hour for a whole
+  day: `--only day --day-s 7200`.
 """
 
 from __future__ import annotations
@@ -80,13 +81,14 @@ window.WebSocket = class extends WebSocket {
   }
 };
 """
-REPLAY = """async ([seconds, most]) => {
+REPLAY = """async ([seconds, most, drawEvery]) => {
   window.replaying = true;
   const {port1, port2} = new MessageChannel(), end = performance.now() + 1000 * seconds;
   let ticks = 0;
-  for (; performance.now() < end && ticks < most; ticks += received.length)
+  while (performance.now() < end && ticks < most)
     for (const data of received) {
       socket.dispatchEvent(new MessageEvent("message", {data}));
+      if (++ticks % drawEvery) continue;
       for (const hop of ["to the tab", "its receipt"])  // or the hub would leave ticks out
         await new Promise((go) => { port1.onmessage = go; port2.postMessage(0); });
     }
@@ -186,6 +188,7 @@ def heap_mb(page: Page) -> float:
     tools = page.context.new_cdp_session(page)
     tools.send("HeapProfiler.collectGarbage")
     used = tools.send("Runtime.getHeapUsage")
+    tools.detach()
     return sum(used.get(part, 0) for part in ("usedSize", "embedderHeapUsedSize", "backingStorageSize")) / MB
 
 
@@ -384,11 +387,11 @@ def day(lab: Lab) -> None:
     lab.load()
     with lab.tab("/", own_socket=True) as page:
         page.wait_for_timeout(3_000)
-        page.evaluate(REPLAY, [lab.scaled(5), TICKS_A_DAY])  # until the compiler has done its work
-        before = heap_mb(page)
-        ticks = page.evaluate(REPLAY, [lab.scaled(lab.options.day_s), TICKS_A_DAY])
-        grown = heap_mb(page) - before
-    say("day_growth", grown, "MB", goal=10, ticks=ticks, part_of_a_day=round(ticks / TICKS_A_DAY, 3))
+        page.evaluate(REPLAY, [lab.scaled(5), TICKS_A_DAY, 1])  # until the compiler has done its work
+        for name, seconds, every in (("day_growth", 120, 250), ("day_growth_all_drawn", lab.options.day_s, 1)):
+            before = heap_mb(page)
+            ticks = page.evaluate(REPLAY, [lab.scaled(seconds), TICKS_A_DAY, every])
+            say(name, heap_mb(page) - before, "MB", goal=10, ticks=ticks, part_of_a_day=round(ticks / TICKS_A_DAY, 3))
 
 
 def failover(lab: Lab) -> None:

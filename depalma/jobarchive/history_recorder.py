@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from depalma.jobarchive.history_database import HistoryRows
+from depalma.model.health import failed_check
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import KEEP_EVENTS, EventRecord
 from depalma.state.queries.obstacles import public_reason
@@ -26,7 +27,7 @@ _MARKED = {
     "host.making_way": "tasks on {name} made way for its owner",
     "host.owner_left": "the owner of {name} left",
     "host.owner_returned": "the owner of {name} came back",
-    "host.recovered": "{name} answers again",
+    "host.recovered": "{name} recovered",
     "host.removed": "{name} was removed",
     "host.removing": "{name} is being removed",
     "host.suspect": "{name} went silent",
@@ -132,7 +133,9 @@ def _mark(record: EventRecord) -> tuple[float, str, str, str]:
     """Everybody may see marks, so only these details are taken."""
     detail = record.detail or {}
     name = record.host or str(detail.get("master", ""))
-    text = _MARKED[record.kind].format(name=name, index=detail.get("index"))
+    text = _MARKED[record.kind].format(name=name, index=detail.get("code_index"))
+    if record.kind == "host.suspect" and failed_check(str(detail.get("reason", ""))):
+        text = f"{name} gets no work"
     if by := detail.get("by"):
         text += f" by {by}"
     if record.kind.startswith("host.") and (why := detail.get("reason") or detail.get("fields")):

@@ -8,6 +8,7 @@ import shlex
 import subprocess
 from collections.abc import Iterator
 from importlib.resources import files
+from pathlib import Path
 from typing import Any
 
 import click
@@ -30,8 +31,15 @@ expect.set_options(timeout=PATIENCE_MS)
 
 
 @pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with LocalCluster(masters=3, agents=2, slots=2, settings=STEADY, start_s=START_S) as cluster:
+def troubles(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A host is unhealthy while a file here has its name."""
+    return tmp_path_factory.mktemp("troubles")
+
+
+@pytest.fixture(scope="module")
+def lab(troubles: Path) -> Iterator[Lab]:
+    settings = {**STEADY, "health": f"! cat {troubles}/$DEPALMA_HOST", "health_interval_s": 3}
+    with LocalCluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as cluster:
         lab = Lab(cluster)
         lab.fill(frames=12)
         lab.call("GET", "/v1/jobs/1?until=final&wait=80s")
@@ -364,6 +372,33 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
         expect(row(page, target)).to_have_count(changes)
     assert lab.call("GET", "/v1/code/3")["rollback_of"] == 1
     assert lab.call("GET", "/v1/jobs/3")["tags"] == ["a", "b"]
+
+
+def test_an_unhealthy_host_says_what_is_wrong(page: Page, troubles: Path) -> None:
+    (troubles / "h2").write_text(f"the fan stands still {MARKUP}")
+    try:
+        visit(page, "/")
+        expect(row(page, "the fan stands still")).to_contain_text("Unhealthy")
+        visit(page, "/hosts/h2")
+        expect(page.locator("main .notice")).to_contain_text(MARKUP)
+        expect(page.locator(".events")).to_contain_text("h2 gets no work: unhealthy")
+    finally:
+        (troubles / "h2").unlink()
+
+    expect(page.locator(".heading .state")).to_have_text("Up")
+
+
+def test_the_past_names_the_entries_of_code(page: Page, lab: Lab) -> None:
+    visit(page, f"/time?at={lab.call('GET', '/v1/jobs/1')['submitted_at']}")
+
+    expect(page.locator(".events")).to_contain_text("code entry 2 was added")
+
+
+def test_each_master_tells_of_its_backups(page: Page) -> None:
+    visit(page, "/masters")
+
+    rows = page.get_by_role("table", name="Backups").locator("tbody tr")
+    expect(rows).to_have_text([re.compile(f"m{number}1h(None yet|.* ago)Nowhere") for number in (1, 2, 3)])
 
 
 def test_the_strip_is_dragged_and_its_moment_has_an_address(page: Page, lab: Lab) -> None:

@@ -69,7 +69,8 @@ const factsOf = (host) => ({
 });
 
 function Limits({ text }) {
-  const facts = Object.fromEntries(text.split(/, (?=[\w ]+: )/).map((pair) => capital(pair).split(/: (.*)/s)));
+  const ways = text.replace("cpu time", "CPU time").split(/, (?=[\w ]+: )/);
+  const facts = Object.fromEntries(ways.map((pair) => capital(pair).split(/: (.*)/s)));
   return html`
     <details>
       <summary>How it limits tasks</summary>
