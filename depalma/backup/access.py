@@ -7,13 +7,16 @@ from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.people import People, Person
+from depalma.state.revocations import Revocations
 
 
 class Access(Struct, frozen=True):
-    """The people with their roles and tokens, and the names of the hosts."""
+    """The people with their roles and tokens, the names of hosts and masters, and what was revoked."""
 
     people: tuple[Person, ...] = ()
     hosts: tuple[str, ...] = ()
+    masters: tuple[str, ...] = ()
+    revocations: Revocations = Revocations()
 
 
 def access_of(state: ClusterState) -> Access:
@@ -22,7 +25,8 @@ def access_of(state: ClusterState) -> Access:
         replace(person, tokens={name: replace(token, used_at=None) for name, token in person.tokens.items()})
         for person in state.people.by_name.values()
     )
-    return Access(people, tuple(name for name, host in state.hosts.items() if not host.removing))
+    hosts = tuple(name for name, host in state.hosts.items() if not host.removing)
+    return Access(people, hosts, tuple(state.masters), state.revocations)
 
 
 def without_tokens(access: Access) -> Access:
@@ -31,15 +35,17 @@ def without_tokens(access: Access) -> Access:
 
 
 def impose(access: Access, state: ClusterState) -> None:
-    """Gives a state in which nothing runs these people, and removes the hosts that are not named."""
+    """Gives a state in which nothing runs these people and revocations, and removes the hosts that are not named."""
     if access.people != access_of(state).people:
         state.people = People()
         for person in access.people:
             state.people.put(person)
+    revoked_since = access.revocations.hosts[len(state.revocations.hosts) :]  # another machine may have the name now
+    state.revocations = access.revocations
     at = state.events.records[-1].at
     for host in list(state.hosts.values()):
         if host.person not in state.people.by_name:
             host.person = ""
-        if host.name not in access.hosts:
+        if host.name not in access.hosts or host.name in revoked_since:
             host.removing = host.removing or "it was removed after the backup was saved"
             state.remove_host(host, at)

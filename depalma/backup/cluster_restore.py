@@ -7,7 +7,7 @@ import time
 
 from depalma import config as cluster_file
 from depalma.backup.choice import Choice, Tell
-from depalma.backup.over_ssh import order_all
+from depalma.backup.over_ssh import install_for, order_all
 from depalma.config import ClusterConfig, MasterConfig
 from depalma.deploy.cluster import Deployment
 from depalma.errors import ConfigError, DepalmaError, Rejected
@@ -23,7 +23,7 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
     former, ids = _former(choice, config), [master.id for master in config.masters]
     addresses = {(master.host, master.port) for master in config.masters}
     elsewhere = [master for master in former.masters if (master.host, master.port) not in addresses]
-    deployment.install_for(ids)
+    install_for(deployment, ids)
     if not force:
         _refuse_survivors(deployment, elsewhere)
     tell("stopping what is left of the cluster")

@@ -9,10 +9,11 @@ from typing import NamedTuple
 
 from depalma import config as cluster_file
 from depalma.backup.choice import Tell
-from depalma.backup.over_ssh import order_all
+from depalma.backup.over_ssh import install_for, order_all
 from depalma.client.client import Client
 from depalma.client.connections import FAILURES, HttpConnection
 from depalma.config import ClusterConfig
+from depalma.deploy import secret_upkeep
 from depalma.deploy.cluster import Deployment
 from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
 from depalma.model import MasterView
@@ -48,11 +49,12 @@ def plan(lost: Sequence[str], config: ClusterConfig, members: Sequence[MasterVie
 
 
 def issue_certificates(file: Path) -> None:
-    """Makes the certificates of new masters. Errors: ConfigError."""
+    """Makes the certificates of new masters, and brings the other secrets up to date. Errors: ConfigError."""
     config = cluster_file.load(file)
     folder = cluster_file.secrets_folder(file, config)
     if not (folder / "token").exists():
         raise ConfigError(f"{folder}/ has no token; copy the folder `secrets` of a master that is left there")
+    secret_upkeep.refresh(config, folder)
     if new := {master.id: master.host for master in config.masters if not (folder / member_file(master.id)).exists()}:
         if not (folder / AUTHORITY_KEY_FILE).exists():
             advice = "bring it back, or make a new authority with `depalmactl cluster rotate`"
@@ -68,7 +70,7 @@ def replace_masters(deployment: Deployment, lost: Sequence[str], wait_s: float, 
         fresh = renewed + added
         if not fresh and not removed:
             tell(f"{', '.join(lost)} answers, and is left alone; for another machine, change the cluster file first")
-        deployment.install_for(fresh)
+        install_for(deployment, fresh)
         deployment.stop_masters(renewed)
         _require_majority(client)  # without these: only then does nothing depend on their logs
         for name in removed:

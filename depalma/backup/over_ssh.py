@@ -12,12 +12,21 @@ import msgspec
 from depalma.backup import on_machine
 from depalma.backup.choice import Choice
 from depalma.backup.on_machine import Action, Order, Report
+from depalma.deploy import secret_upkeep
 from depalma.deploy.cluster import Deployment
-from depalma.errors import DepalmaError
+from depalma.errors import DepalmaError, Rejected
 
 _TIMEOUT_S = 120.0
 #: A backup may be of any size, and ssh notices a dead machine by itself.
 _RESTORE_TIMEOUT_S = 86_400.0
+
+
+def install_for(deployment: Deployment, ids: Sequence[str]) -> None:
+    """Prepares the machines of these masters, unless one was stolen. Errors: Rejected, HostFailed."""
+    revoked = secret_upkeep.revoked(deployment.config, deployment.secrets)
+    if names := ", ".join(name for name in ids if ("master", name) in revoked):
+        raise Rejected(f"{names} was revoked; put another master in its place in the cluster file", code="conflict")
+    deployment.install_for(ids)
 
 
 def order_all(

@@ -17,7 +17,7 @@ from depalma.errors import ConfigError
 from depalma.jobarchive.export import DatabaseFailed, import_archive, import_history
 from depalma.offline.restore import Additions, RestoreResult, restore
 from depalma.security import secret_files
-from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, member_file
+from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE
 
 
 def restore_masters(
@@ -48,12 +48,16 @@ def _restore_records(manifest: Manifest, files: dict[str, Path], directory: Path
 
 
 def restore_cluster_file(choice: Choice, file: Path, tell: Tell) -> None:
-    """Writes the cluster file of the backup. Errors: ConfigError if it has none, OSError."""
+    """Writes the cluster file of the backup. Errors: ConfigError if it has none or an outdated one, OSError."""
     saved = choice.cluster_file
     if saved is None:
         raise ConfigError(f"{file}: there is no such file, and {choice.path} holds no cluster file; write one")
     _create(file, saved.read_bytes())
     tell(f"{file} was missing, and is taken from the backup")
+    members = choice.access.masters
+    if members and (former := [master.id for master in cluster_file.load(file).masters if master.id not in members]):
+        advice = "put another in its place, then restore again"
+        raise ConfigError(f"{file}: {', '.join(former)} had left the cluster, and may have been stolen; {advice}")
 
 
 def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
@@ -64,8 +68,7 @@ def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
     config = cluster_file.load(file)
     folder = cluster_file.secrets_folder(file, config)
     addresses = {master.id: master.host for master in config.masters}
-    wanted = set(map(member_file, addresses))
-    saved = {name: path for name, path in choice.secrets.items() if name in wanted or not name.startswith("master-")}
+    saved = choice.secrets
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if missing := sorted(name for name in saved if not (folder / name).exists()):
         for name in missing:
@@ -84,10 +87,12 @@ def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
     except ConfigError:
         if (folder / AUTHORITY_KEY_FILE).exists() or folder.stat().st_mode & 0o077:
             raise
-        secret_files.add_new_authority(folder, config.cluster)  # masters never have its key, so no backup has
-        new = prepare() | {AUTHORITY_FILE}
+        secret_files.add_new_authority(folder, config.cluster, endorsed=True)
+        tell(f"no backup has {AUTHORITY_KEY_FILE}: a new authority is made, which agents and clients follow")
+        new = prepare()
     secret_files.sync(folder)
-    new |= {name for name, path in saved.items() if path.read_bytes() != (folder / name).read_bytes()}
+    if "token" in saved and saved["token"].read_bytes() != (folder / "token").read_bytes():
+        new |= {"token", AUTHORITY_FILE}
     if for_users := [str(folder / name) for name in ("token", AUTHORITY_FILE) if name in new]:
         tell(f"users need the new {' and '.join(for_users)}; hosts that joined by string need a new `host invite`")
 

@@ -123,17 +123,24 @@ class BackupSchedule:
         await asyncio.sleep(self._first_s)
         retry_s = 0.0
         while True:
-            access = access_of(self._state())
+            access = await self._access()
             await self.save()
             retry_s = self._next_retry_s(retry_s, self._own)
             await self._wait(retry_s or self._every_s, access)
 
-    async def _wait(self, for_s: float, access: Access) -> None:
+    async def _access(self) -> tuple[Access, float]:
+        """Returns who has access, and when a file of secrets was last replaced."""
+        changed_at = 0.0
+        with contextlib.suppress(OSError):
+            changed_at = await asyncio.to_thread(os.path.getmtime, self._secrets)
+        return access_of(self._state()), changed_at
+
+    async def _wait(self, for_s: float, access: tuple[Access, float]) -> None:
         """Returns after the time, or when access has changed: a restore must not bring a revoked token back."""
         due_s = time.clock_gettime(time.CLOCK_BOOTTIME) + for_s
         while (left_s := due_s - time.clock_gettime(time.CLOCK_BOOTTIME)) > 0:
             await asyncio.sleep(min(LOOK_S, left_s))
-            if access_of(self._state()) != access:
+            if await self._access() != access:
                 return
 
     async def _keep_copying(self) -> None:

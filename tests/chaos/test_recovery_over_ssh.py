@@ -97,4 +97,5 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
             assert list(client.job(ended.job_id).results(120)) == [data]
         assert {"m4"} <= {row["master"] for row in json.loads(made.use("snapshot", "ls", str(nas), "-o", "json"))}
         assert "Checksums" in made.use("snapshot", "inspect", str(copy.root))
+        wait_until(lambda: f"old, of n1 ({nas})" in made.use("doctor"), within_s=200, what="the age of a new copy")
         made.ctl("down")

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
+import aiohttp
 import pytest
 from msgspec.structs import replace
 
@@ -26,12 +27,13 @@ from depalma.backup.manifest import Manifest, kept
 from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
 from depalma.backup.worker import SCRUB_PARTS, carry_out
 from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest
+from depalma.client.client import Client
 from depalma.ctl.backup_findings import backup_findings
 from depalma.errors import DepalmaError
 from depalma.master import Master
 from depalma.model import Payload
 from depalma.offline.errors import Damaged
-from depalma.state.commands import AddPerson, CancelJobs, ForgetJobs, RemoveHost, RevokeTokens
+from depalma.state.commands import AddPerson, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
 from depalma.state.commands.origin import Origin
 from depalma.testing.one_master import COMMAND, eventually, running_master, submit
 
@@ -148,14 +150,26 @@ async def test_a_copy_alone_brings_back_jobs_blobs_records_and_secrets(lab: Lab,
     assert not (tmp_path / "new/secrets/ca.key").exists()
     assert not [path for path in lab.place.rglob("*") if path.stat().st_mode & 0o077]
     async with restored(lab.own.root.parent, tmp_path / "renamed", "n1") as (master, said):
-        assert f"users need the new {tmp_path}/renamed/secrets/ca.crt;" in said
+        assert "a new authority" in said
+        url, old = f"https://127.0.0.2:{master.config.masters[0].port}", lab.master.secrets
+        with Client([url], token=old.token, ca=old.folder / "ca.crt") as client:
+            assert [each.id for each in await asyncio.to_thread(client.masters)] == ["n1"]
+
+
+async def test_a_saved_cluster_file_that_names_a_former_master_is_not_followed(lab: Lab, tmp_path: Path) -> None:
+    await eventually(lambda: bool(lab.master.state.masters))
+    own = lab.config.masters[0]
+    others = (replace(own, id=f"m{number}", host=f"127.0.0.{number}") for number in (2, 3))
+    lab.config = replace(lab.config, masters=(own, *others))
+    with pytest.raises(DepalmaError, match="m2, m3 had left"):
+        restore_cluster_file(choose(await lab.back_up(), "", pytest.fail), tmp_path / "lab.yaml", print)
 
 
 async def test_an_older_backup_brings_back_no_token_and_no_host(lab: Lab, tmp_path: Path) -> None:
     await add_ada(lab.master)
     older = await lab.back_up()
     await lab.master.execute(RevokeTokens("", "ada", None, time.time()))
-    await lab.master.execute(RemoveHost("", "h2", False, time.time()))
+    await lab.master.execute(RevokeHost(request="", host="h2", token_hash="b" * 64, at=time.time()))
     await submit(lab.master)
     damage(lab.second.path(read_manifest(await lab.back_up()).snapshot))
 
@@ -163,6 +177,7 @@ async def test_an_older_backup_brings_back_no_token_and_no_host(lab: Lab, tmp_pa
         assert "is damaged or missing; it is passed over" in said
         assert (master.state.jobs, list(master.state.hosts)) == ({}, ["h1"])
         assert (list(master.state.people.by_name), master.state.people.by_token) == (["ada"], {})
+        assert master.state.revocations.tokens == ("b" * 64,)
         term, next_job = master.term, master.state.next_job
         await Lab(master, tmp_path).back_up()
 
@@ -292,6 +307,11 @@ async def test_a_revocation_is_saved_at_once_while_the_second_place_hangs(
         await eventually(lambda: bool(waiting.read_text()) and "hangs" in master.backup_view().copy_problem, 100)
         revoked = await master.execute(RevokeTokens("", "ada", None, time.time()))
         await eventually(lambda: own.manifests()[0].version >= revoked.version, 100)
+        url, headers = master.config.url(master.config.masters[0]), {"Authorization": f"Bearer {master.secrets.token}"}
+        async with aiohttp.request("GET", f"{url}/metrics", headers=headers) as answer:
+            metrics = await answer.text()
+    assert 'depalma_backup_failing{place="copy"} 1' in metrics
+    assert 'depalma_backup_age_seconds{place="own"} ' in metrics
     assert len(set(waiting.read_text().split())) == 1
     after_restart = schedule.BackupSchedule(
         master.config, "m1", tmp_path, lambda: master.state, master.replica.snapshot
