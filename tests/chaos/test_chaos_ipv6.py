@@ -36,7 +36,7 @@ def browse(origin: str, secrets: Path) -> None:
     tls = ssl.create_default_context(cafile=secrets / "ca.crt")
     upgrade = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"}
     upgrade["Sec-WebSocket-Key"] = "A" * 22 + "=="
-    for path, headers, status in (("/ui", {}, 200), ("/v1/watch", upgrade, 101)):
+    for path, headers, status in (("/ui/", {}, 200), ("/v1/watch", upgrade, 101)):
         with closing(HTTPSConnection(origin.removeprefix("https://"), context=tls, timeout=60)) as browser:
             browser.request("GET", path, headers={"Origin": origin, **headers})
             assert browser.getresponse().status == status
