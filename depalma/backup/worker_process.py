@@ -7,6 +7,7 @@ import contextlib
 import os
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -78,7 +79,7 @@ async def run_worker(request: SaveRequest | CopyRequest, on_stall: Callable[[str
 
 
 def _start(request: SaveRequest | CopyRequest) -> subprocess.Popen[bytes]:
-    with os.fdopen(os.memfd_create("backup"), "w+b") as stdin:
+    with tempfile.TemporaryFile() as stdin:  # not `os.memfd_create`, which the Pythons of conda lack
         stdin.write(msgspec.msgpack.encode(request))
         stdin.seek(0)
         return subprocess.Popen(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -138,3 +139,11 @@ def test_a_damaged_inventory_is_named(tmp_path: Path) -> None:
     (tmp_path / inventory.FILE).write_text("[{")
     with pytest.raises(ConfigError, match=r"machines\.json: .*delete it"):
         inventory.read(tmp_path)
+
+
+def test_nothing_is_called_that_pythons_built_for_an_old_c_library_lack() -> None:
+    """Those of conda are, and labs use them where the system's is too old."""
+    call = re.compile(r"\bos\.(memfd_create|copy_file_range)\(")
+    sources = Path(plan.__file__).parents[1].rglob("*.py")
+
+    assert [file.name for file in sources if call.search(file.read_text())] == []
