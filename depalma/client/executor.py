@@ -13,6 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor as StandardExecutor
+from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
@@ -102,26 +103,47 @@ class Executor(StandardExecutor):
 
     @overload
     def map(
-        self, fn: Callable[..., T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[T]: ...
     @overload
     def map(
-        self, fn: str, *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+        self,
+        fn: str,
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[Any]: ...
     def map(
-        self, fn: Function, *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+        self,
+        fn: Function,
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[Any]:
         """Submits all calls now, and yields their values in order. The rest is cancelled when one raises, when
         `timeout` seconds have passed, or when the iteration is given up.
 
-        `chunksize` has no effect: calls are batched by themselves.
+        `chunksize` has no effect: calls are batched by themselves. With `buffersize`, only so many calls are submitted
+        ahead of the values that were taken, so the iterables may be endless.
         """
         if chunksize and chunksize < 0:
             raise specs.bad_option("chunksize", chunksize, "1 or more")
+        deadline = None if timeout is None else time.monotonic() + timeout
+        if buffersize is not None:
+            if not isinstance(buffersize, int) or buffersize < 1:
+                raise specs.bad_option("buffersize", buffersize, "1 or more, or None")
+            later = (self.submit(fn, *args) for args in zip(*iterables, strict=False))
+            return _buffered_values(deque(islice(later, buffersize)), later, deadline)
         if type(self).submit is not Executor.submit:  # a subclass expects to see each call
             return super().map(fn, *iterables, timeout=timeout)  # type: ignore[arg-type]
         option_checks.of_call(fn, {})
-        deadline = None if timeout is None else time.monotonic() + timeout
         futures: deque[MapFuture] = deque()
         try:
             for args in zip(*iterables, strict=False):
@@ -276,12 +298,22 @@ def _values(futures: deque[MapFuture], deadline: float | None) -> Iterator[Any]:
         _cancel(futures)
 
 
+def _buffered_values(futures: deque[TaskFuture], later: Iterator[TaskFuture], deadline: float | None) -> Iterator[Any]:
+    try:
+        while futures:
+            futures[0].result(None if deadline is None else deadline - time.monotonic())
+            futures.extend(islice(later, 1))
+            yield futures.popleft().result()
+    finally:
+        _cancel(futures)
+
+
 def _take_first(futures: deque[MapFuture], deadline: float | None) -> Any:
     value = futures[0].take(None if deadline is None else deadline - time.monotonic())
     futures.popleft()
     return value
 
 
-def _cancel(futures: deque[MapFuture]) -> None:
+def _cancel(futures: deque[MapFuture] | deque[TaskFuture]) -> None:
     while futures:
         futures.pop().cancel()  # the last first: a slot that becomes free finds nothing to start

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import itertools
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -199,3 +200,13 @@ def test_close_ends_what_is_open(cluster: Any) -> None:
     with cluster.client() as client:
         (view,) = client.jobs(name="closed-by-client")
         assert client.job(view.id).wait(60).state == "succeeded"
+
+
+def test_a_map_with_a_buffer_takes_an_endless_iterable(client):
+    numbers = itertools.count()
+
+    with client.executor() as executor:
+        values = executor.map(str, numbers, buffersize=3)
+        assert [next(values), next(values)] == ["0", "1"]
+        assert next(numbers) == 5
+        assert list(executor.map(abs, [-1, -2, -3], buffersize=2)) == [1, 2, 3]
