@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -44,6 +44,14 @@ class _Place(Struct):
         elif self.problem and not problem:
             log.info("backups in %s work again", self.folder)
         self.problem = problem
+
+    @contextlib.contextmanager
+    def guarded(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # all masters do the same at the same time: a defect here would stop them all
+            log.exception("a backup failed unexpectedly")
+            self.tell(f"{type(error).__name__}: {error}; please report this")
 
     def age_s(self) -> float | None:
         at = self.newest.saved_at
@@ -124,7 +132,8 @@ class BackupSchedule:
         retry_s = 0.0
         while True:
             access = await self._access()
-            await self.save()
+            with self._own.guarded():
+                await self.save()
             retry_s = self._next_retry_s(retry_s, self._own)
             await self._wait(retry_s or self._every_s, access)
 
@@ -150,7 +159,8 @@ class BackupSchedule:
                 async with asyncio.timeout(retry_s or None):
                     await self._saved.wait()
             self._saved.clear()
-            await self.copy()
+            with self._second.guarded():
+                await self.copy()
             retry_s = self._next_retry_s(retry_s, self._second)
 
     def _next_retry_s(self, last_s: float, place: _Place) -> float:

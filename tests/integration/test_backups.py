@@ -284,6 +284,12 @@ def test_what_is_kept_after_a_month(limit_bytes: int, hours: list[int]) -> None:
     assert [719 - int(backup.name) for backup in backups] == hours
 
 
+async def test_a_defect_in_saving_is_told_and_stops_no_master(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(worker_process, "_start")
+    async with running_master(tmp_path, backup_every_s=0.1) as master:
+        await eventually(lambda: "NameError" in master.backup_view().problem)
+
+
 @pytest.fixture
 def _reaped(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """A worker that hangs in the kernel outlives its master, and ends with the file system."""
