@@ -45,7 +45,8 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
         taken.bind(("127.0.0.1", 0))
         masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
         found = imported("--timeout", "0.05", "--masters", masters, *words.split(), tmp_path=tmp_path)
-    assert "http.client" in found
+    assert "depalma.client.connections" in found
+    assert "http.client" not in found
     assert not found & HEAVY
     assert "yaml" not in found
     assert "depalma.client.client" not in found
