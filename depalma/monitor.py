@@ -127,6 +127,17 @@ class Monitor:
         """Does what a message of the agent asks for."""
         self._handlers[message[0]](*message[1:])
 
+    def handle_all(self, messages: list[tuple[Any, ...]]) -> None:
+        """Handles messages that came together. Hundreds of starts may take longer than what is left of the lease.
+
+        So renewals go first, and its end is told before a refused start is, which would count as the task's failure.
+        """
+        end = next((place for place, message in enumerate(messages) if message[0] == "kill_all"), len(messages))
+        for message in sorted(messages[:end], key=lambda message: message[0] != "lease") + messages[end:]:
+            if message[0] != "lease" and 0 < self.lease_until <= boottime():
+                self._expire()
+            self.handle(message)
+
     def flush(self) -> None:
         """Sends what there is to tell; ends are collected for a moment while every slot has its next command.
 
@@ -577,8 +588,7 @@ def serve(monitor: Monitor, wakeup: socket.socket) -> str:
             alarm.silence()
         try:
             if channel.sock.fileno() in ready:
-                for message in channel.receive():
-                    monitor.handle(message)
+                monitor.handle_all(channel.receive())
             if wakeup.fileno() in ready:
                 wakeup.recv(4096)
                 monitor.reap()

@@ -28,6 +28,20 @@ def test_nothing_starts_without_a_lease(monitor) -> None:
     assert monitor.exit(2) == (0, "")
 
 
+def test_a_lease_that_runs_out_among_starts_fails_no_task(monitor) -> None:
+    def start(key: int) -> tuple[object, ...]:
+        files = (f"{monitor.root}/output/{key}.out", f"{monitor.root}/output/{key}.err")
+        return ("spawn", *SpawnRequest(key, [b"true"], 1, {}, "", files, 0))
+
+    monitor.say(("lease", boottime() - 1), start(1), ("lease", boottime() + 60))
+    assert monitor.exit(1) == (0, "")
+
+    monitor.heard.clear()
+    monitor.say(("lease", boottime() - 1), start(2), ("ping", 1))
+    monitor.exit(2)
+    assert monitor.heard[0][0] == "expired"  # which makes the refusal void
+
+
 def test_the_deadline_kills_although_the_agent_says_nothing(monitor) -> None:
     monitor.lease()
     hides = "trap '' TERM; setsid sleep 3001 & (setsid env -i sleep 3001 &); while :; do sleep 3001; done"
