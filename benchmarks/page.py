@@ -13,7 +13,7 @@ Prints a JSON line a measure with its goal. Times in the browser are taken by th
   unpacking is the work of the people's machines. Calls a second vary by a third, so each of `--turns` seconds with
   the sockets is compared with those before and after it; the figure is the median, with its standard error.
 - `day`: what the socket brought in some seconds is played again and again. First all 345,600 ticks of a day, of which
-  the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes most of an hour for a whole
+  the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes about half an hour for a whole
   day: `--only day --day-s 7200`.
 """
 
@@ -309,7 +309,7 @@ def crowd(lab: Lab) -> None:
                 with_tabs.append(rate())
         return [*without, rate()], with_tabs
 
-    without, with_tabs = map(statistics.mean, in_turns(lambda: 100 * cpu_s(leader), lab.scaled(5), 2))
+    without, with_tabs = map(statistics.mean, in_turns(lambda: 100 * cpu_s(leader), lab.scaled(3), lab.scaled(6, 2)))
     tasks = lab.ask("GET", "/v1/summary")["finished_per_s"]
     say("crowd_leader_cpu", with_tabs - without, "points", goal=5, without=round(without, 1), tasks_per_s=tasks)
     say("crowd_busiest_tab", max(rates), "KB/s", goal=5, mean=round(statistics.mean(rates), 2))
@@ -340,11 +340,13 @@ def change(lab: Lab) -> None:
     lab.load()
     with lab.tab() as page:
         sign_in(page, next(url for url in lab.cluster.masters if url != lab.url), lab.token, "/jobs")
-        took = []
-        for _ in range(lab.scaled(25, 5)):
-            time.sleep(random.random() / 4)
-            took.append(ms_until(page, next_row(lab), lambda: lab.submit(hold=True)))
-    say("change_seen_p95", p95(took), "ms", goal=500, n=len(took))
+        for name, view in (("change_seen_p95", "/jobs"), ("change_seen_in_overview_p95", "/")):
+            visit(page, view)
+            took = []
+            for _ in range(lab.scaled(25, 5)):
+                time.sleep(random.random() / 4)
+                took.append(ms_until(page, next_row(lab), lambda: lab.submit(hold=True)))
+            say(name, p95(took), "ms", goal=500, n=len(took))
 
 
 def drag(lab: Lab) -> None:

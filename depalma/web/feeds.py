@@ -6,7 +6,6 @@ A view is a GET route of the API, answered by its ordinary handler: what is watc
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any
@@ -175,8 +174,6 @@ class Feeds:
         self._api = api
         self._explain = explain
         self._feeds: dict[Hashable, _Feed] = {}
-        self._busy = 0.0
-        self._clocks = time.monotonic(), time.thread_time()
 
     def __len__(self) -> int:
         return len(self._feeds)
@@ -202,10 +199,8 @@ class Feeds:
 
     def tick(self, *, beat: bool) -> None:
         """Starts computing the views that are due."""
-        (at, cpu_s), self._clocks = self._clocks, (time.monotonic(), time.thread_time())
-        passed_s = self._clocks[0] - at
-        self._busy += ((self._clocks[1] - cpu_s) / passed_s - self._busy) * min(1.0, passed_s)  # of about a second
+        budget = budget_at(self._api.services.rates.finished_per_s())
         feeds = list(self._feeds.values())
-        pauses = pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget_at(self._busy))
+        pauses = pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget)
         for feed, pause_s in zip(feeds, pauses, strict=True):
             feed.start_if_due(pause_s, beat=beat)

@@ -13,17 +13,18 @@ BEAT_S = 1.0
 #: The part of one processor that computing and sending watched views may take; and on a master that has none to spare.
 BUDGET = 0.03
 LEAST_BUDGET = 0.005
-#: Between these parts of a processor that the master's loop takes, the budget falls from the one to the other.
-_BUSY = (0.4, 0.6)
+#: Between so many finished tasks a second, the budget falls from the one to the other: the leader sets their pace then.
+#: Its own load would not tell, since a thousand agents alone take half a processor.
+_BUSY_PER_S = (500, 2_000)
 #: What a message to one watcher costs.
 SEND_S = 0.00005
 MAX_PAUSE_S = 10.0
 
 
-def budget_at(busy: float) -> float:
-    """Returns the budget of a master whose loop takes this part of a processor: views give way to tasks."""
-    low, high = _BUSY
-    return BUDGET + (LEAST_BUDGET - BUDGET) * min(1.0, max(0.0, (busy - low) / (high - low)))
+def budget_at(finished_per_s: float) -> float:
+    """Returns the budget while so many tasks end: views give way to tasks."""
+    low, high = _BUSY_PER_S
+    return BUDGET + (LEAST_BUDGET - BUDGET) * min(1.0, max(0.0, (finished_per_s - low) / (high - low)))
 
 
 def is_due(waited_s: float, pause_s: float, *, beat: bool) -> bool:

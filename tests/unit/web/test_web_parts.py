@@ -68,8 +68,8 @@ def test_dear_views_come_less_often_and_do_not_slow_cheap_ones() -> None:
 
 
 def test_views_give_way_on_a_busy_master_but_a_cheap_one_keeps_its_pace() -> None:
-    assert BUDGET == budget_at(0.3) > budget_at(0.5) > budget_at(1.0) == pytest.approx(LEAST_BUDGET)
-    assert pauses_s([(0.0005, 1), (0.006, 1)], budget_at(1.0)) == [TICK_S, pytest.approx(2.0)]
+    assert BUDGET == budget_at(200) > budget_at(1_000) > budget_at(9_000) == pytest.approx(LEAST_BUDGET)
+    assert pauses_s([(0.0005, 1), (0.006, 1)], LEAST_BUDGET) == [TICK_S, pytest.approx(2.0)]
 
 
 def test_only_slow_views_wait_for_the_beat() -> None:
