@@ -116,7 +116,10 @@ def measure(only: list[str], rounds: int) -> None:
         }
         for name in only or measures:
             before = disk_bytes(cluster.directory)
-            first = {system: round(run(), 3) for system, run in measures[name].items()}
+            first = {}
+            for system, run in measures[name].items():
+                first[system] = round(run(), 3)
+                time.sleep(3)  # what a system imports ahead afterwards must not slow the next one
             disk_mb = round((disk_bytes(cluster.directory) - before) / 1e6, 1)
             later = [{system: run() for system, run in measures[name].items()} for _ in range(rounds)]
             medians = {system: round(median(each[system] for each in later), 3) for system in first}

@@ -113,7 +113,7 @@ class Runner:
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
         self.fork_servers = ForkServerClients(
-            link, self._start_fork_server, self._spawn_worker, self._replace_workers_without
+            link, self._start_fork_server, self._spawn_worker, self._replace_workers_without, self._are_cores_busy
         )
         self._by_key: dict[int, AttemptRef | WorkerHandle | ForkServerClient] = {}  #: what runs under a monitor's key
         self._next_key = 1
@@ -321,6 +321,10 @@ class Runner:
         outdated = {handle.number for handle in handles if handle.ready and not handle.imported.issuperset(modules)}
         if outdated:
             self.emit(WorkersOutdated(frozenset(outdated)))
+
+    def _are_cores_busy(self) -> bool:
+        """Returns whether workers use all cores; one of them may be between two tasks."""
+        return sum(bool(handle.sent) for handle in self.workers.values()) >= max(1, len(os.sched_getaffinity(0)) - 1)
 
     def _start_fork_server(self, server: ForkServerClient) -> None:
         server.key = self._new_key(server)

@@ -36,6 +36,8 @@ _HEAVY_S = 0.1
 #: After so many fork servers that died or had to be killed no other one is started: the tasks import something that
 #: does not go together with forking, and each new try would cost that import.
 _FAILURES = 3
+#: How often it is checked whether tasks leave a core to import on.
+_BUSY_S = 0.5
 
 
 class _Imports:
@@ -56,6 +58,7 @@ class ForkServerClient:
         self.key = 0  #: the monitor's name for it
         self.retired = False  #: it ends, and has not failed
         self.ready = False
+        self.postponed: asyncio.TimerHandle | None = None  #: it is taught later
         self.taught: set[str] = set()  #: modules that it was told to import
         self.importing: deque[list[str]] = deque()  #: of these, what it has not confirmed
         self.asked: dict[int, WorkerHandle] = {}
@@ -66,7 +69,8 @@ class ForkServerClient:
 class ForkServerClients:
     """The fork servers of an agent. `start` starts the process of one; `spawn` starts a worker without any.
 
-    `on_heavy(key, modules)` is called when newly forked workers have modules that take long to import.
+    `on_heavy(key, modules)` is called when newly forked workers have modules that take long to import. While
+    `are_cores_busy`, nothing is imported ahead before a worker is asked for: it would take the time from tasks.
     """
 
     def __init__(
@@ -75,7 +79,9 @@ class ForkServerClients:
         start: Callable[[ForkServerClient], None],
         spawn: Callable[[WorkerHandle], None],
         on_heavy: Callable[[WorkerKey, list[str]], None],
+        are_cores_busy: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._are_cores_busy = are_cores_busy
         self._link = link
         self._start = start
         self._spawn = spawn
@@ -114,6 +120,8 @@ class ForkServerClients:
             self._link.send(("kill", handle.key, 0.0))
 
     def _ask(self, server: ForkServerClient, handle: WorkerHandle) -> bool:
+        if server.postponed is not None:
+            self._teach(server)
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [handle.far.fileno()]))]
         try:
             server.near.sendmsg([marshal.dumps(("fork", handle.number, handle.key))], rights)
@@ -154,7 +162,14 @@ class ForkServerClients:
                 if len(known) < _NAMES:
                     known[name] = None
         server = self._by_key.get(key)
-        if server is not None and server.ready:
+        if server is not None and server.ready and server.postponed is None:
+            self._teach_unless_busy(server)
+
+    def _teach_unless_busy(self, server: ForkServerClient) -> None:
+        server.postponed = None
+        if self._are_cores_busy():
+            server.postponed = asyncio.get_running_loop().call_later(_BUSY_S, self._teach_unless_busy, server)
+        else:
             self._teach(server)
 
     def unforkable(self, key: WorkerKey) -> set[str]:
@@ -242,6 +257,8 @@ class ForkServerClients:
 
     @staticmethod
     def _close(server: ForkServerClient) -> None:
+        if server.postponed is not None:
+            server.postponed.cancel()
         asyncio.get_running_loop().remove_reader(server.near)
         server.near.close()
 

@@ -31,7 +31,7 @@ class Link:
 
 
 def made(
-    link: Link, ends: list[socket.socket], spawn: Callable[[WorkerHandle], None] = lambda handle: None
+    link: Link, ends: list[socket.socket], spawn: Callable[[WorkerHandle], None] = lambda handle: None, **more: Any
 ) -> ForkServerClients:
     """Returns some that keep what they would start a process with: the other ends of its socket."""
     return ForkServerClients(
@@ -39,6 +39,7 @@ def made(
         start=lambda server: ends.append(socket.socket(fileno=server.far.detach())),
         spawn=spawn,
         on_heavy=lambda index, names: None,
+        **more,
     )
 
 
@@ -152,3 +153,27 @@ def test_a_worker_of_which_nobody_hears_reads_no_task(tmp_path: Path) -> None:
             process.kill()
             process.wait()
             handle.close()
+
+
+async def test_imports_ahead_wait_for_a_free_core_or_the_next_fork() -> None:
+    ends, busy, key = list[socket.socket](), [True], WorkerKey(0)
+    servers = made(Link(), ends, are_cores_busy=lambda: busy[0])
+    first, second = WorkerHandle(1, key, ""), WorkerHandle(2, key, "")
+    try:
+        servers.fork(first)  # opens it
+        server = servers._by_key[key]
+        ends[0].send(marshal.dumps(("ready",)))
+        await wait_until(lambda: server.ready, "its word")
+
+        servers.learn(key, ["numpy"], [])
+        assert not server.taught
+        servers.fork(second)
+        assert second.imported == {"numpy"}
+        servers.learn(key, ["scipy"], [])
+        assert server.taught == {"numpy"}
+        busy[0] = False
+        await wait_until(lambda: "scipy" in server.taught, "the import")
+    finally:
+        servers.forget_all()
+        for each in (first, second, *ends):
+            each.close()
