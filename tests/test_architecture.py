@@ -30,7 +30,7 @@ PURE = (
 HOMES = {
     "pysyncobj": ("consensus/",),
     "rich": ("ctl/",),
-    "psutil": ("remote.py", "monitor.py", "agent/"),
+    "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
     "yaml": ("yaml_files.py", "client/contexts.py", "ctl/", "local/"),
