@@ -19,7 +19,7 @@ from depalma.blobs.service import TAKES_ATTACHMENTS
 async def put(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores a blob on a majority of masters."""
     digest = _digest(request)
-    new = await api.services.blobs.put(_chunks(api, request), digest)
+    new = await api.services.blobs.put(_chunks(api, request), digest, request.content_length or 0)
     return _stored(api, request, digest, new)
 
 

@@ -14,11 +14,13 @@ import time
 from collections import OrderedDict
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from pathlib import Path
 
 import aiohttp
 
 from depalma import items
+from depalma.blobs.relay import Relay, relayed
 from depalma.blobs.store import BadBlob, BlobStore, is_digest
 from depalma.config import ClusterConfig, Secrets
 from depalma.model import Payload
@@ -150,14 +152,33 @@ class BlobService:
 
     # ------------------------------------------------------------ writing
 
-    async def put(self, stream: AsyncIterable[bytes], digest: str) -> bool:
-        """Stores the bytes on a majority of masters; returns whether they were new here.
+    async def put(self, stream: AsyncIterable[bytes], digest: str, size_bytes: int = 0) -> bool:
+        """Stores the bytes on a majority of masters; returns whether they were new here. `size_bytes`: if known.
 
         Errors: BadBlob (wrong digest, too large), NoMajority, OSError (this disk).
         """
+        if size_bytes > CHUNK_BYTES and not self.has(digest):
+            await self._put_everywhere(stream, digest, size_bytes)
+            return True
         new = await self.put_here(stream, digest)
         await self._ensure(digest, ask_first=not new)
         return new
+
+    async def _put_everywhere(self, stream: AsyncIterable[bytes], digest: str, size_bytes: int) -> None:
+        """Each peer verifies the bytes itself; one that has not kept up gets them from the file afterwards."""
+        relays = {peer: Relay(partial(self._send_chunks, peer, digest, size_bytes)) for peer in self._peers}
+
+        async def finish(peer: str, digest: str) -> bool:
+            return await relays[peer].arrived() or await self._send(peer, digest)
+
+        try:
+            await self.put_here(relayed(stream, relays.values()), digest)
+        except BaseException:
+            for relay in relays.values():
+                relay.cancel()
+            raise
+        await self._until_majority(digest, finish, relays)
+        await self._confirm_majority(digest)
 
     async def put_here(self, stream: AsyncIterable[bytes], digest: str) -> bool:
         """Stores the bytes on this master alone; returns whether they were new. Errors: BadBlob, OSError."""
@@ -190,6 +211,9 @@ class BlobService:
                 raise UnknownBlob(digest)
             await self.fetch(digest)
         await self._until_majority(digest, self._send, self._peers.keys() - self._fresh(digest))
+        await self._confirm_majority(digest)
+
+    async def _confirm_majority(self, digest: str) -> None:
         # Sending may have taken longer than TRUST_S.
         await self._until_majority(digest, self._ask_head, self._peers.keys() - self._fresh(digest))
         if self._count(digest) < self._majority:
@@ -287,11 +311,15 @@ class BlobService:
         return None
 
     async def _send(self, peer: str, digest: str) -> bool:
-        size = self.store.size(digest)
+        return await self._send_chunks(peer, digest, self.store.size(digest) or 0, self.store.chunks(digest))
+
+    async def _send_chunks(self, peer: str, digest: str, size: int, chunks: AsyncIterator[bytes]) -> bool:
+        if peer not in self._peers:
+            return False
         try:
             async with self._http().put(
                 self._url(peer, digest),
-                data=self.store.chunks(digest),
+                data=chunks,
                 headers={"Content-Length": str(size)},
                 ssl=verifying(self._trust),
             ) as answer:

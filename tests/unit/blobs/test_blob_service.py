@@ -16,6 +16,7 @@ from aiohttp import web
 from depalma import items
 from depalma.blobs.service import TRUST_S, BadBlob, BlobService, BlobStore, NoMajority, UnknownBlob
 from depalma.local.folder import free_ports
+from depalma.testing.one_master import eventually
 
 TOKEN = "m" * 64
 DATA = b"some bytes" * 1000
@@ -215,3 +216,48 @@ async def test_a_doubted_blob_is_read_and_healed(nodes: list[Node]) -> None:
     await nodes[0].blobs.check(DIGEST)
 
     assert nodes[0].blobs.path(DIGEST).read_bytes() == DATA
+
+
+LARGE = bytes(range(256)) * 8192
+LARGE_DIGEST = hashlib.sha256(LARGE).hexdigest()
+
+
+async def in_halves(nodes: list[Node], second: bytes | None) -> AsyncIterator[bytes]:
+    yield LARGE[: 2**20]
+    await eventually(lambda: all(node.requests for node in nodes[1:]))
+    if second is None:
+        raise ConnectionResetError
+    yield second
+
+
+async def test_a_large_upload_is_passed_on_while_it_arrives(nodes: list[Node]) -> None:
+    assert await nodes[0].blobs.put(in_halves(nodes, LARGE[2**20 :]), LARGE_DIGEST, len(LARGE))
+
+    assert sum(node.blobs.has(LARGE_DIGEST) for node in nodes) >= 2
+    await eventually(lambda: all(node.blobs.has(LARGE_DIGEST) for node in nodes))
+    assert [node.requests for node in nodes[1:]] == [["PUT"], ["PUT"]]
+
+
+@pytest.mark.parametrize("second", [None, bytes(2**20)], ids=["cut", "damaged"])
+async def test_a_large_upload_that_fails_leaves_nothing(nodes: list[Node], tmp_path: Path, second: bytes) -> None:
+    with pytest.raises((ConnectionResetError, BadBlob)):
+        await nodes[0].blobs.put(in_halves(nodes, second), LARGE_DIGEST, len(LARGE))
+
+    await eventually(lambda: not any(tmp_path.glob("*/*/*")))
+
+
+async def test_peers_that_fall_behind_get_a_large_blob_afterwards(nodes: list[Node], monkeypatch) -> None:
+    monkeypatch.setattr("depalma.blobs.relay.BEHIND_BYTES", 1000)
+    await nodes[2].stop()
+
+    await nodes[0].blobs.put(in_halves(nodes[:1], LARGE[2**20 :]), LARGE_DIGEST, len(LARGE))
+
+    assert await nodes[1].blobs.store.read(LARGE_DIGEST) == LARGE
+
+
+async def test_a_large_upload_needs_a_majority_too(nodes: list[Node]) -> None:
+    await nodes[1].stop()
+    await nodes[2].stop()
+
+    with pytest.raises(NoMajority, match="1 of 3 masters"):
+        await nodes[0].blobs.put(once(LARGE), LARGE_DIGEST, len(LARGE))
