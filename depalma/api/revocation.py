@@ -31,9 +31,9 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
     """Shuts a host out, and replaces the agents' common token unless it is certain that the host never had it."""
     await require_known(api, RevokeHost)
     name, state = request.match_info["host"], api.state
-    host = state.hosts.get(name)
+    host, force = state.hosts.get(name), query_flag(request, "force")
     is_known = host is not None or name in state.removed or name in state.revocations.hosts
-    if not (is_known or query_flag(request, "force")):
+    if not (is_known or force):
         raise Problem("unknown_host", f"there is no host {shown(name)}; if it was removed before, force")
     keys = Isolation.of(host.facts.limits).keys if host is not None and host.facts is not None else ()
     jobs = sorted(host.by_job) if host is not None else []

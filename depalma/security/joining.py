@@ -125,7 +125,7 @@ class CertificateAnswer(Struct, frozen=True):
     authority: str
 
 
-class CredentialsRequest(Struct, frozen=True):
+class CredentialsRequest(Struct, frozen=True, forbid_unknown_fields=True):
     """The request of an agent whose token or certificate is refused."""
 
     host: str

@@ -37,14 +37,14 @@ def test_a_certificate_that_no_client_believes_is_not_shown(files: CertificateFi
         {
             "another cluster's": Authority.make(CLUSTER).issue(CLUSTER, "m1"),
             "a host's": Authority.load(files.authority.parent).sign_host(CLUSTER, "h1"),
-            "half": good[: len(good) // 2],
+            "half": good[: good.index(b"-----END CERTIFICATE") - 100],  # of the one in use; a reserve follows it
         }[wrong],
     )
     with pytest.raises(ConfigError, match=str(files.member)):
-        keys._follow()
+        keys.reload()
     assert keys.context is shown
     put(files.member, good)
-    keys._follow()
+    keys.reload()
     assert keys.context is not shown
 
 
@@ -53,9 +53,9 @@ def test_one_of_a_new_authority_is_shown_as_soon_as_that_is_known(files: Certifi
     shown = keys.context
     put(files.member, new.issue(CLUSTER, "m1"))
     with pytest.raises(ConfigError):
-        keys._follow()
+        keys.reload()
     put(files.authority, new.certificate_pem() + files.authority.read_bytes())
-    keys._follow()
+    keys.reload()
     assert keys.context is not shown
 
 
