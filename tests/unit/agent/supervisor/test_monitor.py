@@ -221,8 +221,8 @@ def test_ends_are_told_before_the_answer_to_a_recall(monitor) -> None:
 
 def test_a_grace_is_given_and_ends(monitor) -> None:
     monitor.lease()
-    monitor.spawn(1, "sh", "-c", "trap 'exit 7' TERM; while :; do sleep 0.01; done", slot=0)
-    monitor.spawn(2, "sh", "-c", "trap '' TERM; while :; do sleep 0.01; done", slot=1)
+    monitor.spawn(1, "sh", "-c", "trap 'exit 7' TERM; sleep 3000 & wait; exec sleep 3000", slot=0)
+    monitor.spawn(2, "sh", "-c", "trap '' TERM; sleep 3000 & wait; exec sleep 3000", slot=1)
     monitor.listen(lambda: len(monitor.below()) >= 4, "both")
     begun = time.monotonic()
     monitor.say(("kill", 1, 30.0), ("kill", 2, 0.5))
