@@ -62,7 +62,8 @@ def _files(folder: Path) -> Iterator[Path]:
 def unpack(stored: Path, condition: str, folder: Path) -> None:
     """Makes the folder of the cluster, in which each master has its log in this condition."""
     with tarfile.open(stored / ARCHIVE) as archive:
-        archive.extractall(folder, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
+        archive.extractall(folder)
     for agent in AGENTS:
         for file in filter(Path.is_file, (folder / agent).rglob("*")):
             content = file.read_bytes()

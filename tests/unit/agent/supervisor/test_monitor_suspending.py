@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 #: A tree that hides: a session of its own, an orphan, and one that is made anew all the time.
-HIDES = "setsid sleep 3101 & (setsid env -i sleep 3101 &); while :; do sleep 0.01; done"
+HIDES = "setsid sleep 3101 & (setsid env -i sleep 3101 &); while :; do sleep 1; done"
 #: As busy as can be, forking all the time.
 FORKS = "import os\nwhile True:\n    if os.fork() == 0: os._exit(0)\n    os.wait()"
 

@@ -24,7 +24,11 @@ libc = ctypes.CDLL(None)
 assert libc.prctl(38, 1, 0, 0, 0) == libc.prctl(22, 2, struct.pack("HP", 4, ctypes.addressof(code)), 0, 0) == 0
 """
 #: Pythons that were built for an old C library, as those of conda are.
-NOT_IN_PYTHON = "import os, signal; del os.pidfd_open, signal.pidfd_send_signal, os.memfd_create\n"
+NOT_IN_PYTHON = """
+import os, signal
+for module, name in ((os, "pidfd_open"), (signal, "pidfd_send_signal"), (os, "memfd_create")):
+    vars(module).pop(name, None)
+"""
 KILL = """
 import os, subprocess
 from depalma.agent.supervisor import process_tree
