@@ -229,7 +229,7 @@ def test_bytes_that_were_changed_on_their_way_are_noticed(lab: Lab) -> None:
     dialer.send(b"content")
     wire = bytearray(dialer.take())
     wire[-1] ^= 1
-    with pytest.raises(Refusal, match="bad record mac"):
+    with pytest.raises(Refusal, match=r"bad record mac|record layer failure"):  # by the version of OpenSSL
         acceptor.receive(bytes(wire))
 
 
