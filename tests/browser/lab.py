@@ -56,8 +56,8 @@ class Lab:
             self.tokens[name] = self.call("POST", "/v1/users", {"name": name, "role": role})["token"]
         self.call("PATCH", "/v1/hosts/h1", {"person": "ann", "groups": ["office"], "labels": {"disk": "ssd"}})
         self.call("PUT", "/v1/limits/user/bob", {"limit": 12})
-        backup = {"kind": "command", "argv": ["./backup", "--all"], "user": "bob"}
-        self.call("POST", "/v1/schedules", {"name": "leap-day", "cron": "0 3 29 2 *", "job": backup})
+        payroll = {"kind": "command", "argv": ["./payroll", "--all"], "user": "bob"}
+        self.call("POST", "/v1/schedules", {"name": "leap-day", "cron": "0 3 29 2 *", "job": payroll})
         # A master refuses the delivery, so the webhook is shown as failing.
         self.call("POST", "/v1/webhooks", {"name": "chat", "url": self.url("m1") + "/chat"})
         module = self.cluster.directory / "shading.py"

@@ -544,7 +544,7 @@ def test_people_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) ->
     for view in ("/jobs", "/jobs/1", "/tasks/2.0", "/queue", "/schedules", "/code/2", "/hosts/h1", "/masters"):
         visit(page, view)
         assert offers.all_text_contents() + page.get_by_role("alert").all_text_contents() == [], view
-        assert not re.search("epoch|backup|frame-00|SAMPLES", page.content()), view
+        assert not re.search("epoch|payroll|frame-00|SAMPLES", page.content()), view
 
     visit(page, "/jobs/1")
     sign_in(page, lab.url("m3"), lab.tokens["ann"], "/jobs/1")  # a link pasted into the open tab
