@@ -127,6 +127,8 @@ class Trial(Judge):
         if isinstance(error, TooLate):
             self.report.violations.append(str(error))
             return True
+        if error is not None and not self.report.violations:
+            self.report.void = f"ended early by {type(error).__name__}"
         return False
 
     def _close(self, *, failed: bool) -> None:
