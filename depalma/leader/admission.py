@@ -109,6 +109,8 @@ class Admission:
         if may_run and left_s >= 0:
             if connected:
                 self._clones[host.name] = hello.facts.address, now
+            if hello.unreported:
+                self._leases.expect(host.name, now)
             where = "is connected" if connected else "is not connected any more"
             raise NotAdmitted(
                 Refused(f"another agent of host {host.name!r} {where} and may run its tasks for {left_s:.1f} s yet")

@@ -13,6 +13,9 @@ from collections.abc import Iterable, Mapping
 from depalma.model import HostFacts
 from depalma.model.lease import LeaseTimes
 
+#: An agent that was refused asks again within this time.
+_AGAIN_S = 3.0
+
 
 class Leases:
     """The leases of one leader, which are not replicated. Times are of a monotonic clock that includes suspend
@@ -24,6 +27,7 @@ class Leases:
         self._times = times
         self.suspect_after_s = times.suspect_s
         self._heard: dict[str, float] = {}
+        self._expected: dict[str, float] = {}  #: until when
         self._begun = 0.0
 
     def begin(self, now: float) -> None:
@@ -35,9 +39,14 @@ class Leases:
         """Records a heartbeat that was received at `now`."""
         self._heard[host] = now
 
+    def expect(self, host: str, now: float) -> None:
+        """Notes that the host's next agent waits with reports, which would be void once the host is lost."""
+        self._expected[host] = now + _AGAIN_S
+
     def forget(self, host: str) -> None:
         """Forgets a host that is lost or removed."""
         self._heard.pop(host, None)
+        self._expected.pop(host, None)
 
     def last_seen_s(self, host: str, now: float) -> float | None:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""
@@ -59,7 +68,8 @@ class Leases:
 
     def over(self, hosts: Mapping[str, HostFacts | None], now: float) -> list[str]:
         """Returns the hosts whose lease and margin have passed, so that their tasks may run elsewhere."""
-        return [host for host, facts in hosts.items() if self.left_s(host, facts, now) < 0]
+        passed = [host for host, facts in hosts.items() if self.left_s(host, facts, now) < 0]
+        return [host for host in passed if self._expected.get(host, now) <= now]
 
     def suspects(self, hosts: Iterable[str], now: float) -> list[str]:
         """Returns the hosts that have been silent for long enough to get no new tasks."""

@@ -105,3 +105,17 @@ async def test_one_that_is_lost_is_not_waited_for() -> None:
     await sessions.gone("h1", "i1", "killed")
     await sessions._admission.admit(HELLO)
     assert leader.state.hosts["h1"].incarnation == "i2"
+
+
+@pytest.mark.parametrize("unreported", [(), ((1, 0, 1),)])
+async def test_a_host_is_not_lost_just_before_its_next_agent_can_bring_reports(unreported: tuple) -> None:
+    """A virtual machine that has restarted cannot prove it; what had ended there must not run again."""
+    now_s = [100.0]
+    leader, sessions = await one_is_up(now_s, connected=False)
+    hosts = {"h1": leader.state.hosts["h1"].facts}
+    now_s[0] = 124.9
+    with pytest.raises(NotAdmitted):
+        await sessions._admission.admit(replace(HELLO, over=(), unreported=unreported))
+
+    assert sessions._leases.over(hosts, 125.5) == ([] if unreported else ["h1"])
+    assert sessions._leases.over(hosts, 135.0) == ["h1"]
