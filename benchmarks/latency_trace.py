@@ -17,7 +17,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
-from depalma import LocalCluster
+from depalma import LocalCluster  # bin/quickstart makes a .venv with it
 
 
 class Hop(NamedTuple):

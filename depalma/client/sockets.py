@@ -67,7 +67,9 @@ def _drains(sock: socket.socket) -> bool:
 def _queued_bytes(sock: socket.socket) -> int:
     if sys.platform != "linux":
         return 0
-    import fcntl
-    import termios
-
+    try:
+        import fcntl
+        import termios
+    except ImportError:  # a Python that was built without them
+        return 0
     return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
