@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from depalma.api.auth import UnknownToken, bearer_token
 from depalma.api.caller import CALLER, SERVED, Caller, ServedRequest
+from depalma.api.connection import abort
 from depalma.api.permissions import check_host, check_job, check_role
 from depalma.api.problems import Problem
 from depalma.api.rights import Right
@@ -33,8 +34,7 @@ class _Watched(Struct):
     transport: asyncio.Transport | None
 
     def abort(self, _: object) -> None:
-        if self.transport is not None:
-            self.transport.abort()
+        abort(self.transport)
 
 
 class Access:

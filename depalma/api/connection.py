@@ -91,6 +91,13 @@ class HttpServerConnections:
         return [each.transport for each in self._server.connections if each.transport is not None]
 
 
+def abort(transport: asyncio.Transport | None) -> None:
+    """Ends a connection at once, unless it has ended."""
+    if transport is not None:
+        with contextlib.suppress(AttributeError):  # of TLS that was closed twice, in Debian 12's Python 3.11.2
+            transport.abort()
+
+
 def disconnect(transport: asyncio.BaseTransport) -> None:
     """Ends a connection as a broken network would. `abort` is not safe while a file is being sent."""
     if not transport.is_closing() and (raw := transport.get_extra_info("socket")) is not None:

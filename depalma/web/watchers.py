@@ -11,6 +11,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from msgspec import Struct
 
 from depalma.api.caller import Caller
+from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.api.forwarding import FORWARDED
 from depalma.api.problems import Problem
@@ -278,8 +279,7 @@ async def watch(api: Api, request: web.Request) -> web.StreamResponse:
                 await socket.send_frame(b"[%s]" % problem_message(api, "", problem), WSMsgType.TEXT)
             await socket.close(code=4000 + problem.status if problem else WSCloseCode.GOING_AWAY)
     except (ConnectionError, TimeoutError):
-        if request.transport is not None:
-            request.transport.abort()  # it does not read
+        abort(request.transport)  # it does not read
     return socket
 
 
