@@ -306,4 +306,6 @@ async def test_who_does_not_read_costs_the_leader_nothing(
             assert isinstance(message, Data)
             got += len(message.data)
         assert got == WINDOW_BYTES
+        for user in users:
+            user._response.close()  # without a word; left to the garbage collector, they would fail a later test
     wait_until(lambda: not living(str(zeros)))
