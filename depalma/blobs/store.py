@@ -47,18 +47,18 @@ class BlobStore:
         self._directory = directory
         self._temporary = directory / "tmp"
         self._finishing: set[str] = set()  #: digests whose file is being renamed, and may not be durable yet
+        self._folders: set[Path] = set()  #: those that durably exist
         self._number = 0
         self._prepare()
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 
     def _prepare(self) -> None:
-        """Creates all folders, and syncs those in which a killed process may have left unsynced names."""
+        """Syncs the folders in which a killed process may have left unsynced names."""
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         for leftover in self._temporary.iterdir():
             leftover.unlink()
-        for number in range(256):
-            folder = self._directory / f"{number:02x}"
-            folder.mkdir(exist_ok=True, mode=0o700)
+        self._folders.update(self._directory.glob("[0-9a-f][0-9a-f]"))
+        for folder in self._folders:
             if any(folder.iterdir()):
                 _sync_directory(folder)
         _sync_directory(self._directory)
@@ -110,12 +110,19 @@ class BlobStore:
                     await self._run(writer.write, chunks)
                     chunks, waiting = [], 0
             self._finishing.add(digest)
-            await self._run(writer.finish, chunks, digest, target)
+            await self._run(self._finish, writer, chunks, digest, target)
         except BaseException:
             await asyncio.shield(self._run(writer.abort))
             raise
         finally:
             self._finishing.discard(digest)
+
+    def _finish(self, writer: _Writer, chunks: list[bytes], digest: str, target: Path) -> None:
+        if target.parent not in self._folders:
+            target.parent.mkdir(exist_ok=True, mode=0o700)
+            _sync_directory(self._directory)
+            self._folders.add(target.parent)
+        writer.finish(chunks, digest, target)
 
     async def read(self, digest: str) -> bytes:
         """Returns the bytes. Errors: FileNotFoundError; BadBlob if they are damaged (the file is moved aside)."""

@@ -112,7 +112,7 @@ async def test_a_blob_is_not_said_to_be_here_before_its_name_is_durable(
 
     monkeypatch.setattr(blobstore, "_sync_directory", spy)
     await store.put(stream(b"data"), digest, LIMIT)
-    assert seen == [(True, None)]
+    assert seen == [(False, None), (True, None)]  # the name of its folder, then its own
     assert store.size(digest) == 4
 
 
