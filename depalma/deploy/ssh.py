@@ -97,7 +97,8 @@ class Ssh:
         result = SshResult(done.returncode, output, done.stderr.decode("utf-8", "replace").split(f"{_BEGIN}\n", 1)[-1])
         if result.code == _NOT_CONNECTED:
             why = result.last_error()
-            if "connection closed" in why.lower():
+            # If a jump host is gone before ssh has written to it, ssh says nothing at all.
+            if "connection closed" in why.lower() or not result.errors.strip():
                 why = self._why_closed() or why
             raise HostFailed(f"ssh: {why.removeprefix('ssh: ')}")
         if not began:
