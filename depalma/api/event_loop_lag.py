@@ -10,8 +10,8 @@ from collections import deque
 PERIOD_S = 0.02
 #: The period once the loop has used less than IDLE_SHARE of a core for IDLE_AFTER_S: else this timer is half its work.
 IDLE_PERIOD_S = 0.2
-IDLE_SHARE = 0.03
-IDLE_AFTER_S = 5.0
+IDLE_SHARE = 0.1
+IDLE_AFTER_S = 1.0
 #: Upper bounds of the histogram; delays below the first are noise on any machine.
 BOUNDS_S = (0.01, 0.02, 0.03, 0.04, 0.06, 0.08, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0)
 _SLOT_S = 10.0

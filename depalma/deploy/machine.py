@@ -6,6 +6,7 @@ agents without a record, and the removal of old releases.
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import platform
@@ -157,6 +158,7 @@ def _serves(folder: Path, url: str) -> bool:
 
 def main() -> None:
     """Reads the request from stdin and prints the reply."""
+    gc.freeze()  # or a sixth of this short life goes to collecting garbage at its end
     os.umask(0o077)
     reply = replace(handle(decode_request(sys.stdin.buffer.read())), executable=sys.executable)
     sys.stdout.buffer.write(b"\n" + REPLY_MARK.encode() + encode(reply) + b"\n")

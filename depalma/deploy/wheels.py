@@ -168,7 +168,7 @@ def _pack(distribution: Distribution, members: Iterable[Member], folder: Path) -
         raise CannotPack(f"{_stem(distribution)} is incomplete here: install Depalma in a new virtual environment")
     wheel = folder / f"{_stem(distribution)}-{_tags(_contents(sources[f'{about}/WHEEL']).decode())}.whl"
     record = []
-    with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+    with zipfile.ZipFile(wheel, "w") as archive:
         for member, source in sorted(sources.items()):
             data = _contents(source)
             _add(archive, member, data, source.stat().st_mode if isinstance(source, Path) else 0o644)
@@ -182,7 +182,7 @@ def _add(archive: zipfile.ZipFile, member: str, data: bytes, mode: int) -> None:
     info = zipfile.ZipInfo(member, _EPOCH)
     info.compress_type = zipfile.ZIP_DEFLATED
     info.external_attr = (0o100000 | (0o755 if mode & 0o100 else 0o644)) << 16
-    archive.writestr(info, data)
+    archive.writestr(info, data, compresslevel=1)
 
 
 def _tags(description: str) -> str:

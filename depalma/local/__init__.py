@@ -1,5 +1,17 @@
 """Clusters of real processes on this machine, to try things out, for tests, and for `depalmactl dev`."""
 
-from depalma.local.cluster import LocalCluster
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from depalma.local.cluster import LocalCluster
 
 __all__ = ["LocalCluster"]
+
+
+def __getattr__(name: str) -> object:
+    """Who needs only `processes` does not import the whole client."""
+    if name != "LocalCluster":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from depalma.local.cluster import LocalCluster
+
+    return LocalCluster

@@ -16,6 +16,7 @@ import os
 import signal
 import socket
 import sys
+from typing import NoReturn
 
 MODULES = ("depalma.master", "depalma.remote")
 _MESSAGE_BYTES = 1024 * 1024
@@ -53,6 +54,16 @@ def show_as(argv: list[str]) -> None:
         memory.write(text.ljust(end - begin, b"\0"))
 
 
+def run(module: str) -> NoReturn:
+    """Runs a daemon, and ends without taking the interpreter apart, which would copy each inherited page first."""
+    try:
+        code = sys.modules[module].main()
+    except SystemExit as leaving:
+        code = leaving.code
+    sys.stderr.flush()
+    os._exit(code or 0)
+
+
 def ended(pid: int) -> int | None:
     """Returns the exit status of a daemon, None while it runs."""
     done, status = os.waitpid(pid, os.WNOHANG)
@@ -63,16 +74,17 @@ def main() -> None:
     """Serves until the program closes the socket; in a forked process it runs the daemon instead."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     sock = socket.socket(fileno=os.dup(0))
+    gc.disable()  # imports make hardly any garbage
     for name in MODULES:
         importlib.import_module(name)
-    gc.collect()
     gc.freeze()  # the daemons share this memory as long as they do not write to it
+    gc.enable()
     while data := sock.recv(_MESSAGE_BYTES):
         what, *arguments = marshal.loads(data)
         if what == "ended":
             sock.send(marshal.dumps(ended(*arguments)))
         elif start(sock, *arguments):
-            sys.exit(sys.modules[arguments[0][2]].main())
+            run(arguments[0][2])
 
 
 if __name__ == "__main__":
