@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -35,6 +36,12 @@ LONGEST = (
 for _number in (signal.SIGINT, signal.SIGQUIT):
     if signal.getsignal(_number) is signal.SIG_IGN:
         signal.signal(_number, signal.SIG_DFL if _number is signal.SIGQUIT else signal.default_int_handler)
+signal.pthread_sigmask(signal.SIG_SETMASK, ())  # nor blocked ones: `perf` blocks SIGWINCH
+
+# Importing aiohttp loads all public authorities twice, a seventh of a daemon's start. Here only pip needs them.
+if _authorities := ssl.get_default_verify_paths().cafile:
+    os.environ.setdefault("PIP_CERT", _authorities)
+os.environ["SSL_CERT_FILE"] = os.devnull
 
 gc.set_threshold(20_000)
 _mark = uuid4().hex

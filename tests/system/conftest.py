@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import pytest
 
 from depalma import Client, LocalCluster
+from depalma.local.forked_daemons import DaemonForkServer
 from tests.system.calm import CALM, START_S, STEADY
 
 T = TypeVar("T")
@@ -43,10 +44,29 @@ def wait_until() -> Callable[..., Any]:
     return _wait_until
 
 
+class _SharedForkServer(DaemonForkServer):
+    def close(self) -> None:
+        """Stays for the next cluster."""
+
+
+@pytest.fixture(scope="session")
+def start_cluster() -> Iterator[Callable[..., LocalCluster]]:
+    """Is called like `LocalCluster`. All fork their daemons from one process: its imports are a third of a start."""
+    server = _SharedForkServer(os.environ)
+
+    def start(**options: Any) -> LocalCluster:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("depalma.local.cluster.DaemonForkServer", lambda _: server)
+            return LocalCluster(**options)
+
+    yield start
+    DaemonForkServer.close(server)
+
+
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(start_cluster: Callable[..., LocalCluster]) -> Iterator[LocalCluster]:
     """Three masters, two agents with two slots each."""
-    made = LocalCluster(masters=3, agents=2, slots=2, settings=STEADY, start_s=START_S)
+    made = start_cluster(masters=3, agents=2, slots=2, settings=STEADY, start_s=START_S)
     yield made
     assert made.stop() == []
 
@@ -59,13 +79,13 @@ def client(cluster: LocalCluster) -> Iterator[Client]:
 
 
 @pytest.fixture
-def fresh_cluster() -> Iterator[Callable[..., LocalCluster]]:
+def fresh_cluster(start_cluster: Callable[..., LocalCluster]) -> Iterator[Callable[..., LocalCluster]]:
     """`fresh_cluster(masters=3, agents=2, …)`: a cluster whose processes the test may kill."""
     made: list[LocalCluster] = []
 
     def make(**options: Any) -> LocalCluster:
         options["settings"] = {**CALM, **options.get("settings", {})}
-        made.append(LocalCluster(**{"slots": 2, "start_s": START_S, **options}))
+        made.append(start_cluster(**{"slots": 2, "start_s": START_S, **options}))
         return made[-1]
 
     yield make

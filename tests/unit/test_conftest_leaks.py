@@ -42,6 +42,7 @@ def run_suite(folder: Path, body: str, *options: str) -> tuple[int, str]:
         "-q",
         "-p",
         "no:cacheprovider",
+        f"--basetemp={folder}/temporary",
         "--rootdir",
         str(folder),
         *options,

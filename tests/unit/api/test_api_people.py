@@ -171,7 +171,8 @@ async def test_no_read_shows_an_environment_or_the_command_lines_of_others(
     paths = {path_of(route, job) for route in reads for job in range(1, 7)} | {"/v1/jobs?all=1"}
     paths = {path for path in paths if not path.endswith(("/snapshot", "/logs", "/output", "/openapi.json"))}
     for who in ("vic", "bob", "ann", "ada"):
-        answers = {path: (await lab.raw(who, "GET", path))[1] for path in paths}
+        replies = await asyncio.gather(*(lab.raw(who, "GET", path) for path in paths))  # some wait for a host
+        answers = {path: reply[1] for path, reply in zip(paths, replies, strict=True)}
         everything = "".join(answers.values()) + caplog.text
         assert [secret for secret in (SECRET, *lab.tokens.values()) if secret in everything] == []
         quoting = {path: text for path, text in answers.items() if WORDS in text}

@@ -27,6 +27,7 @@ GOOD = "def test_good(): pass\n"
 def call(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     # Most of what a short run takes is to import plugins.
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment["PYTEST_DEBUG_TEMPROOT"] = str(folder)  # or it would first remove what earlier runs of all tests left
     argv = [sys.executable, str(PROGRAM), *arguments]
     return subprocess.run(argv, cwd=folder, env=environment, capture_output=True, text=True, timeout=100)
 
