@@ -32,7 +32,7 @@ def queue(session: CliSession, limit: int) -> None:
 @click.option("--priority", type=int, metavar="N", help="Try with this priority.")
 @click.option("--timeout", "timeout_s", type=DURATION, help="Try with this time limit.")
 @click.option("--at", "start_at", type=MOMENT, help="Try with this earliest start.")
-@click.argument("job", type=ids.JOB)
+@click.argument("job", type=ids.JOB, metavar="JOB")
 @click.pass_obj
 def why(session: CliSession, /, job: str, **what_if: Any) -> None:
     """Say why a job waits, with all hosts grouped by their first obstacle. Options are tried; nothing is changed."""

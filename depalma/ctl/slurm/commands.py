@@ -65,7 +65,7 @@ def slurm() -> None:
 
 @slurm.command("install", examples=("depalmactl slurm install", "depalmactl slurm install --shadow ~/depalma/bin"))
 @click.option("--shadow", is_flag=True, help="Install them although another Slurm is in your PATH.")
-@click.argument("folder", default="~/.local/bin")
+@click.argument("folder", default="~/.local/bin", metavar="[FOLDER]")
 @click.pass_obj
 def install(session: CliSession, folder: str, shadow: bool) -> None:
     """Put the six commands into FOLDER (~/.local/bin).
