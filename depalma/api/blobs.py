@@ -26,7 +26,7 @@ async def put(api: Api, request: web.Request) -> web.StreamResponse:
 async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores a blob on this master."""
     digest = _digest(request)
-    new = await api.services.blobs.put_here(_chunks(api, request), digest)
+    new = await api.services.blobs.put_here(_chunks(api, request), digest, spare=True)
     return _stored(api, request, digest, new)
 
 

@@ -180,12 +180,12 @@ class BlobService:
         await self._until_majority(digest, finish, relays)
         await self._confirm_majority(digest)
 
-    async def put_here(self, stream: AsyncIterable[bytes], digest: str) -> bool:
+    async def put_here(self, stream: AsyncIterable[bytes], digest: str, *, spare: bool = False) -> bool:
         """Stores the bytes on this master alone; returns whether they were new. Errors: BadBlob, OSError."""
         if self.use(digest):
             await _drain(stream, self.limit_bytes)
             return False
-        await self.store.put(stream, digest, self.limit_bytes)
+        await self.store.put(stream, digest, self.limit_bytes, spare=spare)
         self.use(digest)
         return True
 

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import ParamSpec, TypeVar
 
 CHUNK_BYTES = 1024 * 1024
+#: The disk is seldom further behind than this.
+_UNWRITTEN_BYTES = 16 * CHUNK_BYTES
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -92,11 +94,14 @@ class BlobStore:
         """Waits for running disk operations."""
         self._executor.shutdown()
 
-    async def put(self, stream: AsyncIterable[bytes], digest: str, limit_bytes: int) -> None:
-        """Stores the stream's bytes under `digest`, durably, or changes nothing. Errors: BadBlob, OSError."""
+    async def put(self, stream: AsyncIterable[bytes], digest: str, limit_bytes: int, *, spare: bool = False) -> None:
+        """Stores the stream's bytes under `digest`, durably, or changes nothing. Errors: BadBlob, OSError.
+
+        `spare`: a copy that is seldom read, and should not fill the page cache.
+        """
         target = self.path(digest)
         self._number += 1
-        writer = _Writer(self._temporary / f"{digest}.{self._number}")
+        writer = _Writer(self._temporary / f"{digest}.{self._number}", spare)
         chunks: list[bytes] = []
         waiting = total = 0
         try:
@@ -169,15 +174,20 @@ class BlobStore:
 class _Writer:
     """A file that is being written, on the pool's threads. The lock: `abort` may be called during a write."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, spare: bool) -> None:
         self._path = path
+        self._spare = spare
         self._lock = threading.Lock()
         self._hash = hashlib.sha256()
         self._file = path.open("xb", buffering=0)
 
     def write(self, chunks: list[bytes]) -> None:
         with self._lock:
+            begin = self._file.tell()
             self._write(chunks)
+            # Linux starts to write these pages, which leaves little for the fsync, and frees those that it has written.
+            begin = max(0, begin - _UNWRITTEN_BYTES) if self._spare else begin
+            os.posix_fadvise(self._file.fileno(), begin, 0, os.POSIX_FADV_DONTNEED)
 
     def finish(self, chunks: list[bytes], digest: str, target: Path) -> None:
         """Makes the file durable under its final name, or raises BadBlob."""

@@ -39,11 +39,12 @@ def leftovers(store: BlobStore) -> list[str]:
 
 
 @pytest.mark.parametrize("size", [0, 1, 1000, 3 * 2**20 + 17])
-async def test_what_is_put_is_read(store: BlobStore, size: int) -> None:
+@pytest.mark.parametrize("spare", [False, True])
+async def test_what_is_put_is_read(store: BlobStore, size: int, spare: bool) -> None:
     data = os.urandom(size)
     digest = digest_of(data)
     assert store.size(digest) is None
-    await store.put(stream(data[: size // 3], data[size // 3 :]), digest, LIMIT)
+    await store.put(stream(data[: size // 3], data[size // 3 :]), digest, LIMIT, spare=spare)
     assert store.size(digest) == size
     assert await store.read(digest) == data
     assert b"".join([chunk async for chunk in store.chunks(digest)]) == data
