@@ -18,7 +18,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows
 from depalma.client.specs import PreparedJob, login_name
 from depalma.client.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
-from depalma.client.uploads import Uploaded, upload_attachments
+from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
 from depalma.client.wire import ResultsRequest
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
@@ -108,10 +108,11 @@ def store(data: bytes) -> ApiCall[Payload]:
     return Payload(digest=(yield from upload(data)), size_bytes=len(data))
 
 
-def submit(prepared: PreparedJob, session: str = "") -> ApiCall[Submitted]:
+def submit(prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None) -> ApiCall[Submitted]:
     """Creates a job; its results go to the stream of `session`, if the same master serves that."""
     headers = (("Depalma-Session", session),) if session else ()
-    body = msgspec.msgpack.encode((yield from stored(prepared)))
+    uploaded = yield from upload_attachments(prepared.pickles, confirmed)
+    body = msgspec.msgpack.encode((yield from stored(prepared, uploaded)))
     answer = yield Request("POST", "/v1/jobs", body, MSGPACK, headers=headers)
     submitted = Submitted(int(answer.json()["id"]), answer.master)
     deadlocks.note(submitted.id, prepared.spec)
@@ -152,9 +153,9 @@ def stored(prepared: PreparedJob, uploaded: Uploaded | None = None) -> ApiCall[J
     return spec
 
 
-def add_tasks(job: int, arguments: list[bytes]) -> ApiCall[int]:
+def add_tasks(job: int, arguments: list[bytes], confirmed: Confirmed | None = None) -> ApiCall[int]:
     """Adds tasks to an open job and returns the index of the first."""
-    uploaded = yield from upload_attachments(arguments)
+    uploaded = yield from upload_attachments(arguments, confirmed)
     payload = yield from store(uploaded.arguments(arguments))
     body = msgspec.msgpack.encode({"arguments": payload, "count": len(arguments)})
     answer = yield Request("POST", f"/v1/jobs/{job}/tasks", body, MSGPACK)

@@ -19,6 +19,7 @@ from depalma.client import calls, lifetime
 from depalma.client.background import start_thread
 from depalma.client.futures import PendingFutures, TaskFuture
 from depalma.client.specs import PreparedJob
+from depalma.client.uploads import Confirmed
 from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
@@ -163,7 +164,7 @@ class ExecutorJob:
             self._close_job()
             return False
         try:
-            first = self._client._run(calls.add_tasks(tasks.job, [call.data for call in batch]))
+            first = self._client._run(calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed))
         except Rejected as error:
             # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
             if error.code == "unknown_job" or (error.code == "job_closed" and not self._was_cancelled(tasks.job)):
@@ -205,6 +206,7 @@ class _Tasks:
         self.job = job
         self.prepared = prepared
         self.count = 0
+        self.confirmed = Confirmed()
         self.unwatched = False  #: the job lives, but its results do not come here any more
         self._client = client
         self._lock = threading.Lock()

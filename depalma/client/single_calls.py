@@ -19,8 +19,10 @@ from depalma.client.futures import LoneFuture, PendingFutures
 from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
 from depalma.client.transport import FORGOTTEN
+from depalma.client.uploads import Confirmed
 from depalma.errors import Rejected
 from depalma.model import INLINE_LIMIT_BYTES
+from depalma.shipping.pickling import Packed
 
 log = logging.getLogger("depalma")
 
@@ -65,6 +67,7 @@ class SingleCalls:
         self._connections = connections
         self._stream = stream
         self._streak = _Streak()
+        self._confirmed_code = Confirmed()
         self._changed = threading.Condition()
         self._newest: _Batch | None = None  #: None: all are answered
         self._sender = ThreadPool(1, "depalma-submit")
@@ -83,7 +86,10 @@ class SingleCalls:
         else:
             self.flush()
             session = self._stream.prepare()
-            self.watch(future, api_call.run(calls.submit(prepared, session), self._connections.call), session)
+            # Beside large data the question costs little, and restores what the masters have lost.
+            has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
+            submission = calls.submit(prepared, session, None if has_data else self._confirmed_code)
+            self.watch(future, api_call.run(submission, self._connections.call), session)
         streak.calls += 1
         streak.last_at = time.monotonic()
 

@@ -20,6 +20,26 @@ if TYPE_CHECKING:
 
 #: Masters drop a blob that no job names after a minute at the earliest; during long uploads they are reminded.
 _REMIND_S = 20.0
+_CONFIRMED_S = 2.0
+
+
+class Confirmed:
+    """The attachments that the masters had a moment ago: calls that follow each other do not ask for them again."""
+
+    def __init__(self) -> None:
+        # By the wall clock, which goes on while a laptop sleeps.
+        self._known: tuple[float, frozenset[str]] = 0.0, frozenset()
+
+    def covers(self, digests: Iterable[str]) -> bool:
+        """Returns whether all of these are."""
+        since, known = self._known
+        return 0 <= time.time() - since < _CONFIRMED_S and known.issuperset(digests)
+
+    def add(self, digests: Iterable[str], asked_at: float) -> None:
+        """Notes those that the masters had, or got, after this time."""
+        since, known = self._known
+        is_recent = 0 <= asked_at - since < _CONFIRMED_S
+        self._known = (since, known.union(digests)) if is_recent else (asked_at, frozenset(digests))
 
 
 class Uploaded(NamedTuple):
@@ -48,7 +68,7 @@ class Uploaded(NamedTuple):
         return Attached((bundle.digest,) if bundle else (), data)
 
 
-def upload_attachments(pickles: Iterable[bytes]) -> ApiCall[Uploaded]:
+def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = None) -> ApiCall[Uploaded]:
     """Returns when a majority of masters has the attachments of these pickles. Errors: Rejected (too_large)."""
     packed = [one for one in pickles if isinstance(one, Packed)]
     bundles = (version.bundle() for version in {one.code for one in packed} if version is not None)
@@ -58,6 +78,9 @@ def upload_attachments(pickles: Iterable[bytes]) -> ApiCall[Uploaded]:
         return Uploaded()
     if (most := max(len(one.blobs) for one in packed)) > MOST_DIGESTS:
         raise Rejected(f"a call has {most} large values; allowed: {MOST_DIGESTS}. Join or split them", code="too_large")
+    if confirmed is not None and confirmed.covers(blobs):
+        return Uploaded(code=True, data=True)
+    asked_at = time.time()
     try:
         answer = yield from _ask(list(blobs))
     except Rejected as error:
@@ -71,6 +94,8 @@ def upload_attachments(pickles: Iterable[bytes]) -> ApiCall[Uploaded]:
         if time.monotonic() - asked_s > _REMIND_S:
             yield from _ask(list(blobs))
             asked_s = time.monotonic()
+    if confirmed is not None and answer.everywhere:
+        confirmed.add(blobs, asked_at)
     return Uploaded(code=True, data=answer.everywhere)
 
 

@@ -117,7 +117,7 @@ class SteadyArrays:
         _, before, blob = known.get(key, (None, None, None))
         if sample != before:
             blob = recent.blob_of(buffer) if len(buffer) >= LARGE_BYTES else None
-        elif blob is None and self._small_left > 0:
+        if blob is None and self._small_left > 0 and (sample == before or len(buffer) >= REPEATED_BYTES):
             self._small_left -= 1
             blob = recent.blob_of(buffer)
         with suppress(TypeError):  # not every type can be referred to weakly

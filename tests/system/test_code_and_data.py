@@ -13,6 +13,9 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster, Rejected
+from depalma.client import api_call, uploads
+from depalma.shipping.pickling import dumps
+from depalma.testing.clock import ManualClock
 from tests.system.calm import START_S, STEADY
 
 MIB = 1 << 20
@@ -179,6 +182,26 @@ def test_a_large_closure_is_stored_once_a_machine(cluster: LocalCluster, client:
         futures += [executor.submit(data.__getitem__, n) for n in range(10)]
     assert bytes(future.result(60) for future in futures) == 3 * data[:10]
     assert 4 * MIB <= stored_bytes(cluster) - before < 5 * MIB
+
+
+def test_what_the_masters_have_just_confirmed_is_not_asked_for(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    confirmed, clock = uploads.Confirmed(), ManualClock()
+    monkeypatch.setattr(uploads, "time", clock)
+    one, other = dumps(os.urandom(MIB)), dumps(os.urandom(MIB))
+
+    def requests(*pickles: bytes) -> list[str]:
+        sent: list[str] = []
+        call = uploads.upload_attachments(pickles, confirmed)
+        assert api_call.run(call, lambda request: sent.append(request.method) or client._connections.call(request)).data
+        return sent
+
+    assert [requests(one), requests(one)] == [["POST", "PUT"], []]
+    clock.advance(1.5)
+    assert [requests(other), requests(one, other)] == [["POST", "PUT"], []]
+    clock.advance(1.5)
+    assert requests(one) == ["POST"]
+    clock.epoch -= 3600
+    assert requests(one) == ["POST"]
 
 
 def test_a_value_that_is_too_large_is_refused_at_the_call(client: Client) -> None:

@@ -200,6 +200,13 @@ def test_steady_arrays_of_some_kilobytes_leave_their_calls_when_they_come_again(
     assert [load(call)[0] for call in calls] == [0, 1, 2] * 3
 
 
+def test_steady_arrays_of_a_hundred_kilobytes_leave_at_once_but_not_without_end(load: Load, steady: None) -> None:
+    calls = [dumps(np.full(15_000, n)) for n in range(40)]
+
+    assert [len(call) < 1000 for call in calls[:33]] == [True] * 32 + [False]
+    assert [load(call)[-1] for call in calls] == list(range(40))
+
+
 def test_a_steady_array_is_not_taken_for_a_freed_one_at_its_address(load: Load, steady: None) -> None:
     def array(value: int) -> Any:
         made = np.zeros(MIB, np.uint8)
