@@ -198,6 +198,7 @@ def test_a_recall_takes_back_what_has_not_started(monitor) -> None:
     monitor.say(("recall", 77, 0))
 
     monitor.listen(lambda: ("recalled", 77, [2, 3]) in monitor.heard, "answer")
+    monitor.listen(lambda: monitor.sleeping() == 1, "process")  # killed before, it is said not to have begun
     monitor.say(("kill", 1, 0.0))
     assert monitor.exit(1) == (-signal.SIGKILL, "")
     monitor.spawn(4, "true")
