@@ -83,6 +83,7 @@ class SshMachines:
         environment = {
             "HOME": str(home),
             "PATH": f"{interpreter}:/usr/local/bin:/usr/bin:/bin",
+            "SSL_CERT_FILE": os.devnull,  # no public server can be reached, and daemons start sooner
             _PASSED_ON: os.environ.get(_PASSED_ON, "-"),
         }
         lines = [
@@ -140,6 +141,7 @@ class SshMachines:
             "Host *",
             f"User {self.user}",
             f"IdentityFile {self._directory / 'user_key'}",
+            "KexAlgorithms curve25519-sha256",  # the default takes a tenth of a second of processor time
             "IdentitiesOnly yes",
             "IdentityAgent none",
             "StrictHostKeyChecking yes",

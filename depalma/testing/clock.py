@@ -57,7 +57,7 @@ class SkewedClock:
 
     def monotonic(self) -> float:
         """Seconds by this clock since its own origin."""
-        return self._offset_s + self._jumped_s + self._base.monotonic() * self._rate
+        return self._offset_s + self._jumped_s + self._base._now * self._rate
 
     def time(self) -> float:
         """Seconds since the Unix epoch, wrong by `wall_s`, the rate and the jumps."""
@@ -92,13 +92,15 @@ class Timeline:
     def after(self, delay_s: float, action: Callable[[], None]) -> None:
         """Plan an action `delay_s` seconds from now."""
         self._count += 1
-        heapq.heappush(self._planned, (self.clock.monotonic() + delay_s, self._count, action))
+        heapq.heappush(self._planned, (self.clock._now + delay_s, self._count, action))
 
     def run_for(self, seconds: float) -> None:
         """Advance the time and run the actions that become due."""
-        until = self.clock.monotonic() + seconds
-        while self._planned and self._planned[0][0] <= until:
-            at, _, action = heapq.heappop(self._planned)
-            self.clock.advance(max(0.0, at - self.clock.monotonic()))
+        clock, planned = self.clock, self._planned
+        until = clock._now + seconds
+        while planned and planned[0][0] <= until:
+            at, _, action = heapq.heappop(planned)
+            if at > clock._now:
+                clock._now += at - clock._now
             action()
-        self.clock.advance(max(0.0, until - self.clock.monotonic()))
+        clock.advance(max(0.0, until - clock._now))

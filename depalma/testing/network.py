@@ -175,7 +175,10 @@ class SimNetwork:
                 self._dial(one, other)
 
     def _link(self, one: str, other: str) -> _Link:
-        return self._links.setdefault((min(one, other), max(one, other)), _Link())
+        link = self._links.get((one, other))
+        if link is None:
+            link = self._links[one, other] = self._links[other, one] = _Link()
+        return link
 
     def _reachable(self, one: str, other: str) -> bool:
         both_up = one in self._nodes and other in self._nodes

@@ -47,6 +47,7 @@ class Bench:
     def __init__(self) -> None:
         self.machine = ClusterStateMachine()
         self.twin = ClusterStateMachine()
+        self.log: list[bytes] = []
         self.now = 1000.0
         self.seen: set[tuple[str, str]] = set()  #: transitions that happened
         self.fences: dict[AttemptRef, int] = {}
@@ -65,10 +66,12 @@ class Bench:
 
     def do(self, command: c.AnyCommand) -> c.Applied | c.CommandRejected:
         """Applies and checks: twins agree, invariants hold, moves are legal, a refusal changes nothing."""
-        before = digest_of(self.state, version=False)
         words, version, event = self._words(), self.state.version, self.state.events.next_index
         data = c.encode(command)
         outcome = self.machine.apply(data, version + 1)
+        # The twin is still as both were. Digests are dear, and only needed after a refusal.
+        before = digest_of(self.twin.state, version=False) if isinstance(outcome, c.CommandRejected) else ""
+        self.log.append(data)
         assert self.twin.apply(data, version + 1) == outcome
         assert self.twin.state_hash == self.machine.state_hash
         self.state.check_invariants()
@@ -86,6 +89,17 @@ class Bench:
         self._check_moves(words)
         self._check_outcomes(command, outcome)
         return outcome
+
+    def replayed(self) -> Bench:
+        """Returns an equal bench, without checking again what was checked here."""
+        other = Bench()
+        other.log, other.now = self.log[:], self.now
+        other.fences, other.outcomes = dict(self.fences), dict(self.outcomes)
+        for index, data in enumerate(self.log, 1):
+            other.machine.apply(data, index)
+            other.twin.apply(data, index)
+        assert other.machine.state_hash == self.machine.state_hash
+        return other
 
     def ok(self, command: c.AnyCommand):  # type: ignore[no-untyped-def]
         """Applies a command that must be accepted; returns its answer."""

@@ -104,17 +104,18 @@ def moves_from(make_bench, word: str, *, suspended: bool = False) -> set[tuple[s
     for retries, restartable, cancelled, held, backoff_s in product((0, 1), *[(True, False)] * 3, (0.0, 9.0)):
         if (word == "lost" and (restartable or cancelled)) or (word in ("failed", "timed_out") and retries):
             continue
+        if backoff_s and not retries:
+            continue
+        start = make_bench()
+        bring(start, word, cancelled, retries=retries, restartable=restartable, backoff_s=backoff_s)
+        if held and word not in ("held", "blocked", "queued"):
+            start.do(c.HoldJobs("", (1,), 4000.0))
+        if suspended:
+            start.do(c.SuspendJobs("", (1,), 4500.0))
+        before = start.state.jobs[1].state_of(0)
+        assert before == word or (suspended and before == "suspended") or cancelled
         for command in battery().values():
-            bench = make_bench()
-            if backoff_s and not retries:
-                continue
-            bring(bench, word, cancelled, retries=retries, restartable=restartable, backoff_s=backoff_s)
-            if held and word not in ("held", "blocked", "queued"):
-                bench.do(c.HoldJobs("", (1,), 4000.0))
-            if suspended:
-                bench.do(c.SuspendJobs("", (1,), 4500.0))
-            before = bench.state.jobs[1].state_of(0)
-            assert before == word or (suspended and before == "suspended") or cancelled
+            bench = start.replayed()
             bench.do(command)
             if 1 in bench.state.jobs:
                 found.add((before, bench.state.jobs[1].state_of(0)))
