@@ -2,7 +2,7 @@
 """How the web page feels, and what it costs the leader: a real headless Chromium, three masters, two real agents and
 a thousand simulated ones (`agents.py`). Needs the extra `browser`, Chromium, and 2 GB of disk.
 
-    benchmarks/page.py                    everything, about six minutes
+    benchmarks/page.py                    everything, about eight minutes
     benchmarks/page.py --scale 0.02       fewer hosts, tasks, bytes and seconds: to try it
     benchmarks/page.py --only cold,drag   some of: cold, output, crowd, million, change, drag, tabs, day, failover
 
@@ -10,8 +10,8 @@ Prints a JSON line a measure with its goal. Times in the browser are taken by th
 
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
   and fifty sockets of fifty people watch those, spread over the masters. They are read after a turn, since
-  unpacking is the work of the people's machines. Calls a second vary by a third, so each of `--turns` seconds with
-  the sockets is compared with those before and after it; the figure is the median, with its standard error.
+  unpacking is the work of the people's machines. Calls a second vary by a third, so each of `--turns` turns of 2 s
+  with the sockets is compared with those before and after it; the figure is the median, with its standard error.
 - `day`: what the socket brought in some seconds is played again and again. First all 345,600 ticks of a day, of which
   the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes about half an hour for a whole
   day: `--only day --day-s 7200`.
@@ -247,12 +247,12 @@ def sockets(tabs: Sequence[tuple[str, str, list[str]]], rates: list[float]) -> I
 
     async def watch() -> None:
         async with aiohttp.ClientSession() as http, asyncio.TaskGroup() as group:
-            opened = [await http.ws_connect(f"{url}/v1/watch", compress=15) for url, _, _ in tabs]
+            opened = await asyncio.gather(*(http.ws_connect(f"{url}/v1/watch", compress=15) for url, _, _ in tabs))
             for each, (_, token, paths) in zip(opened, tabs, strict=True):
                 for message in ({"token": token}, *({"watch": path} for path in paths)):
                     await each.send_json(message)
                 group.create_task(read(each))
-            await asyncio.sleep(1)
+            await asyncio.sleep(2)  # until each view was computed twice, and its cost is known
             began, before = time.monotonic(), list(map(received, opened))
             settled.set()
             over.wait()  # stops this loop
@@ -316,7 +316,7 @@ def crowd(lab: Lab) -> None:
     # The second job takes over if the first ends too early.
     jobs = lab.million(), lab.submit(**NOOP, argv=[], count=5_000_000, group="real", priority=-1)
     wait_for(lambda: lab.done(jobs[0]), lambda done: done >= lab.scaled(20_000))
-    alone, watched_by_all = in_turns(lambda: sum(map(lab.done, jobs)), 1, lab.scaled(lab.options.turns, 2))
+    alone, watched_by_all = in_turns(lambda: sum(map(lab.done, jobs)), 2, lab.scaled(lab.options.turns, 2))
     lab.ask("POST", "/v1/jobs/cancel", {"jobs": jobs[1:]})
     ratios = [2 * rate / max(1, sum(around)) for rate, around in zip(watched_by_all, pairwise(alone), strict=True)]
     low, ratio, high = statistics.quantiles(ratios)

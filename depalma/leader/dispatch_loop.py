@@ -93,7 +93,7 @@ class DispatchLoop:
                 nested=nested,
                 pauses=self._sessions.review.pauses.by_job,
             )
-            if not commands:
+            if not commands and context.state.ready.preempting:
                 self._preempt(hosts)
             tasks = sum(len(refs) for command in commands for _, refs in dispatcher.parts(command))
             wasted_s = context.spent() - spent_s - TASK_S * tasks

@@ -12,16 +12,41 @@ _WEIGHT = 0.2
 _WINDOW_S = 10.0
 
 
+class _Window:
+    """Counts what has happened in the last _WINDOW_S."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._counts: deque[tuple[float, int]] = deque()
+        self._sum = 0
+
+    def __len__(self) -> int:
+        return len(self._counts)
+
+    def add(self, number: int) -> None:
+        now = self._clock()
+        self._counts.append((now, number))
+        self._sum += number
+        self._trim(now)  # here too, since the rate may never be read
+
+    def per_s(self) -> float:
+        self._trim(self._clock())
+        return self._sum / _WINDOW_S
+
+    def _trim(self, now: float) -> None:
+        while self._counts and self._counts[0][0] < now - _WINDOW_S:
+            self._sum -= self._counts.popleft()[1]
+
+
 class Rates:
     """The measurements of one master. They are not replicated, and only decide how many tasks are assigned ahead."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
         self.mean_s: dict[int, float] = {}  #: job → mean run time of its tasks
         self.finished_total = 0
         self.submitted_total = 0
-        self._finished: deque[tuple[float, int]] = deque()
-        self._submitted: deque[tuple[float, int]] = deque()
+        self._finished = _Window(clock)
+        self._submitted = _Window(clock)
 
     def begin(self) -> None:
         """Starts a new leadership without old run times: those of jobs that have ended meanwhile would never be
@@ -42,12 +67,12 @@ class Rates:
             known = self.mean_s.get(job)
             self.mean_s[job] = mean if known is None else known + _WEIGHT * (mean - known)
         self.finished_total += number
-        self._note(self._finished, number)
+        self._finished.add(number)
 
     def note_submitted(self, tasks: int) -> None:
         """Counts submitted tasks."""
         self.submitted_total += tasks
-        self._note(self._submitted, tasks)
+        self._submitted.add(tasks)
 
     def forget_job(self, job: int) -> None:
         """Forgets a job that has ended."""
@@ -55,22 +80,8 @@ class Rates:
 
     def finished_per_s(self) -> float:
         """Returns tasks finished a second, over the last ten seconds."""
-        return self._rate(self._finished)
+        return self._finished.per_s()
 
     def submitted_per_s(self) -> float:
         """Returns tasks submitted a second, over the last ten seconds."""
-        return self._rate(self._submitted)
-
-    def _note(self, window: deque[tuple[float, int]], number: int) -> None:
-        """Adds to a window, and trims it here too, since the rate may never be read."""
-        now = self._clock()
-        window.append((now, number))
-        self._trim(window, now)
-
-    def _rate(self, window: deque[tuple[float, int]]) -> float:
-        self._trim(window, self._clock())
-        return sum(number for _, number in window) / _WINDOW_S
-
-    def _trim(self, window: deque[tuple[float, int]], now: float) -> None:
-        while window and window[0][0] < now - _WINDOW_S:
-            window.popleft()
+        return self._submitted.per_s()

@@ -21,7 +21,7 @@ from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
 from depalma.api.route import READ_QUERY, Mode, Route
 from depalma.model import JobSpec
-from depalma.web.pacing import SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s
+from depalma.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s
 from depalma.web.patches import difference
 
 #: Turns an error of a handler into what its caller is told.
@@ -121,14 +121,15 @@ class _Feed:
         self._began = 0.0
         self._sent_bytes = 0
 
-    def start_if_due(self, pause_s: float, *, beat: bool = False) -> None:
-        loop = asyncio.get_running_loop()
+    def start_if_due(self, pause_s: float, now: float, *, beat: bool = False) -> None:
+        if pause_s >= BEAT_S and not beat:
+            return
         version = self._api.state.version
         pace_s = _OWN_PACE_S.get(self._first.route.path, _IDLE_S if version == self._version else TICK_S)
         pause_s = max(pause_s, pace_s, min(_SLOWEST_S, self._sent_bytes / _BYTES_PER_S))
-        if self.task is None or (self.task.done() and is_due(loop.time() - self._began, pause_s, beat=beat)):
-            self._began, self._version, self._sent_bytes = loop.time(), version, 0
-            self.task = loop.create_task(self._run())
+        if self.task is None or (self.task.done() and is_due(now - self._began, pause_s, beat=beat)):
+            self._began, self._version, self._sent_bytes = now, version, 0
+            self.task = asyncio.create_task(self._run())
 
     async def _run(self) -> None:
         is_first = not self.whole  # it fills the caches, and says nothing about later ones
@@ -183,7 +184,7 @@ class Feeds:
         feed = self._feeds.get(watch.key)
         if feed is None:
             feed = self._feeds[watch.key] = _Feed(self._api, self._explain, watch)
-            feed.start_if_due(0.0)
+            feed.start_if_due(0.0, asyncio.get_running_loop().time())
         feed.watches.add(watch)
         if feed.whole:
             watch.send(feed.whole)
@@ -200,7 +201,7 @@ class Feeds:
     def tick(self, *, beat: bool) -> None:
         """Starts computing the views that are due."""
         budget = budget_at(self._api.services.rates.finished_per_s())
-        feeds = list(self._feeds.values())
+        feeds, now = list(self._feeds.values()), asyncio.get_running_loop().time()
         pauses = pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget)
         for feed, pause_s in zip(feeds, pauses, strict=True):
-            feed.start_if_due(pause_s, beat=beat)
+            feed.start_if_due(pause_s, now, beat=beat)

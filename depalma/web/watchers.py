@@ -85,7 +85,6 @@ class Watchers:
         self._ticks += 1
         leader, beat = self.leader(), not self._ticks % _TICKS_A_BEAT
         for watcher in self.open:
-            watcher.check_token()
             watcher.follow(leader)
             if beat:
                 watcher.send_status()
@@ -133,12 +132,6 @@ class _Watcher:
     def end(self, problem: Problem | None) -> None:
         if not self._ended.done():
             self._ended.set_result(problem)
-
-    def check_token(self) -> None:
-        try:
-            self._api.access.confirm(self._caller, self._token)
-        except Problem as problem:
-            self.end(problem)
 
     def follow(self, leader: str) -> None:
         """Gets the views from where they are now."""
@@ -230,12 +223,17 @@ class _Watcher:
         self._all.wake_soon(self._wake)
 
     async def _keep_sending(self) -> None:
-        with contextlib.suppress(ConnectionError):
+        """Checks the token before each frame, and so at least once a beat."""
+        try:
             while await self._wake.wait():
                 self._wake.clear()
+                self._api.access.confirm(self._caller, self._token)
                 messages, self._unsent, self._unsent_bytes = self._unsent, [], 0
                 await self._socket.send_frame(b"[%s]" % b",".join(messages), WSMsgType.TEXT)
-        self.end(None)
+        except Problem as problem:
+            self.end(problem)
+        except ConnectionError:
+            self.end(None)
 
 
 async def _next(socket: web.WebSocketResponse) -> _Message | None:
