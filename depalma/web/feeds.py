@@ -21,7 +21,7 @@ from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
 from depalma.api.route import READ_QUERY, Mode, Route
 from depalma.model import JobSpec
-from depalma.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s
+from depalma.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s, stretched_s
 from depalma.web.patches import difference
 
 #: Turns an error of a handler into what its caller is told.
@@ -111,6 +111,7 @@ class _Feed:
         self.watches: set[Watch] = set()
         self.whole = b""  #: the message that a new watcher starts with
         self.cost_s = 0.0
+        self.own_pace_s = _OWN_PACE_S.get(first.route.path, 0.0)
         self.task: asyncio.Task[None] | None = None
         self._api = api
         self._explain = explain
@@ -122,10 +123,8 @@ class _Feed:
         self._sent_bytes = 0
 
     def start_if_due(self, pause_s: float, now: float, *, beat: bool = False) -> None:
-        if pause_s >= BEAT_S and not beat:
-            return
         version = self._api.state.version
-        pace_s = _OWN_PACE_S.get(self._first.route.path, _IDLE_S if version == self._version else TICK_S)
+        pace_s = self.own_pace_s or (_IDLE_S if version == self._version else TICK_S)
         pause_s = max(pause_s, pace_s, min(_SLOWEST_S, self._sent_bytes / _BYTES_PER_S))
         if self.task is None or (self.task.done() and is_due(now - self._began, pause_s, beat=beat)):
             self._began, self._version, self._sent_bytes = now, version, 0
@@ -175,6 +174,7 @@ class Feeds:
         self._api = api
         self._explain = explain
         self._feeds: dict[Hashable, _Feed] = {}
+        self._pauses: list[tuple[_Feed, float]] | None = None  #: planned each beat, and when views or costs are new
 
     def __len__(self) -> int:
         return len(self._feeds)
@@ -185,6 +185,7 @@ class Feeds:
         if feed is None:
             feed = self._feeds[watch.key] = _Feed(self._api, self._explain, watch)
             feed.start_if_due(0.0, asyncio.get_running_loop().time())
+            self._pauses = None
         feed.watches.add(watch)
         if feed.whole:
             watch.send(feed.whole)
@@ -197,11 +198,21 @@ class Feeds:
             if not feed.watches and feed.task is not None:
                 feed.task.cancel()
                 del self._feeds[watch.key]
+                self._pauses = None
 
     def tick(self, *, beat: bool) -> None:
         """Starts computing the views that are due."""
+        if beat or self._pauses is None:
+            self._pauses = self._plan()
+        now = asyncio.get_running_loop().time()
+        for feed, pause_s in self._pauses:
+            if beat or pause_s < BEAT_S:
+                if not (feed.cost_s or feed.own_pace_s):
+                    self._pauses = None
+                feed.start_if_due(pause_s, now, beat=beat)
+
+    def _plan(self) -> list[tuple[_Feed, float]]:
         budget = budget_at(self._api.services.rates.finished_per_s())
-        feeds, now = list(self._feeds.values()), asyncio.get_running_loop().time()
-        pauses = pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget)
-        for feed, pause_s in zip(feeds, pauses, strict=True):
-            feed.start_if_due(pause_s, now, beat=beat)
+        feeds = self._feeds.values()
+        pauses = zip(feeds, pauses_s([(feed.cost_s, len(feed.watches)) for feed in feeds], budget), strict=True)
+        return [(feed, max(pause_s, stretched_s(feed.own_pace_s, budget))) for feed, pause_s in pauses]

@@ -27,6 +27,11 @@ def budget_at(finished_per_s: float) -> float:
     return BUDGET + (LEAST_BUDGET - BUDGET) * min(1.0, max(0.0, (finished_per_s - low) / (high - low)))
 
 
+def stretched_s(pace_s: float, budget: float) -> float:
+    """Returns a slow view's own pace at this budget: what it costs in threads and on other machines is not measured."""
+    return min(MAX_PAUSE_S, pace_s * BUDGET / budget) if BEAT_S <= pace_s < MAX_PAUSE_S else pace_s
+
+
 def is_due(waited_s: float, pause_s: float, *, beat: bool) -> bool:
     """Returns whether a view is computed at this tick. Slow ones wait for a beat, whose frame is sent anyway."""
     if pause_s < BEAT_S:

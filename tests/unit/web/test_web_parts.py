@@ -21,7 +21,7 @@ from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.web.client_hello import is_of_browser
 from depalma.web.files import STATIC
-from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s
+from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s, stretched_s
 from depalma.web.patches import apply, difference
 from depalma.web.views.call_text import MAX_CHARACTERS, call_text
 from depalma.web.views.file_changes import file_change
@@ -69,6 +69,9 @@ def test_dear_views_come_less_often_and_do_not_slow_cheap_ones() -> None:
 
 def test_views_give_way_on_a_busy_master_but_a_cheap_one_keeps_its_pace() -> None:
     assert BUDGET == budget_at(200) > budget_at(1_000) > budget_at(9_000) == pytest.approx(LEAST_BUDGET)
+    paces_s = [0, TICK_S, 1, 2, 3600]
+    assert [stretched_s(each, BUDGET) for each in paces_s] == pytest.approx(paces_s)
+    assert [stretched_s(each, LEAST_BUDGET) for each in paces_s] == pytest.approx([0, TICK_S, 6, 10, 3600])
     assert pauses_s([(0.0005, 1), (0.006, 1)], LEAST_BUDGET) == [TICK_S, pytest.approx(2.0)]
 
 
