@@ -17,7 +17,10 @@ AHEAD_LIMIT = 1_000
 #: Weight of a new measurement in the moving average of a host's foreign load.
 _WEIGHT = 0.5
 #: How often loads are evaluated: agents report them about once a second, and rounds may be much more frequent.
+#: Less often with many hosts, since that goes through all of them.
 LOOK_S = 0.25
+_LOOK_S_A_HOST = 0.001
+_LONGEST_LOOK_S = 1.0
 #: Agents measure GPUs every ten seconds, so after this time the load of an ended task is no longer in the measurement.
 GPU_REST_S = 20.0
 #: Among equal hosts the idlest is chosen, and that is one on which everything fails: it is offered with this load.
@@ -50,7 +53,7 @@ class HostCapacity:
         connected = self._sessions.connected()
         sessions = [each for each in connected if each.host in hosts and not (each.leaving or each.unhealthy)]
         if now >= self._next_measurement_s:
-            self._next_measurement_s = now + LOOK_S
+            self._next_measurement_s = now + min(_LONGEST_LOOK_S, max(LOOK_S, _LOOK_S_A_HOST * len(sessions)))
             self._measure(sessions)
         holdings = self._sessions.orders.data_locations
         self._built_from = made_of

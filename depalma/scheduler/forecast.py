@@ -123,7 +123,12 @@ class Forecaster:
         at = max([at, *(level(timeline, self._now) for timeline in self._timelines(job, fitting))])
         if job.request.gang:
             return at
-        return max(at, min((self._room_on(job, candidate) for candidate in fitting), default=inf))
+        room_at = inf
+        for candidate in fitting:
+            room_at = min(room_at, self._room_on(job, candidate))
+            if room_at <= at:
+                return at
+        return room_at
 
     def _end(self, job: Job, links: int, *, first: bool) -> float:
         """Returns when a job has ended that another one waits for; `first`: when one of its tasks has.
