@@ -10,8 +10,9 @@ Prints a JSON line a measure with its goal. Times in the browser are taken by th
 
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
   and fifty sockets of fifty people watch those, spread over the masters. They are read after a turn, since
-  unpacking is the work of the people's machines. Calls a second vary by a third, so each of `--turns` turns of 2 s
-  with the sockets is compared with those before and after it; the figure is the median, with its standard error.
+  unpacking is the work of the people's machines. Each of `--turns` turns with the sockets is compared with those
+  before and after it; the figure is the median, with its standard error. A turn has 10 s, in which even the slowest
+  view is computed. Seconds in which a master writes a snapshot do not count on either side: they have half the calls.
 - `day`: what the socket brought in some seconds is played again and again. First all 345,600 ticks of a day, of which
   the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes about half an hour for a whole
   day: `--only day --day-s 7200`.
@@ -37,7 +38,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import cycle, pairwise
+from itertools import cycle, islice, pairwise
 from pathlib import Path
 from typing import Any
 
@@ -272,6 +273,20 @@ def sockets(tabs: Sequence[tuple[str, str, list[str]]], rates: list[float]) -> I
         watching.result()
 
 
+def rate_between_snapshots(cluster: LocalCluster, counter: Callable[[], float], seconds: int) -> float:
+    """Returns how fast a counter grows, over so many seconds in which no master has a child that writes a snapshot."""
+    children = [Path(f"/proc/{p.pid}/task/{p.pid}/children") for p in cluster.processes if p.role == "master"]
+
+    def samples() -> Iterator[tuple[float, float, bool]]:
+        while True:
+            yield counter(), time.monotonic(), any(path.read_text() for path in children)
+            time.sleep(1)
+
+    calm = ((new[0] - old[0], new[1] - old[1]) for old, new in pairwise(samples()) if not (old[2] or new[2]))
+    grown, took_s = map(sum, zip(*islice(calm, seconds), strict=True))
+    return grown / took_s
+
+
 def crowd(lab: Lab) -> None:
     """Fifty tabs: the leader's processor and the calls a second, without them and with them in turns."""
     job, leader = lab.load(), pid_of(lab.cluster, lab.cluster.leader())
@@ -295,13 +310,10 @@ def crowd(lab: Lab) -> None:
     tokens = [lab.ask("POST", "/v1/users", {"name": f"person{number}"})["token"] for number in range(50)]
     tabs = list(zip(cycle(lab.cluster.masters), tokens, cycle(watched)))
     rates: list[float] = []
+    turn_s = lab.scaled(10)
 
-    def in_turns(counter: Callable[[], float], seconds: float, turns: int) -> tuple[list[float], list[float]]:
-        def rate() -> float:
-            began, before = time.monotonic(), counter()
-            time.sleep(seconds)
-            return (counter() - before) / (time.monotonic() - began)
-
+    def in_turns(counter: Callable[[], float], seconds: int, turns: int) -> tuple[list[float], list[float]]:
+        rate = partial(rate_between_snapshots, lab.cluster, counter, seconds)
         without, with_tabs = [], []
         for _ in range(turns):
             without.append(rate())
@@ -309,19 +321,20 @@ def crowd(lab: Lab) -> None:
                 with_tabs.append(rate())
         return [*without, rate()], with_tabs
 
-    without, with_tabs = map(statistics.mean, in_turns(lambda: 100 * cpu_s(leader), lab.scaled(3), lab.scaled(6, 2)))
+    without, with_tabs = map(statistics.mean, in_turns(lambda: 100 * cpu_s(leader), turn_s, lab.scaled(3, 2)))
     tasks = lab.ask("GET", "/v1/summary")["finished_per_s"]
     say("crowd_leader_cpu", with_tabs - without, "points", goal=5, without=round(without, 1), tasks_per_s=tasks)
     say("crowd_busiest_tab", max(rates), "KB/s", goal=5, mean=round(statistics.mean(rates), 2))
     # The second job takes over if the first ends too early.
     jobs = lab.million(), lab.submit(**NOOP, argv=[], count=5_000_000, group="real", priority=-1)
     wait_for(lambda: lab.done(jobs[0]), lambda done: done >= lab.scaled(20_000))
-    alone, watched_by_all = in_turns(lambda: sum(map(lab.done, jobs)), 2, lab.scaled(lab.options.turns, 2))
+    alone, watched_by_all = in_turns(lambda: sum(map(lab.done, jobs)), turn_s, lab.scaled(lab.options.turns, 2))
     lab.ask("POST", "/v1/jobs/cancel", {"jobs": jobs[1:]})
     ratios = [2 * rate / max(1, sum(around)) for rate, around in zip(watched_by_all, pairwise(alone), strict=True)]
     low, ratio, high = statistics.quantiles(ratios)
     error = 0.93 * (high - low) / len(ratios) ** 0.5
-    say("crowd_calls_ratio", ratio, "", goal=0.97, error=round(error, 3), calls_per_s=round(statistics.median(alone)))
+    calls_per_s = round(statistics.median(alone))
+    say("crowd_calls", 100 * ratio, "%", goal=97, error=round(100 * error, 1), calls_per_s=calls_per_s)
 
 
 def million(lab: Lab) -> None:
@@ -422,7 +435,7 @@ def main() -> int:
     parser.add_argument("--only", default=",".join(MEASURES), help="which measures")
     parser.add_argument("--scale", type=float, default=1.0, help="the part of the full size")
     parser.add_argument("--day-s", type=int, default=15, help="most seconds for the day")
-    parser.add_argument("--turns", type=int, default=30, help="turns with the crowd, for the calls a second")
+    parser.add_argument("--turns", type=int, default=8, help="turns with the crowd, for the calls a second")
     parser.add_argument("--dir", type=Path, help="where the cluster's files go")
     options = parser.parse_args()
     if unknown := set(options.only.split(",")) - MEASURES.keys():
