@@ -66,10 +66,10 @@ def flip_bit(cluster: SimCluster[Any], name: str, random: Random) -> str | None:
     if not files or isinstance(before, str):
         return None
     file = random.choice(files)
-    size = min(disk.size(file), len(disk.read(file).rstrip(b"\0")) + 8)  # little of the reserved space
+    flipped = disk.clone()  # reading the disk itself may fail
+    size = min(disk.size(file), len(flipped.read(file).rstrip(b"\0")) + 8)  # little of the reserved space
     offset = size - 1 - random.randrange(min(size, 80)) if random.random() < 0.3 else random.randrange(size)
     bit = random.randrange(8)
-    flipped = disk.clone()
     flipped.flip_bit(file, offset, bit)
     after = contents(flipped)
     if isinstance(after, str):

@@ -259,6 +259,13 @@ def test_every_flipped_bit_is_noticed_or_harmless() -> None:
     }
 
 
+def test_a_bit_also_flips_on_a_disk_that_cannot_be_read() -> None:
+    cluster = with_snapshots(1)
+    cluster.nodes["m3"].disk.failing.add("read")
+
+    assert flip_bit(cluster, "m3", Random(1)) == "bit flipped, noticed"
+
+
 def test_a_flipped_bit_that_nobody_would_notice_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zlib.crc32", lambda data, value=0: 0)
     cluster = with_snapshots(1)
