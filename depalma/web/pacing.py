@@ -12,7 +12,7 @@ TICK_S = 0.25
 BEAT_S = 1.0
 #: The part of one processor that computing and sending watched views may take; and on a master that has none to spare.
 BUDGET = 0.03
-LEAST_BUDGET = 0.005
+LEAST_BUDGET = 0.003
 #: Between so many finished tasks a second, the budget falls from the one to the other: the leader sets their pace then.
 #: Its own load would not tell, since a thousand agents alone take half a processor.
 _BUSY_PER_S = (500, 2_000)

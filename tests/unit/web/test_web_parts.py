@@ -71,8 +71,10 @@ def test_views_give_way_on_a_busy_master_but_a_cheap_one_keeps_its_pace() -> Non
     assert BUDGET == budget_at(200) > budget_at(1_000) > budget_at(9_000) == pytest.approx(LEAST_BUDGET)
     paces_s = [0, TICK_S, 1, 2, 3600]
     assert [stretched_s(each, BUDGET) for each in paces_s] == pytest.approx(paces_s)
-    assert [stretched_s(each, LEAST_BUDGET) for each in paces_s] == pytest.approx([0, TICK_S, 6, 10, 3600])
-    assert pauses_s([(0.0005, 1), (0.006, 1)], LEAST_BUDGET) == [TICK_S, pytest.approx(2.0)]
+    assert [stretched_s(each, LEAST_BUDGET) for each in paces_s] == pytest.approx([0, TICK_S, 10, 10, 3600])
+    cheap_s, dear_s = pauses_s([(0.0005, 1), (0.006, 1)], LEAST_BUDGET)
+    assert is_due(TICK_S, cheap_s, beat=False)
+    assert dear_s == pytest.approx(4.0)
 
 
 def test_only_slow_views_wait_for_the_beat() -> None:
