@@ -177,7 +177,8 @@ class LeaderDuties:
     def _silent_hosts(self) -> list[HostLost | HostSuspect]:
         now, wall = self._context.clock(), self._context.wall()
         hosts = self._context.state.hosts
-        counted = [name for name, host in hosts.items() if host.state in ("up", "suspect", "draining", "lagging")]
+        overdue = self._leases.overdue(hosts, now)
+        counted = [name for name in overdue if hosts[name].state in ("up", "suspect", "draining", "lagging")]
         over = set(self._leases.over({name: hosts[name].facts for name in counted}, now))
         found: list[HostLost | HostSuspect] = []
         for name in sorted(over):
@@ -194,9 +195,9 @@ class LeaderDuties:
         while True:
             await asyncio.sleep(WATCH_S)
             state = self._context.state
-            connected = [session.host for session in self.sessions.connected()]
-            hosts = {name: state.hosts[name] for name in connected if name in state.hosts}
-            for name, reason, kicked in list(self._lagging_hosts.late(hosts, state.code_index, self._context.clock())):
+            newest, connected = state.code_index, self.sessions.by_host
+            hosts = {name: host for name, host in state.hosts.items() if host.code_index < newest and name in connected}
+            for name, reason, kicked in list(self._lagging_hosts.late(hosts, newest, self._context.clock())):
                 host = hosts[name]
                 wall = self._context.wall()
                 await self._propose(LagCode(name, host.incarnation, host.code_index, reason, kicked, wall))

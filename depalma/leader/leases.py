@@ -66,6 +66,11 @@ class Leases:
         longer = self._times.move_s / self._times.stop_s
         return self.lease_of(facts) * longer - self.silent_s(host, now)
 
+    def overdue(self, hosts: Iterable[str], now: float) -> list[str]:
+        """Returns the hosts whose next heartbeat should have come: no others are worth a closer look."""
+        heard, begun, due = self._heard, self._begun, now - self._times.renew_s
+        return [host for host in hosts if heard.get(host, begun) < due]
+
     def over(self, hosts: Mapping[str, HostFacts | None], now: float) -> list[str]:
         """Returns the hosts whose lease and margin have passed, so that their tasks may run elsewhere."""
         passed = [host for host, facts in hosts.items() if self.left_s(host, facts, now) < 0]

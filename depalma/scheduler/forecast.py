@@ -72,6 +72,7 @@ class Forecaster:
             ]
             for candidate in self._candidates
         }
+        self._fits: dict[Job, list[HostCandidate]] = {}
         self._known: dict[int, tuple[list[QueuedWork], list[LimitedWork]]] = {}  #: what comes before a job
         self._ends: dict[tuple[int, bool], float] = {}  #: of jobs that are waited for, see `_end`
         state.host_index.begin(state.hosts)
@@ -186,7 +187,9 @@ class Forecaster:
     # ------------------------------------------------------------ timelines
 
     def _fitting(self, job: Job) -> list[HostCandidate]:
-        return [each for each in self._candidates if not misfit(job.request, each.host, each.slots)]
+        if job not in self._fits:
+            self._fits[job] = [each for each in self._candidates if not misfit(job.request, each.host, each.slots)]
+        return self._fits[job]
 
     def _timelines(self, job: Job, fitting: list[HostCandidate]) -> list[CapacityTimeline]:
         """Returns what the job needs, with what runs and what comes before it."""

@@ -346,10 +346,10 @@ def _bits_of(numbers: list[int]) -> int:
     """Returns an int of these bits."""
     if not numbers:
         return 0
-    buffer = bytearray((max(numbers) >> 3) + 1)
+    digits, one = bytearray(b"0") * (max(numbers) + 1), ord("1")
     for number in numbers:
-        buffer[number >> 3] |= 1 << (number & 7)
-    return int.from_bytes(buffer, "little")
+        digits[number] = one
+    return int(digits[::-1], 2)
 
 
 def numbers_of(bits: int) -> Iterator[int]:

@@ -57,11 +57,15 @@ def obstacles(
     """
     counts = dict.fromkeys(OBSTACLES, 0)
     named: dict[str, list[HostObstacle]] = {name: [] for name in OBSTACLES}
+    lending = {task.host for task in state.nested.waiting(state.jobs, state.hosts)}
+    main, *alternatives = request.variants
     for host in list(state.hosts.values()):
         slots = reduced.get(host.name, host.slots)
-        lent = state.nested.lent_slots(state.jobs, host)
-        firsts = ((_first(way, host, slots + lent), way) for way in request.variants)
-        name, way = min(firsts, key=lambda one: _RANKS[one[0]])
+        lent = state.nested.lent_slots(state.jobs, host) if host.name in lending else 0
+        name, way = _first(main, host, slots + lent), main
+        for other in alternatives:
+            if _RANKS[nearer := _first(other, host, slots + lent)] < _RANKS[name]:
+                name, way = nearer, other
         failed = failing.get(host.name, "") if failing and _RANKS[name] < _RANKS["failing"] else ""
         name = "failing" if failed else name
         counts[name] += 1

@@ -22,6 +22,13 @@ def test_nobody_is_called_lost_before_a_full_lease_of_a_new_leader(leases: Lease
     assert leases.over(dict.fromkeys(["a"]), now=100.0 + 12.51) == ["a"]
 
 
+def test_a_host_is_overdue_before_it_is_suspect_also_if_it_was_never_heard(leases: Leases) -> None:
+    leases.heard("a", now=101.0)
+    assert leases.overdue(["a", "b"], now=101.5) == ["b"]
+    assert leases.overdue(["a", "b"], now=102.1) == ["a", "b"]
+    assert leases.suspects(["a", "b"], now=102.1) == []
+
+
 def test_silence_is_counted_from_the_last_heartbeat(leases: Leases) -> None:
     leases.heard("a", now=105.0)
     assert leases.over(dict.fromkeys(["a", "b"]), now=113.0) == ["b"]
