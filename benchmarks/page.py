@@ -2,7 +2,7 @@
 """How the web page feels, and what it costs the leader: a real headless Chromium, three masters, two real agents and
 a thousand simulated ones (`agents.py`). Needs the extra `browser`, Chromium, and 2 GB of disk.
 
-    benchmarks/page.py                    everything, about eight minutes
+    benchmarks/page.py                    everything, about ten minutes
     benchmarks/page.py --scale 0.02       fewer hosts, tasks, bytes and seconds: to try it
     benchmarks/page.py --only cold,drag   some of: cold, output, crowd, million, change, drag, tabs, day, failover
 
@@ -10,9 +10,8 @@ Prints a JSON line a measure with its goal. Times in the browser are taken by th
 
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
   and fifty sockets of fifty people watch those, spread over the masters. They are read after a turn, since
-  unpacking is the work of the people's machines. Each of `--turns` turns with the sockets is compared with those
-  before and after it; the figure is the median, with its standard error. A turn has 10 s, in which even the slowest
-  view is computed. Seconds in which a master writes a snapshot do not count on either side: they have half the calls.
+  unpacking is the work of the people's machines. Turns with the sockets and without them alternate (`turns.py`); each
+  has 10 s, in which even the slowest view is computed. What a call costs a worker tells the speed of the machine.
 - `day`: what the socket brought in some seconds is played again and again. First all 345,600 ticks of a day, of which
   the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes about half an hour for a whole
   day: `--only day --day-s 7200`.
@@ -36,9 +35,10 @@ import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
-from itertools import cycle, islice, pairwise
+from itertools import cycle, pairwise
+from operator import truediv
 from pathlib import Path
 from typing import Any
 
@@ -47,8 +47,10 @@ import psutil
 from playwright.sync_api import Browser, Page
 from run import machine, say, wait_for
 from scale import NOOP, Caller, cpu_s, pid_of
+from turns import plain_ratio, rates_of_turn, ratio_at_equal_speed
 
 from depalma import LocalCluster
+from depalma.agent.supervisor.process_tree import descendants
 from depalma.config import Settings
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
@@ -273,18 +275,14 @@ def sockets(tabs: Sequence[tuple[str, str, list[str]]], rates: list[float]) -> I
         watching.result()
 
 
-def rate_between_snapshots(cluster: LocalCluster, counter: Callable[[], float], seconds: int) -> float:
-    """Returns how fast a counter grows, over so many seconds in which no master has a child that writes a snapshot."""
-    children = [Path(f"/proc/{p.pid}/task/{p.pid}/children") for p in cluster.processes if p.role == "master"]
-
-    def samples() -> Iterator[tuple[float, float, bool]]:
-        while True:
-            yield counter(), time.monotonic(), any(path.read_text() for path in children)
-            time.sleep(1)
-
-    calm = ((new[0] - old[0], new[1] - old[1]) for old, new in pairwise(samples()) if not (old[2] or new[2]))
-    grown, took_s = map(sum, zip(*islice(calm, seconds), strict=True))
-    return grown / took_s
+def workers_cpu_s(cluster: LocalCluster) -> float:
+    """Returns the processor time of all that the real agents have started, also of what has ended."""
+    total_s = 0.0
+    for agent in (each for each in cluster.processes if each.role == "agent"):
+        for pid, _ in descendants(agent.pid):
+            with suppress(psutil.NoSuchProcess):
+                total_s += sum(psutil.Process(pid).cpu_times()[:4])
+    return total_s
 
 
 def crowd(lab: Lab) -> None:
@@ -310,31 +308,30 @@ def crowd(lab: Lab) -> None:
     tokens = [lab.ask("POST", "/v1/users", {"name": f"person{number}"})["token"] for number in range(50)]
     tabs = list(zip(cycle(lab.cluster.masters), tokens, cycle(watched)))
     rates: list[float] = []
-    turn_s = lab.scaled(10)
 
-    def in_turns(counter: Callable[[], float], seconds: int, turns: int) -> tuple[list[float], list[float]]:
-        rate = partial(rate_between_snapshots, lab.cluster, counter, seconds)
-        without, with_tabs = [], []
-        for _ in range(turns):
-            without.append(rate())
+    def in_turns(count: int, *counters: Callable[[], float]) -> Iterator[Sequence[float]]:
+        take = partial(rates_of_turn, lab.cluster, counters, lab.scaled(10))
+        turns = [take()]
+        for _ in range(lab.scaled(count, 3)):
             with sockets(tabs, rates):
-                with_tabs.append(rate())
-        return [*without, rate()], with_tabs
+                turns.append(take())
+            turns.append(take())
+        return zip(*turns, strict=True)
 
-    without, with_tabs = map(statistics.mean, in_turns(lambda: 100 * cpu_s(leader), turn_s, lab.scaled(3, 2)))
+    (points,) = in_turns(3, lambda: 100 * cpu_s(leader))
+    without, with_tabs = statistics.mean(points[::2]), statistics.mean(points[1::2])
     tasks = lab.ask("GET", "/v1/summary")["finished_per_s"]
     say("crowd_leader_cpu", with_tabs - without, "points", goal=5, without=round(without, 1), tasks_per_s=tasks)
     say("crowd_busiest_tab", max(rates), "KB/s", goal=5, mean=round(statistics.mean(rates), 2))
-    # The second job takes over if the first ends too early.
-    jobs = lab.million(), lab.submit(**NOOP, argv=[], count=5_000_000, group="real", priority=-1)
+    # The later jobs take over if the first ends too early.
+    jobs = [lab.million(), *(lab.submit(**NOOP, argv=[], count=5_000_000, group="real", priority=-1) for _ in range(2))]
     wait_for(lambda: lab.done(jobs[0]), lambda done: done >= lab.scaled(20_000))
-    alone, watched_by_all = in_turns(lambda: sum(map(lab.done, jobs)), turn_s, lab.scaled(lab.options.turns, 2))
+    calls, working = in_turns(lab.options.turns, lambda: sum(map(lab.done, jobs)), partial(workers_cpu_s, lab.cluster))
     lab.ask("POST", "/v1/jobs/cancel", {"jobs": jobs[1:]})
-    ratios = [2 * rate / max(1, sum(around)) for rate, around in zip(watched_by_all, pairwise(alone), strict=True)]
-    low, ratio, high = statistics.quantiles(ratios)
-    error = 0.93 * (high - low) / len(ratios) ** 0.5
-    calls_per_s = round(statistics.median(alone))
-    say("crowd_calls", 100 * ratio, "%", goal=97, error=round(100 * error, 1), calls_per_s=calls_per_s)
+    assert not lab.ask("GET", f"/v1/jobs/{job}")["finished_at"], "the load has ended meanwhile: take fewer turns"
+    calls_per_s, costs = round(statistics.median(calls[::2])), list(map(truediv, working, calls))
+    for name, (ratio, error) in (("", plain_ratio(calls)), ("_at_equal_speed", ratio_at_equal_speed(calls, costs))):
+        say(f"crowd_calls{name}", 100 * ratio, "%", goal=97, error=round(100 * error, 1), calls_per_s=calls_per_s)
 
 
 def million(lab: Lab) -> None:
