@@ -69,19 +69,16 @@ def _wait_until_empty(look: Callable[[], list[str]]) -> list[str]:
 
 
 def _children() -> list[psutil.Process]:
+    """Returns our own children; psutil would go through all processes of the machine for that."""
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     except ChildProcessError:
-        return []  # as in most tests; to go through all processes of the machine takes as long as many of those
-    return psutil.Process().children(recursive=True)
-
-
-def _belongs_to(process: psutil.Process, known: set[psutil.Process]) -> bool:
-    """Returns whether the process is, or was started by, one that was there before the test."""
+        return []  # as in most tests
     try:
-        return process in known or any(parent in known for parent in process.parents())
-    except psutil.NoSuchProcess:
-        return True
+        lists = [Path(f"/proc/self/task/{thread}/children").read_text() for thread in os.listdir("/proc/self/task")]
+        return [psutil.Process(int(pid)) for pids in lists for pid in pids.split()]
+    except (OSError, psutil.NoSuchProcess):  # one has just ended, or the kernel has no such lists
+        return psutil.Process().children()
 
 
 def _describe(process: psutil.Process) -> str:
@@ -100,7 +97,7 @@ def _no_leaked_process() -> Iterator[None]:
     yield
 
     def left() -> list[str]:
-        return [_describe(child) for child in _children() if not _belongs_to(child, before)]
+        return [_describe(child) for child in _children() if child not in before]
 
     leaked = _wait_until_empty(left)
     assert not leaked, "processes left behind:\n  " + "\n  ".join(leaked)

@@ -11,8 +11,8 @@ from tests.system.calm import CALM, START_S
 
 
 @pytest.fixture(scope="module", name="cluster")
-def small_cluster() -> Iterator[LocalCluster]:
+def small_cluster(start_cluster) -> Iterator[LocalCluster]:
     """One master, and one agent with two slots."""
-    made = LocalCluster(masters=1, agents=1, slots=2, settings=CALM, start_s=START_S)
+    made = start_cluster(masters=1, agents=1, slots=2, settings=CALM, start_s=START_S)
     yield made
     assert made.stop() == []

@@ -18,7 +18,6 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from click.testing import CliRunner
 
-from depalma import LocalCluster
 from depalma.ctl.main import cli
 from tests.system.calm import START_S, STEADY
 
@@ -27,8 +26,8 @@ needs_parallel = pytest.mark.skipif(not shutil.which("parallel"), reason="needs 
 
 
 @pytest.fixture(scope="module")
-def cluster():
-    made = LocalCluster(masters=1, agents=1, slots=4, settings=STEADY, start_s=START_S)
+def cluster(start_cluster):
+    made = start_cluster(masters=1, agents=1, slots=4, settings=STEADY, start_s=START_S)
     yield made
     assert made.stop() == []
 

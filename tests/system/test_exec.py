@@ -39,9 +39,9 @@ ENVIRONMENT = {"COLOUR": "a b", "SHELL": "/bin/sh"}
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(start_cluster) -> Iterator[LocalCluster]:
     """A host and a master of it are killed here; the others are enough for all tests, in any order."""
-    made = LocalCluster(masters=3, agents=2, slots=2, settings={**STEADY, "api_tls": "on"}, start_s=START_S)
+    made = start_cluster(masters=3, agents=2, slots=2, settings={**STEADY, "api_tls": "on"}, start_s=START_S)
     yield made
     assert made.stop() == []
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from depalma import LocalCluster
 from tests.system.calm import START_S, STEADY
 
 PAGE = (Path(__file__).parents[2] / "docs" / "python" / "libraries.md").read_text()
@@ -22,8 +21,8 @@ def blocks(language):
 
 
 @pytest.fixture(scope="module")
-def cluster():
-    with LocalCluster(masters=1, agents=1, slots=2, settings=STEADY, start_s=START_S) as made:
+def cluster(start_cluster):
+    with start_cluster(masters=1, agents=1, slots=2, settings=STEADY, start_s=START_S) as made:
         yield made
 
 

@@ -54,9 +54,9 @@ def family(folder, rounds, index):
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(start_cluster) -> Iterator[LocalCluster]:
     """Three agents with one slot each, so that a job of three tasks is everywhere."""
-    made = LocalCluster(masters=3, agents=3, slots=1, settings=STEADY, start_s=START_S)
+    made = start_cluster(masters=3, agents=3, slots=1, settings=STEADY, start_s=START_S)
     yield made
     assert made.stop() == []
 

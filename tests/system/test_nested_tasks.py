@@ -23,8 +23,8 @@ cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
-    made = LocalCluster(masters=3, agents=1, slots=1, settings={**CALM, "api_tls": "on"}, start_s=START_S)
+def cluster(start_cluster) -> Iterator[LocalCluster]:
+    made = start_cluster(masters=3, agents=1, slots=1, settings={**CALM, "api_tls": "on"}, start_s=START_S)
     yield made
     assert made.stop() == []
 

@@ -26,8 +26,10 @@ GUIDE = Path(__file__).parents[2] / "docs" / "guide.md"
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
-    made = LocalCluster(1, 1, slots=2, settings={**STEADY, "output_limit_bytes": 100_000}, start_s=START_S)
+def cluster(start_cluster) -> Iterator[LocalCluster]:
+    made = start_cluster(
+        masters=1, agents=1, slots=2, settings={**STEADY, "output_limit_bytes": 100_000}, start_s=START_S
+    )
     yield made
     assert made.stop() == []
 

@@ -14,7 +14,6 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from depalma import LocalCluster
 from depalma.ctl.job_options import login_name
 from depalma.ctl.main import cli
 from tests.system.calm import START_S, STEADY
@@ -23,9 +22,9 @@ DOCS = Path(__file__).parents[2] / "docs"
 
 
 @pytest.fixture(scope="module")
-def cluster():
+def cluster(start_cluster):
     lab = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (DOCS / "slurm.md").read_text(), re.DOTALL)[1])["settings"]
-    made = LocalCluster(masters=1, agents=1, slots=4, settings=STEADY | lab, start_s=START_S)
+    made = start_cluster(masters=1, agents=1, slots=4, settings=STEADY | lab, start_s=START_S)
     yield made
     assert made.stop() == []
 

@@ -23,9 +23,9 @@ from tests.watching import watching
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
+def cluster(start_cluster) -> Iterator[LocalCluster]:
     settings = {**CALM, "api_tls": "on"}
-    with LocalCluster(masters=3, agents=1, slots=2, settings=settings, start_s=START_S) as made:
+    with start_cluster(masters=3, agents=1, slots=2, settings=settings, start_s=START_S) as made:
         yield made
 
 
