@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import os
-import platform
 import signal
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
@@ -28,7 +27,7 @@ _SOON_S, _SETTLED_S = 0.1, 1.0
 _ROUNDS = 20
 _LOWEST = 19
 #: Numbers of the system call `ioprio_set`, which the C library lacks; elsewhere the I/O priority stays as it is.
-_IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30, "ppc64le": 273}.get(platform.machine(), -1)
+_IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30, "ppc64le": 273}.get(os.uname().machine, -1)
 _IO_IDLE, _IO_DEFAULT = 3 << 13, 0
 #: In place of a key: a process that may belong to any task.
 _ANY = 0
