@@ -733,19 +733,23 @@ class AgentCore:
         started: list[tuple[int, int, int, float]] = []
         stalled_s = STALLED_AFTER_S / 2 if self.executors.free_slots else STALLED_AFTER_S
         for executor in list(self.executors.by_id.values()):
-            if not executor.queue or executor.stopping or executor.suspended:
+            if not executor.queue or executor.stopping:
                 continue
-            age_s = now - executor.head_since_s
+            head, age_s = executor.queue[0], now - executor.head_since_s
+            if executor.ready and self.connected and age_s >= ANNOUNCE_AFTER_S and not head.announced:
+                head.announced = True
+                started.append((*head.ref, age_s))
+            if executor.suspended:
+                continue
             if not executor.ready:
                 if age_s > START_WITHIN_S:
                     executor.start_timed_out = True
                     self.executors.stop(executor, 0.0, self._actions)
                 continue
-            self._check_running(executor.queue[0], age_s, started)
+            self._check_time_limit(head, age_s)
             if len(executor.queue) > 1 and age_s > stalled_s:
                 # This task is longer than the others of its job: what was handed ahead must not wait for it.
-                job = executor.queue[0].job
-                job.average_s, job.prefetch = max(job.average_s, age_s), 1
+                head.job.average_s, head.job.prefetch = max(head.job.average_s, age_s), 1
                 self._recall(executor)
         if started:
             self._actions.append(ev.ReportStarted(tuple(started)))
@@ -753,15 +757,9 @@ class AgentCore:
             self._give_back(now)
         self._finish_event(now)
 
-    def _check_running(self, attempt: LocalAttempt, age_s: float, started: list[tuple[int, int, int, float]]) -> None:
-        """Reports an attempt as started that has run for a moment, and ends one that has reached its time limit."""
-        if age_s < ANNOUNCE_AFTER_S:
-            return
-        if self.connected and not attempt.announced:
-            attempt.announced = True
-            started.append((*attempt.ref, age_s))
+    def _check_time_limit(self, attempt: LocalAttempt, age_s: float) -> None:
         limit_s = attempt.job.spec.timeout_s
-        if limit_s and age_s >= limit_s and not attempt.forced_outcome:
+        if limit_s and age_s >= max(limit_s, ANNOUNCE_AFTER_S) and not attempt.forced_outcome:
             self._end(attempt, "timed_out", f"ran longer than its limit of {limit_s:g} s")
 
     def _give_back(self, now: float) -> None:

@@ -5,11 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
+import pytest
 
 from depalma.agent.core.events import (
+    Disconnected,
     Launch,
     Recall,
     Recalled,
+    ReportStarted,
     Resume,
     SendTasks,
     StartWorker,
@@ -64,6 +67,18 @@ def test_time_in_which_a_job_is_suspended_is_none_of_its_tasks(rig_of: Any) -> N
     rig(suspended())
     rig.none(rig(Tick(), after_s=3.9), StopCommand)
     rig.one(rig(Tick(), after_s=0.2), StopCommand)
+
+
+def test_each_leader_hears_that_a_suspended_task_has_started(rig_of: Any) -> None:
+    """Or it would be shown as assigned for as long as it is suspended."""
+    rig = rig_of(slots=1)
+    rig.assign((1, 0, 1))
+    rig(suspended(1), after_s=0.1)
+    assert rig.one(rig(Tick(), after_s=0.2), ReportStarted).tasks == ((1, 0, 1, pytest.approx(0.3)),)
+    rig.none(rig(Tick(), after_s=0.2), ReportStarted)
+    rig(Disconnected())
+    rig.connect(term=2)
+    rig.one(rig(Tick()), ReportStarted)
 
 
 def test_what_stands_still_can_be_cancelled(rig_of: Any) -> None:
