@@ -19,6 +19,7 @@ from depalma import LocalCluster
 from depalma.ctl.main import cli
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
 from tests.browser.lab import VIEWS, Lab
+from tests.command_line import root_context
 from tests.system.calm import START_S, STEADY
 
 pytestmark = pytest.mark.timeout(400)
@@ -111,7 +112,7 @@ def check_commands(within: Page | Locator) -> list[str]:
     lines = within.locator(".command code").all_text_contents()
     for line in lines:
         command: Any = cli
-        context, words = click.Context(cli), shlex.split(line)[1:]
+        context, words = root_context(), shlex.split(line)[1:]
         while isinstance(command, click.Group):
             command = command.get_command(context, words.pop(0))
         assert command is not None, line

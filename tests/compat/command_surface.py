@@ -17,6 +17,7 @@ from unittest.mock import patch
 import click
 
 from depalma.ctl.main import cli
+from tests.command_line import root_context
 from tests.compat.comparison import Facts, Owners
 
 #: What units, running daemons and `cluster up` start by module.
@@ -25,7 +26,7 @@ MODULES = ("depalma.ctl", "depalma.deploy.keeper", "depalma.master", "depalma.re
 
 def command_surface() -> Owners:
     """Returns programs and commands with their options; arguments go by their place."""
-    owners = dict(_commands(cli, click.Context(cli, info_name="depalmactl", **cli.context_settings)))
+    owners = dict(_commands(cli, root_context()))
     for words in (["depalma-master"], ["depalma-agent"], ["depalma-agent", "install"]):
         owners[" ".join(words)] = dict(_options(_parser(words)))
     owners["python -m"] = {name: {} for name in MODULES if _runs(name)}

@@ -14,6 +14,7 @@ from click.testing import CliRunner, Result
 from depalma.client import cluster_methods
 from depalma.ctl.main import COMMANDS, cli
 from depalma.ctl.reference import leaves, markdown
+from tests.command_line import root_context
 
 ROOT = Path(__file__).parents[3]
 LEAVES = leaves()
@@ -198,7 +199,7 @@ def parse(words: list[str]) -> None:
     rest = words
     parent: click.Context | None = None
     while isinstance(command, click.Group):
-        parent = click.Context(command, parent=parent)
+        parent = click.Context(command, parent=parent) if parent else root_context()
         _, rest, _ = command.make_parser(parent).parse_args(list(rest))
         found = command.get_command(parent, rest[0])
         assert found is not None, words

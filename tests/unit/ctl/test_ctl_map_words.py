@@ -15,6 +15,7 @@ import pytest
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.inputs import arguments_of
 from depalma.ctl.map.template import Template
+from tests.command_line import root_context
 
 #: What would break out of a shell command if it were pasted into it.
 NASTY = """a b'"$(echo no)`echo no`;&|<>*?\\ {} \n~"""
@@ -67,7 +68,7 @@ WORDS = ["a\x0cb", "c\u2028d\udc85", "", "\udcff", "e\rf", "last"]
 
 def test_only_a_newline_ends_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Names of files have form feeds and worse in them: what was one line is one task, byte for byte."""
-    context = click.Context(map_command)
+    context = click.Context(map_command, parent=root_context())
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(LINES)))
     assert arguments_of(context, ()) == WORDS
     file, more = tmp_path / "names", tmp_path / "more"
@@ -78,7 +79,7 @@ def test_only_a_newline_ends_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 def test_files_of_arguments_that_are_not_there_are_named(tmp_path: Path) -> None:
-    context = click.Context(map_command)
+    context = click.Context(map_command, parent=root_context())
     with pytest.raises(click.UsageError, match="gone: No such file"):
         arguments_of(context, ("::::", str(tmp_path / "gone")))
     (tmp_path / "empty").touch()

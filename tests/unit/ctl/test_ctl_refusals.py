@@ -8,6 +8,7 @@ from click.testing import CliRunner, Result
 
 from depalma.ctl.main import cli
 from depalma.ctl.reference import leaves
+from tests.command_line import root_context
 
 LEAVES = leaves()
 pytestmark = pytest.mark.usefixtures("own_environment")
@@ -84,7 +85,7 @@ def test_options_may_stand_behind_the_job_that_gets_tasks(closed: str) -> None:
 @pytest.mark.parametrize("name", sorted(LEAVES))
 def test_every_option_has_its_twin_in_the_environment(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """By the name of the option, as people know it: DEPALMA_SUBMIT_TIMEOUT for `submit --timeout`."""
-    context = click.Context(cli, info_name="depalmactl", auto_envvar_prefix="DEPALMA")
+    context = root_context()
     command: click.Command = cli
     for word in name.split():
         assert isinstance(command, click.Group)
