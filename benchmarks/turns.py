@@ -13,7 +13,7 @@ from itertools import islice, pairwise
 from operator import sub
 from pathlib import Path
 
-from depalma import LocalCluster
+from depalma import LocalCluster  # bin/quickstart makes a .venv with it
 
 
 def rates_of_turn(cluster: LocalCluster, counters: Sequence[Callable[[], float]], seconds: int) -> list[float]:

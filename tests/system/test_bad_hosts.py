@@ -174,8 +174,9 @@ def test_script_folder_and_python(h1: BadHost) -> None:
 
 def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client) -> None:
     h1.stop()
-    h1.start(LD_PRELOAD=str(faketime_library()), FAKETIME="+3600", FAKETIME_DONT_FAKE_MONOTONIC="1")
-    h1.becomes("suspect", "(clock)", "ahead of")
+    # Not ahead: libfaketime takes the offset from alarms too, which are then negative in the first hour after boot.
+    h1.start(LD_PRELOAD=str(faketime_library()), FAKETIME="-3600", FAKETIME_DONT_FAKE_MONOTONIC="1")
+    h1.becomes("suspect", "(clock)", "behind")
     h1.agent.kill()  # `time.sleep` of an orderly stop fails under libfaketime
     h1.stop()
     client.set_host("h1", gpus=1)
