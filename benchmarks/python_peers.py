@@ -128,10 +128,10 @@ def measure(only: list[str], rounds: int) -> None:
 
 def enter_environment(venv: Path = VENV, extra: str = "peers") -> None:
     """Starts this program again in the environment of the peers, unless it runs there."""
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
     if Path(sys.prefix).resolve() != venv.resolve():
         make = '. "$0"; ensure_venv "$1" "$2"'
         subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", venv, extra], check=True)
-        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
         os.execv(venv / "bin" / "python", [str(venv / "bin" / "python"), *sys.argv])
 
 

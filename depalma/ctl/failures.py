@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import traceback
 
 import click
 
@@ -51,6 +50,8 @@ def report(error: Exception, *, as_json: bool) -> int:
     else:
         click.echo(f"error: {message}", err=True)
     if code == FAILED and word == "internal" and os.environ.get("DEPALMA_DEBUG"):
+        import traceback
+
         traceback.print_exception(error)
     return code
 

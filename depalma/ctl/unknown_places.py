@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from difflib import get_close_matches
 from typing import Any
 
 from depalma.ctl.mail_options import warn_if_no_mail
@@ -27,6 +26,8 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
     for kind, name in sorted(wanted):
         if name not in known[kind]:
             names = {one.lower(): one for one in sorted(known[kind])}
+            from difflib import get_close_matches
+
             near = get_close_matches(name.lower(), names, n=1)
             hint = (
                 f"did you mean {names[near[0]]}?"

@@ -6,15 +6,15 @@ A certificate names its owner in one URI, `depalma://CLUSTER/ROLE/NAME` (docs/ad
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 import ssl
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote
 
-log = logging.getLogger(__name__)
+if TYPE_CHECKING:
+    from logging import Logger
 
 MASTER, HOST = "master", "host"
 _PREFIX = "depalma://"
@@ -138,7 +138,7 @@ class Trust:
             try:
                 self.context, self.pem = self._read()
             except BadAuthority as error:
-                log.error("%s; the previous one stays in use", error)
+                _log().error("%s; the previous one stays in use", error)
 
     def follow(self, url: str) -> None:
         """Trusts the authority of the master at a base URL if a master of ours has endorsed it, and updates the file if
@@ -150,14 +150,14 @@ class Trust:
         if pem := endorsements.successor(self.pem, offered):
             self._followed = fingerprint(self.authority), pem
             self.context, self.pem = self._read()
-            log.info("the cluster's authority was replaced; following it")
+            _log().info("the cluster's authority was replaced; following it")
             # Not half way through a replacement: nothing would ever take the old authority out again.
             if len(endorsements.authorities_in(pem)) == 1:
                 try:
                     file = self.authority.resolve()
                     secret_files.replace_file(file, pem.encode(), file.stat().st_mode & 0o777)
                 except OSError as error:
-                    log.warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
+                    _log().warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
 
     def _look(self) -> object:
         return fingerprint(self.authority), fingerprint(self.own), self.show_own
@@ -180,3 +180,9 @@ def fingerprint(file: Path | None) -> object:
     except OSError as error:
         return error.errno
     return (found.st_ino, found.st_size, found.st_ctime_ns) if found else None
+
+
+def _log() -> Logger:
+    import logging  # not for every start of `depalmactl`
+
+    return logging.getLogger(__name__)

@@ -46,7 +46,7 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
         masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
         found = imported("--timeout", "0.05", "--masters", masters, *words.split(), tmp_path=tmp_path)
     assert "depalma.client.connections" in found
-    assert "http.client" not in found
+    assert not found & {"http.client", "logging", "tempfile", "traceback"}
     assert not found & HEAVY
     assert "yaml" not in found
     assert "depalma.client.client" not in found
