@@ -19,8 +19,17 @@ _large: dict[object, tuple[Function, HasChanged | None]] = {}
 watch: Callable[[Function], HasChanged] | None = None
 
 
+def load(source: bytes | str) -> Function:
+    """Returns a function from its pickle, or from the file with that. Errors: whatever unpickling raises."""
+    if isinstance(source, str):
+        with open(source, "rb") as file:
+            source = file.read()
+    function: Function = pickle.loads(source)
+    return function
+
+
 def function_of(source: bytes | str, job: object) -> Function:
-    """Returns a job's function from its pickle, or from the file with that. Errors: whatever unpickling raises."""
+    """Does the same for the tasks of a job, which share the function as long as none of them changes it."""
     key = source, job
     function, has_changed = _small.get(key) or _large.get(key) or (None, None)
     if function is not None and not (has_changed and has_changed()):
@@ -28,12 +37,9 @@ def function_of(source: bytes | str, job: object) -> Function:
     kept, most = (_large, _MOST_LARGE) if isinstance(source, str) or loading.is_large(source) else (_small, _MOST)
     if key not in kept and len(kept) >= most:
         del kept[next(iter(kept))]
-    if isinstance(source, str):
-        with open(source, "rb") as file:
-            source = file.read()
     arrays = loading.writable = []
     try:
-        loaded: Function = pickle.loads(source)
+        loaded = load(source)
     finally:
         loading.writable = None
     script_classes.note()

@@ -7,6 +7,7 @@ import pickle
 from typing import Any
 
 import cloudpickle
+import msgspec
 import pytest
 
 from depalma.client.functions import Pickled
@@ -50,7 +51,7 @@ class Slot:
 
     async def calls(self, spec: JobSpec, arguments: list[tuple[Any, ...]]) -> list[Any]:
         self.job = job = next(_JOBS)
-        self.leader.job(job, spec)
+        self.leader.job(job, msgspec.structs.replace(spec, count=len(arguments)))
         tasks = [Assignment(job, n, 1, 1, pickle.dumps((None, each, {}))) for n, each in enumerate(arguments)]
         values = []
         for task in tasks:
@@ -174,6 +175,7 @@ async def test_a_function_that_came_by_value_has_its_globals_as_they_were_sent(s
     exec("n, seen = 0, []\ndef f():\n global n\n n += 1\n seen.append(n)\n return seen", script)
     spec = JobSpec(kind="function", function_pickle=Payload(inline=cloudpickle.dumps(script["f"])))
     assert await slot.calls(spec, [()] * 3) == [[1]] * 3
+    assert [await slot.calls(spec, [()]) for _ in range(2)] == [[[1]]] * 2, "nor do jobs of one task share it"
     of_an_executor = Pickled(cloudpickle.dumps(script["f"]))
     assert await slot.calls(JobSpec(kind="function", function="operator:call"), [(of_an_executor,)] * 3) == [[1]] * 3
 

@@ -52,22 +52,33 @@ class Baseline:
         self._spoiled = ""  #: what the running task has changed for good
         self._watch_imports()
 
+    def end_task(self) -> str:
+        """Ends what a task has left running, and puts back what its answer depends on.
+
+        Returns what it has changed that cannot be put back; empty if nothing.
+        """
+        try:
+            setting, children = self._settings.put_back(thorough=False), self._kill_children()
+            faulthandler.cancel_dump_traceback_later()
+            return setting or children or self._spoiled or self._threads_left()
+        except BaseException as error:  # it may have broken anything, and its signal handlers may still raise
+            return _broken_by(error)
+
     def restore(self, took_s: float) -> str:
-        """Cleans up after a task. Returns what it has changed that cannot be put back; empty if nothing."""
+        """Cleans up the rest, for the next task. Returns the same."""
         try:
             self._tasks += 1
             was_short = took_s < _SHORT_S and self._tasks % _SHORT_IN_A_ROW > 0
-            setting, children = self._settings.put_back(was_short=was_short), self._kill_children()
-            faulthandler.cancel_dump_traceback_later()
+            setting = "" if was_short else self._settings.put_back(thorough=True)
             self._environment.put_back()
             self._generators.renew()
             self._own.clear_caches()
             script_classes.put_back()
             if not was_short and _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
                 return "the number of open files"
-            return setting or children or self._spoiled or self._threads_left() or self._module_state(was_short)
-        except BaseException as error:  # it may have broken anything, and its signal handlers may still raise
-            return f"what the worker relies on ({type(error).__name__})"
+            return setting or self._module_state(was_short)
+        except BaseException as error:
+            return _broken_by(error)
 
     def _module_state(self, was_short: bool = False) -> str:
         libraries = self._libraries
@@ -150,7 +161,11 @@ class Baseline:
         try:
             yield
         except Exception as error:
-            self._spoiled = f"what the worker relies on ({type(error).__name__})"
+            self._spoiled = _broken_by(error)
+
+
+def _broken_by(error: BaseException) -> str:
+    return f"what the worker relies on ({type(error).__name__})"
 
 
 def _children() -> set[int]:

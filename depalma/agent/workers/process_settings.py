@@ -103,9 +103,16 @@ class ProcessSettings:
         self._add_libraries()
         return mixed
 
-    def put_back(self, *, was_short: bool) -> str:
-        """Returns the name of a setting that cannot be put back; empty if all are clean now."""
-        if was_short and not _setters_called and [*map(call, self._readers[self._cheap])] == self._clean[self._cheap]:
+    def put_back(self, *, thorough: bool) -> str:
+        """Returns the name of a setting that cannot be put back; empty if all are clean now.
+
+        `thorough`: the kernel's are read even if no function was called that sets one.
+        """
+        if (
+            not thorough
+            and not _setters_called
+            and [*map(call, self._readers[self._cheap])] == self._clean[self._cheap]
+        ):
             return ""
         values = self.read()
         _setters_called.clear()

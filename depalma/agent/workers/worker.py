@@ -76,7 +76,7 @@ class WorkerJob:
 
     def __init__(self, message: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message[1:8]
-        self.own_code, self.unforkable, self.of_person = message[8:]
+        self.own_code, self.unforkable, self.of_person, self.has_one_task = message[8:]
         self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self._function: Callable[..., Any] | None = None
 
@@ -88,6 +88,8 @@ class WorkerJob:
             return self._function
         if not (self.pickled or self.path):
             raise RuntimeError("neither the job nor the task's argument names a function")
+        if self.has_one_task and self.is_cleaned_up:
+            return loaded_functions.load(self.pickled or self.path)
         return loaded_functions.function_of(self.pickled or self.path, self.key)
 
 
@@ -140,7 +142,7 @@ class Worker:
                 return
             message = marshal.loads(data)
             if message[0] == "job":
-                if len(message) == 6:
+                if len(message) == 7:
                     message = (*marshal.loads(_read(message[2])), *message[3:])
                 self.jobs.pop(message[1], None)
                 self.jobs[message[1]] = WorkerJob(message)
@@ -155,7 +157,7 @@ class Worker:
         job = self.jobs[task.job_key]
         if task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
-        spoiled = ""
+        spoiled, took_s, baseline = "", 0.0, None
         if problem := self._enter(job) if self._entered is not job else "":
             ending: tuple[Any, ...] = (None, "", 0, problem, None, None, "", None)
         elif job.limits:
@@ -164,14 +166,14 @@ class Worker:
             packed = self._work(task)
             if os.getpid() != self.pid:
                 os._exit(0)  # the function forked, and its child came back here
-            took_s = time() - started
-            spoiled = self._baseline.restore(took_s) if self._baseline is not None else ""
+            took_s, baseline = time() - started, self._baseline
+            spoiled = baseline.end_task() if baseline is not None else ""
             ending = (*packed, None, None, "", self._usage.since(cpu_s) if took_s > _MEASURED_S else None)
         wrote = self._keep_output(task)
         self._tell_modules()
-        if spoiled:
-            self._say("spoiled", task.job, spoiled[:200])
         self._say(*task[:3], *ending, started, time(), wrote, self._left_files)
+        if baseline is not None and (spoiled := spoiled or baseline.restore(took_s)):
+            self._say("spoiled", task.job, spoiled[:200])
         if spoiled or problem:
             return False
         if os.access(f"{self.spool}.visited", os.F_OK):

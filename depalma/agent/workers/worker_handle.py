@@ -157,13 +157,14 @@ def job_message(
     inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
     limits = tuple(limits_of(spec)) if is_isolated(spec) else ()
     message = ("job", job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
+    rest = own_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
     data = marshal.dumps(message)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
-        return (*message, own_code, unforkable, bool(job.template.person))
+        return (*message, *rest)
     path = folder / f"job.{job.key}"
     path.with_name("job.new").write_bytes(data)
     path.with_name("job.new").rename(path)  # another worker may be reading it
-    return ("job", job.key, str(path), own_code, unforkable, bool(job.template.person))
+    return ("job", job.key, str(path), *rest)
 
 
 def gpus_of(attempt: LocalAttempt) -> str:
