@@ -50,7 +50,16 @@ from depalma.scheduler.placement import HostOffer
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import Trust
 from depalma.state.cluster_state import Changes, ClusterState
-from depalma.state.commands import AddTasks, AnyCommand, Applied, ChangeMasters, SubmitGraph, SubmitJob, encode
+from depalma.state.commands import (
+    AddTasks,
+    AnyCommand,
+    Applied,
+    ChangeMasters,
+    FinishTasks,
+    SubmitGraph,
+    SubmitJob,
+    encode,
+)
 from depalma.state.commands import CommandRejected as RefusedCommand
 from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.jobs import Job
@@ -200,9 +209,9 @@ class Master:
     async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
         assignments = self._leader_duties.first_assignments(command) if self.replica.is_quiet else ()
-        outcome = await self.replica.propose(with_origin(encode(command), origin), followed_by=assignments)
-        if assignments:
-            await asyncio.sleep(0)  # agents get their orders before the caller its answer
+        is_lone = bool(assignments) or (type(command) is FinishTasks and len(command.reports) == 1)
+        data = with_origin(encode(command), origin)
+        outcome = await self.replica.propose(data, followed_by=assignments, at_once=is_lone)
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):
@@ -350,11 +359,11 @@ class Master:
 
     def _applied(self, applied_index: int) -> None:
         changes = self.machine.drain_changes()
+        self.notifier.publish(_keys(changes))  # first: this sends results
         self._blob_upkeep.referenced.changed(changes.jobs)
         self.audit.take(changes.audited, restored=changes.restored)
         self.archive.take(changes.forgotten)
         self.history.changed(changes.jobs)
-        self.notifier.publish(_keys(changes))
         if changes.masters:
             self._masters_changed()
         if self.replica.is_leader:

@@ -16,6 +16,7 @@ from depalma.agent.core.events import AnyEvent, Connected, Disconnected, Heartbe
 from depalma.agent.host.incarnations import Incarnations
 from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
 from depalma.agent.slow_links import LinkProgress
+from depalma.eager import EagerWriter
 from depalma.model import HostFacts, Load, Report
 from depalma.model.health import HealthReport
 from depalma.model.protocol import (
@@ -49,40 +50,36 @@ class FrameQueue:
     def __init__(self) -> None:
         self._frames: list[bytes] = []
         self._bulk: deque[bytes] = deque()  #: gives way to all others; the sender limits how many there are
-        self._not_empty = asyncio.Event()
+        self.writer = EagerWriter()
 
     def put(self, frame: bytes) -> None:
         """Adds a frame."""
         self._frames.append(frame)
-        self._not_empty.set()
+        self.writer.wake()
 
     def put_bulk(self, frame: bytes) -> None:
         """Adds a frame that gives way: before each of them all others are sent."""
         self._bulk.append(frame)
-        self._not_empty.set()
+        self.writer.wake()
 
     def clear(self) -> None:
         """Drops the frames of a connection that is gone."""
         self._frames.clear()
         self._bulk.clear()
-        self._not_empty.clear()
 
     async def pump(self, socket: Socket, refill: Callable[[], list[bytes]]) -> None:
         """Sends until the connection fails; `refill` returns the reports that have collected, as frames."""
-        while True:
-            await self._not_empty.wait()
-            self._not_empty.clear()
+
+        async def write() -> None:
             frames, self._frames = self._frames, []
             for frame in (*frames, *refill()):
                 await socket.send_bytes(frame)
             if self._bulk:
                 await socket.send_bytes(self._bulk.popleft())
                 if self._bulk:
-                    self._not_empty.set()
+                    self.writer.wake()
 
-    def wake(self) -> None:
-        """Makes `pump` call `refill`."""
-        self._not_empty.set()
+        await self.writer.serve(write)
 
 
 class LeaderSession:
@@ -139,11 +136,14 @@ class LeaderSession:
 
     def report(self, reports: Iterable[Report]) -> None:
         """Sends reports, together with others that collect until the connection takes them."""
-        if len(self._core.attempts) < _BACKLOG_TASKS:
-            self._queue.wake()
-        elif not self._reports:
-            asyncio.get_running_loop().call_later(_COLLECT_S, self._queue.wake)
+        writer, are_first = self._queue.writer, not self._reports
         self._reports += reports
+        if not self._core.attempts:
+            writer.write_now()
+        elif len(self._core.attempts) < _BACKLOG_TASKS:
+            writer.wake()
+        elif are_first:
+            asyncio.get_running_loop().call_later(_COLLECT_S, writer.wake)
 
     def close(self) -> None:
         """Closes the connection."""

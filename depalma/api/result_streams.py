@@ -30,6 +30,7 @@ from depalma.client.wire import (
     TaskResult,
     frame,
 )
+from depalma.eager import EagerWriter
 from depalma.leader.change_notifier import LEADER
 from depalma.state.jobs import Job
 
@@ -93,7 +94,7 @@ class CompletionStream:
         self._begun: set[int] = set()  #: jobs that have had a batch
         self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
-        self._wake = asyncio.Event()
+        self._writer = EagerWriter()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
         self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
@@ -122,7 +123,7 @@ class CompletionStream:
     def close(self) -> None:
         """Ends the stream at its next step."""
         self._closed = True
-        self._wake.set()
+        self._writer.wake()
         self._unsubscribe_leader()
         for unsubscribe in self._unsubscribe.values():
             unsubscribe()
@@ -135,35 +136,44 @@ class CompletionStream:
         """
         try:
             async with asyncio.timeout(None) as stuck:
-                while not self._closed and (follow or self._changed_jobs):
-                    await self._step(response, stuck)
+                self._begin_period(stuck)
+                write = partial(self._write, response, stuck)
+                await self._writer.serve(write, lambda: self._closed or not (follow or self._changed_jobs))
         except TimeoutError:
             raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
         finally:
             if self._keep_alive is not None:
                 self._keep_alive.cancel()
 
-    async def _step(self, response: web.StreamResponse, stuck: asyncio.Timeout) -> None:
-        # Timers are set once a period, not for each result: they cost more than the write.
+    async def _write(self, response: web.StreamResponse, stuck: asyncio.Timeout) -> None:
+        if self._closed:
+            return
+        data = self._collect()
         if self._keep_alive is None:
-            loop = asyncio.get_running_loop()
-            self._keep_alive = loop.call_later(KEEP_ALIVE_S, self._period_ended)
-            stuck.reschedule(loop.time() + KEEP_ALIVE_S + STUCK_S)
-        if self._changed_jobs:
-            await asyncio.sleep(0)  # lets other work run even if this reader takes everything at once
-        else:
-            self._wake.clear()
-            await self._wake.wait()
-        if not self._closed and (data := self._collect() or (b"" if self._keep_alive else KEEP_ALIVE)):
+            self._begin_period(stuck)
+            data = data or KEEP_ALIVE
+        if data:
             await response.write(data)
+        if self._changed_jobs:
+            self._writer.wake()
+            await asyncio.sleep(0)  # lets other work run even if this reader takes everything at once
+
+    def _begin_period(self, stuck: asyncio.Timeout) -> None:
+        """Timers are set once a period, not for each result: they cost more than the write."""
+        loop = asyncio.get_running_loop()
+        self._keep_alive = loop.call_later(KEEP_ALIVE_S, self._period_ended)
+        stuck.reschedule(loop.time() + KEEP_ALIVE_S + STUCK_S)
 
     def _period_ended(self) -> None:
         self._keep_alive = None
-        self._wake.set()
+        self._writer.wake()
 
     def _changed(self, job: int) -> None:
         self._changed_jobs[job] = None
-        self._wake.set()
+        if len(self._jobs) == 1:
+            self._writer.write_now()
+        else:
+            self._writer.wake()  # more of them may have changed in this tick
 
     def _leader_changed(self) -> None:
         if not self._services.replica.is_leader:

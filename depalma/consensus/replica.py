@@ -60,7 +60,7 @@ class Replica:
         self._connections = PeerConnections(
             settings,
             self._credential_store,
-            on_frame=self._receive,
+            on_frames=self._receive,
             on_connected=self._connected,
             on_disconnected=self._disconnected,
         )
@@ -71,7 +71,7 @@ class Replica:
         self._applied_listeners: list[Callable[[int], None]] = []
         self._loop: asyncio.AbstractEventLoop
         self._running = False
-        self._tick_is_due = False
+        self._tick_is_due = self._is_ticking = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: float | None = None
 
@@ -113,12 +113,18 @@ class Replica:
         await self._connections.wait_closed()
 
     async def propose(
-        self, command: bytes, *, timeout_s: float = 10.0, followed_by: Sequence[tuple[bytes, Callback]] = ()
+        self,
+        command: bytes,
+        *,
+        timeout_s: float = 10.0,
+        followed_by: Sequence[tuple[bytes, Callback]] = (),
+        at_once: bool = False,
     ) -> object:
         """Replicate the command; returns the state machine's answer once a majority has the command on disk.
 
         `followed_by`: small commands that come right after it in the log. Their callbacks are called within a tick,
         also if this call is cancelled or times out.
+        `at_once`: if the log is quiet, do not wait for the other proposals of this turn of the event loop.
 
         Raises NotLeader if it was not appended, OutcomeUnknown if leadership was lost or `timeout_s` has passed,
         CommandTooLarge, ReplicaStopped.
@@ -129,7 +135,7 @@ class Replica:
             for proposal in followed_by:
                 self._core.propose(*proposal)
 
-        return await self._ask(ask, timeout_s)
+        return await self._ask(ask, timeout_s, at_once=at_once and self._core.is_quiet)
 
     @property
     def is_quiet(self) -> bool:
@@ -264,7 +270,7 @@ class Replica:
         core.on_peers = self._connections.set_members
         return core
 
-    async def _ask(self, ask: Callable[[Callback], None], timeout_s: float) -> object:
+    async def _ask(self, ask: Callable[[Callback], None], timeout_s: float, *, at_once: bool = False) -> object:
         if not self._running:
             raise ReplicaStopped("the replica is not running")
         future: asyncio.Future[object] = self._loop.create_future()
@@ -278,16 +284,20 @@ class Replica:
                 future.set_exception(error)
 
         ask(answer)
-        self._wake()
+        if at_once:
+            self._tick_now()
+        else:
+            self._wake()
         timer = self._loop.call_later(timeout_s, _time_out, answer, timeout_s)
         try:
             return await future
         finally:
             timer.cancel()
 
-    def _receive(self, peer: str, frame: bytes) -> None:
-        self._core.deliver(peer, frame)
-        self._wake()
+    def _receive(self, peer: str, frames: list[bytes]) -> None:
+        for frame in frames:
+            self._core.deliver(peer, frame)
+        self._tick_now()  # entries come over one connection only, and answers need no sync
 
     def _connected(self, peer: str) -> None:
         self._core.connected(peer)
@@ -298,10 +308,17 @@ class Replica:
         self._wake()
 
     def _wake(self) -> None:
-        """Schedule a tick after all data that is ready now has been read, so that one sync serves all of it."""
+        """Schedule a tick after all that is ready to run now, so that one sync serves all of it."""
         if not self._tick_is_due and self._running:
             self._tick_is_due = True
             self._loop.call_soon(self._tick)
+
+    def _tick_now(self) -> None:
+        """Tick without a turn of the event loop, unless a tick is due or runs."""
+        if self._is_ticking or self._tick_is_due:
+            self._wake()
+        else:
+            self._tick()
 
     def _on_timer(self) -> None:
         self._timer_at = None
@@ -311,6 +328,7 @@ class Replica:
         self._tick_is_due = False
         if not self._running:
             return
+        self._is_ticking = True
         try:
             more = self._core.tick()
         except Exception as error:
@@ -319,6 +337,7 @@ class Replica:
             self._shut(f"the replica stopped: {error}")
             self._on_fatal(error)
             return
+        self._is_ticking = False
         if more:
             self._wake()
         if (due_at := self._core.due_at) != self._timer_at:

@@ -96,7 +96,7 @@ class PeerConnection(asyncio.Protocol):
     def _take(self, content: bytes) -> None:
         buffer = self._buffer
         buffer += content
-        start = 0
+        start, frames = 0, []
         while len(buffer) - start >= _LENGTH.size:
             (length,) = _LENGTH.unpack_from(buffer, start)
             if length > MAX_FRAME_BYTES:
@@ -106,12 +106,12 @@ class PeerConnection(asyncio.Protocol):
             if len(buffer) < end:
                 break
             if length:
-                assert self.peer is not None
-                self._connections.on_frame(self.peer, bytes(memoryview(buffer)[start + _LENGTH.size : end]))
-            if self.is_closing:
-                return
+                frames.append(bytes(memoryview(buffer)[start + _LENGTH.size : end]))
             start = end
         del buffer[:start]
+        if frames and not self.is_closing:
+            assert self.peer is not None
+            self._connections.on_frames(self.peer, frames)
 
     def send(self, frame: bytes) -> None:
         """Send the frame; it is lost if the connection is closed."""
@@ -191,11 +191,11 @@ class PeerConnections:
         settings: ReplicaSettings,
         credential_store: CredentialStore,
         *,
-        on_frame: Callable[[str, bytes], None],
+        on_frames: Callable[[str, list[bytes]], None],
         on_connected: Callable[[str], None],
         on_disconnected: Callable[[str], None],
     ) -> None:
-        self.on_frame = on_frame
+        self.on_frames = on_frames
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
         self._settings = settings

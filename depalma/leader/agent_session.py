@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import WSCloseCode, web
 
+from depalma.eager import EagerWriter
 from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -36,7 +37,7 @@ class NotAdmitted(Exception):
 
 
 class AgentSession:
-    """Sends frames in the order of `send`, by one writing task; does not use the state."""
+    """Sends frames in the order of `send`; does not use the state."""
 
     def __init__(self, host: str, incarnation: str, facts: HostFacts, websocket: web.WebSocketResponse) -> None:
         self.host = host
@@ -71,14 +72,14 @@ class AgentSession:
         self._bulk: deque[bytes] = deque()  #: frames that are sent after those in the outbox
         self._bulk_room = asyncio.Event()
         self._bulk_room.set()
-        self._wake = asyncio.Event()
+        self._writer = EagerWriter()
         self._outbox_taken = asyncio.Event()  #: the outbox is being written, or the session is over
         self._is_over = False
         self._answers: dict[int, asyncio.Future[Answer]] = {}
         self._next_request = 0
 
     def send(self, frame: ToAgent) -> None:
-        """Queues a frame. Closes the session if the agent does not read."""
+        """Sends a frame, or queues it behind others. Closes the session if the agent does not read."""
         data = protocol.encode(frame)
         self._outbox.append(data)
         self._outbox_bytes += len(data)
@@ -86,7 +87,7 @@ class AgentSession:
             log.warning("host %s does not read its orders; closing its connection", self.host)
             self._outbox.clear()
             self.close()
-        self._wake.set()
+        self._writer.write_now()
 
     def confirm(self, refs: Iterable[AttemptRef], *, at_once: bool) -> None:
         """Tells the agent that reports are committed: at once, or soon, in one frame with others."""
@@ -116,24 +117,23 @@ class AgentSession:
         self._bulk.append(protocol.encode(frame))
         if len(self._bulk) >= BULK_FRAMES:
             self._bulk_room.clear()
-        self._wake.set()
+        self._writer.wake()
 
     async def write_outbox(self) -> None:
-        """Writes queued frames until cancelled or disconnected; bulk frames one at a time, after the others."""
-        while not self._websocket.closed:
-            await self._wake.wait()
-            self._wake.clear()
-            frames, self._outbox, self._outbox_bytes = self._outbox, [], 0
-            self._outbox_taken.set()
-            if self._bulk:
-                frames.append(self._bulk.popleft())
-                self._bulk_room.set()
-                self._wake.set()
-            try:
-                for data in frames:
-                    await self._websocket.send_bytes(data)
-            except ConnectionError:
-                return
+        """Writes queued frames until cancelled or disconnected."""
+        with contextlib.suppress(ConnectionError):
+            await self._writer.serve(self._write, lambda: self._websocket.closed)
+
+    async def _write(self) -> None:
+        """Writes the outbox, and then one bulk frame."""
+        frames, self._outbox, self._outbox_bytes = self._outbox, [], 0
+        self._outbox_taken.set()
+        if self._bulk:
+            frames.append(self._bulk.popleft())
+            self._bulk_room.set()
+            self._writer.wake()
+        for data in frames:
+            await self._websocket.send_bytes(data)
 
     def close(self) -> None:
         """Closes the connection; the reading side then cleans up."""

@@ -147,15 +147,19 @@ class SimMaster:
             if not done.done():
                 done.set_result(None)
 
+        def time_out() -> None:
+            if not done.done():
+                done.set_exception(OutcomeUnknown("no answer"))
+
         def listen() -> None:
             self.loop.call_soon(here)
 
         answer.listen(listen)
+        timer = self.loop.call_later(_ANSWER_S, time_out)  # as in Replica: the caller may not have a task yet
         try:
-            async with asyncio.timeout(_ANSWER_S):
-                await done
-        except TimeoutError:
-            raise OutcomeUnknown("no answer") from None
+            await done
+        finally:
+            timer.cancel()
         if answer.error is not None:
             raise answer.error
         return answer.value

@@ -1,4 +1,4 @@
-"""Replicas run on uvloop too, which masters use if it is installed; its transports are not asyncio's."""
+"""Replicas run on uvloop too: its transports are not asyncio's."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ async def test_a_duty_that_fails_is_told(tmp_path: Path) -> None:
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.put_nowait(context))
     settings = ReplicaSettings(id="m1", members=(Member(id="m1", host="127.0.0.1", raft_port=0),), directory=tmp_path)
     keys: Any = Keys()
-    mesh = PeerConnections(settings, keys, on_frame=print, on_connected=print, on_disconnected=print)
+    mesh = PeerConnections(settings, keys, on_frames=print, on_connected=print, on_disconnected=print)
     await mesh.start()
     try:
         async with asyncio.timeout(30):
