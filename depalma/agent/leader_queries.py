@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,13 +12,13 @@ import msgspec
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files import left_files
 from depalma.agent.files.agent_folder import read_slice
+from depalma.agent.files.output_search import search_file
 from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
 from depalma.agent.supervisor.output_limit import beginning_bytes
 from depalma.installed_modules import installed_among
-from depalma.model import output_lines
 from depalma.model.protocol import (
     Answer,
     AskInstalled,
@@ -35,9 +34,6 @@ from depalma.model.protocol import (
 from depalma.model.work_folder import LEFT_BYTES, LEFT_INDEX
 
 _OUTPUT_BYTES = 1024 * 1024
-#: A search reads pieces that fit the processor's cache, and tells after this time how far it came.
-_SEARCH_BYTES = 400 * 1024
-_SEARCH_S = 0.1
 
 
 class LeaderQueries:
@@ -154,19 +150,12 @@ class LeaderQueries:
 
 
 def _read_output(ask: AskOutput, path: Path, ended: bool) -> Output:
-    offset, deadline = max(0, ask.offset), time.monotonic() + _SEARCH_S
+    offset = max(0, ask.offset)
     try:
         if ask.search is None:
             return Output(ask.request, *read_slice(path, offset, min(max(0, ask.limit_bytes), _OUTPUT_BYTES)), ended)
-        text, case, most = ask.search
-        hits: list[tuple[int, str]] = []
-        while True:
-            data, size = read_slice(path, offset, _SEARCH_BYTES)
-            last = len(data) < _SEARCH_BYTES
-            found, offset = output_lines.search(data, offset, (text, case, most - len(hits)), last=last)
-            hits += found
-            if last or len(hits) >= most or time.monotonic() > deadline:
-                return Output(ask.request, b"", size, ended, hits=tuple(hits), searched_to=offset)
+        hits, searched_to, size_bytes = search_file(path, offset, ask.search)
+        return Output(ask.request, b"", size_bytes, ended, hits=tuple(hits), searched_to=searched_to)
     except OSError as error:
         return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")
 

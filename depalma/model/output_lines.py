@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import operator
+from collections.abc import Callable
 from itertools import accumulate
 
 #: Text, whether the case of its ASCII letters counts, and the most lines to find.
@@ -9,6 +11,8 @@ Search = tuple[bytes, bool, int]
 MAX_LINES = 2_000
 #: Of a line that was found, so many bytes before and after the text are shown.
 _AROUND = 200
+#: So much of a text rules pieces out; looking for more may take quadratic time.
+_QUICK_BYTES = 32
 _CONTINUATION = bytes(range(0x80, 0xC0))
 
 
@@ -35,7 +39,14 @@ def numbered(data: bytes, offset: int) -> list[tuple[int, str]]:
     return [(begin, line.decode(errors="replace")) for begin, line in zip(offsets, lines, strict=False)]
 
 
-def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[list[tuple[int, str]], int]:
+def search(
+    data: bytes,
+    offset: int,
+    wanted: Search,
+    *,
+    last: bool,
+    contains: Callable[[bytes, bytes], bool] = operator.contains,
+) -> tuple[list[tuple[int, str]], int]:
     """Returns the lines of a piece that have the text, and the offset of the next piece. Unless it is the `last` one,
     a piece must be longer than the text. A line that is longer than a piece counts as several."""
     text, case, most = wanted
@@ -46,10 +57,14 @@ def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[lis
     if not _may_have(data, text):
         return hits, offset + following
     folded, text = data, text if case else text.lower()
-    if not case and any(capital in data for capital in set(text.upper()).difference(text)):
+    capitals = b"" if case else bytes(letter for letter in set(text.upper()).difference(text) if letter in data)
+    if capitals:
+        # Folding takes longer than all else. The parts of the text without these letters are found without it.
+        parts = text.translate(bytes.maketrans(capitals.lower(), b"\n" * len(capitals))).split(b"\n")
+        if not contains(data, max(parts, key=len)[:_QUICK_BYTES]):
+            return hits, offset + following
         folded = data.lower()
-    # CPython looks for a short text twice as fast from the right; for a long one that may take quadratic time.
-    if folded.rfind(text[:32], 0, end) < 0:
+    if not contains(folded, text[:_QUICK_BYTES]):
         return hits, offset + following
     place = folded.find(text, 0, end)
     while place >= 0:

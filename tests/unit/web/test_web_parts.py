@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import json
+import operator
 import os
 import pickle
 import re
@@ -17,6 +18,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
+from depalma.agent.files import output_search
 from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.web.client_hello import is_of_browser
@@ -103,18 +105,21 @@ def test_windows_in_either_direction_give_all_output_once_and_split_no_character
 
 
 @pytest.mark.parametrize("case", [True, False])
-def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: bool) -> None:
+@pytest.mark.parametrize("contains", [operator.contains, output_search.contains])
+def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: bool, contains: Any) -> None:
     chance = Random(3)
-    for _ in range(300):
-        data = b"\n".join(bytes(chance.choices(b"aAb", k=chance.randrange(12))) for _ in range(10))
+    for _ in range(600):
+        letters = chance.choice([b"aAb", b"abB.", b"aAbB", b"aAb\0"])
+        text = bytes(chance.choices(letters, k=chance.randint(1, 4)))
+        data = b"\n".join(bytes(chance.choices(letters, k=chance.randrange(12))) for _ in range(10))
         found, offset = [], 0
         while offset < len(data):
             piece, last = data[offset : offset + 16], offset + 16 >= len(data)
-            hits, offset = output_lines.search(piece, offset, (b"aAb", case, chance.randint(1, 3)), last=last)
+            wanted = text, case, chance.randint(1, 3)
+            hits, offset = output_lines.search(piece, offset, wanted, last=last, contains=contains)
             found += hits
-        assert found == [
-            line for line in output_lines.numbered(data, 0) if re.search("aAb", line[1], re.I * (not case))
-        ]
+        pattern = re.compile(re.escape(text.decode()), re.I * (not case))
+        assert found == [line for line in output_lines.numbered(data, 0) if pattern.search(line[1])]
 
 
 def test_a_search_finds_a_text_that_lies_across_two_pieces_of_one_line() -> None:
