@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator, Iterable, Iterator, Sequence
-from functools import cached_property
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from functools import cached_property, partial
 from itertools import accumulate, pairwise
 from math import ceil, floor, fsum, inf, isfinite, log2
 from operator import sub
@@ -26,13 +26,16 @@ _SMALL_RUN = 500
 _NO_SPAN = (inf, -inf)
 _NOT_MEASURED = array("f", [-1.0]).tobytes()
 _LEAST_STEP_S = 2.0**-10
+#: Reads moments once more from where they came, which spares a copy.
+_Source = Callable[[], Iterable[float]]
 
 
 class _Run:
     """Some moments, as seconds after an origin. Most runs lie within one bin, and only their sum is needed."""
 
-    def __init__(self, moments: array[float], origin: float) -> None:
-        self.moments = moments
+    def __init__(self, moments: list[float], origin: float, source: _Source | None = None) -> None:
+        self.count = len(moments)
+        self.moments: _Source = source or partial(iter, array("d", moments))
         self._origin = origin
         ordered = sorted(moments)  # they are nearly in order, so this takes half as long as min and max
         self.first, self.last = ordered[0] - origin, ordered[-1] - origin
@@ -42,7 +45,7 @@ class _Run:
     def in_order(self) -> tuple[array[float], array[float]]:
         """The moments, and the sums of those before each."""
         origin = self._origin
-        ordered = sorted([at - origin for at in self.moments])
+        ordered = sorted([at - origin for at in self.moments()])
         return array("d", ordered), array("d", list(accumulate(ordered, initial=0.0)))
 
 
@@ -53,13 +56,13 @@ class Times:
         self._origin = origin
         self._runs: list[_Run] = []
 
-    def add(self, moments: Iterable[float]) -> tuple[float, float]:
+    def add(self, moments: Iterable[float], source: _Source | None = None) -> tuple[float, float]:
         """Adds moments, in seconds since the epoch; returns the first and the last of them."""
-        if not (column := array("d", moments)):
+        if not (column := list(moments)):
             return _NO_SPAN
-        run = new = _Run(column, self._origin)
-        if self._runs and len(self._runs[-1].moments) < _SMALL_RUN:
-            run = _Run(column + self._runs.pop().moments, self._origin)
+        run = new = _Run(column, self._origin, source)
+        if self._runs and self._runs[-1].count < _SMALL_RUN:
+            run = _Run([*column, *self._runs.pop().moments()], self._origin)
         self._runs.append(run)
         return self._origin + new.first, self._origin + new.last
 
@@ -77,7 +80,7 @@ class Times:
         for run in self._runs:
             low, high = bisect_right(edges, run.first), bisect_right(edges, run.last)
             if low == high < len(edges):
-                counts[low] += len(run.moments)
+                counts[low] += run.count
                 sums[low] += run.total
             elif low < high:
                 (ordered, totals), done = run.in_order, 0
@@ -98,9 +101,12 @@ class _Figure:
     def add(self, tasks: Sequence[int], values: Sequence[float]) -> None:
         if isinstance(values, array) and values.tobytes() == _NOT_MEASURED * len(values):
             return  # as for short calls, which the largest jobs consist of
-        known = [value for value in values if value >= 0.0]
+        known, total = values, sum(values)
+        if not (isfinite(total) and min(values, default=0.0) >= 0.0):
+            known = [value for value in values if value >= 0.0]
+            total = sum(known)
         self._count += len(known)
-        self._total += sum(known)
+        self._total += total
         if known and (most := max(known)) > self._max:
             self._max, self._max_task = most, tasks[values.index(most)]
 
@@ -137,7 +143,7 @@ class JobFigures:
         while self.rows < rows:
             first = self.rows - self.rows % ROWS
             stop = min(rows, first + ROWS)
-            self._read(first, self.job.done.columns(self.rows, stop))
+            self._read(first, partial(self.job.done.columns, self.rows, stop))
             if self.job.done.has_folders or self.job.first_bad >= 0:
                 self._read_outcomes(stop)
             self.rows = stop
@@ -150,10 +156,10 @@ class JobFigures:
             self._disk.add(list(ends), [(one.folder and one.folder.disk_bytes) or -1 for one in ends.values()])
             self._error_codes.update(one.error_code for one in ends.values() if one.error_code)
 
-    def _read(self, first: int, rows: Columns) -> None:
-        if not rows.tasks:
+    def _read(self, first: int, columns: Callable[[], Columns]) -> None:
+        if not (rows := columns()).tasks:
             return
-        job, started, finished = self.job, rows.started, rows.finished
+        job, started, finished = self.job, list(rows.started), list(rows.finished)
         self._run_s.add(rows.tasks, list(map(sub, finished, started)))
         self._cpu_s.add(rows.tasks, rows.cpu_s)
         self._memory.add(rows.tasks, rows.peak_memory_bytes)
@@ -163,17 +169,18 @@ class JobFigures:
         failed = [row for row in others if states[rows.tasks[row] - lowest] in FAILURES]
         cancelled = {row for row in others if states[rows.tasks[row] - lowest] == CANCELLED}
         never = {row for row in cancelled if not isfinite(started[row])}
-        if not isfinite(sum(started)):
+        have_all_started = isfinite(sum(started))
+        if not have_all_started:
             started = [at if isfinite(at) else finished[row] for row, at in enumerate(started) if row not in never]
-        succeeded = array("d", finished)
+        succeeded = finished[:]
         for row in reversed(others):
             del succeeded[row]
         self.failed_tasks.extend(rows.tasks[row] for row in failed)
         self._never_started.add(finished[row] for row in never)
         spans = [
             self._spans.get(first, _NO_SPAN),
-            self._started.add(started),
-            self._succeeded.add(succeeded),
+            self._started.add(started, (lambda: columns().started) if have_all_started else None),
+            self._succeeded.add(succeeded, None if others else lambda: columns().finished),
             self._failed.add(finished[row] for row in failed),
             self._cancelled.add(finished[row] for row in cancelled - never),
         ]

@@ -24,7 +24,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 KEEP_S = 30.0
 _MAX_ENTRIES = 100
-#: A job takes some 160 bytes in a search, a task 16 to 48 in the figures of its job.
+#: A job takes some 160 bytes in a search, a task up to 48 in the figures of its job.
 _MAX_JOBS = 600_000
 _MAX_TASKS = 4_000_000
 
