@@ -52,6 +52,8 @@ export async function request(method, path, body, token = session.value?.token) 
 export const call = async (...what) => decode((await request(...what)).content);
 export const get = (route, query) => call("GET", withQuery(route, query));
 export const post = (path, body) => call("POST", path, body);
+/** Returns the token for the code of a sign-in. */
+export const redeem = async (code) => (await call("POST", "/v1/sign-ins/redeem", { code }, "")).token;
 
 /**
  * Like `useView`, for what is read once, and again when `version` changes. One request is under way at a time,

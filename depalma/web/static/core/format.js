@@ -15,7 +15,8 @@ export const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,:;]|$))/, (let
 
 export function size(bytes) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
-  return `${number(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
+  const value = bytes / 1024 ** power;
+  return `${number(value < 100 ? value : Math.round(value))} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power]}`;
 }
 
 export function duration(seconds) {

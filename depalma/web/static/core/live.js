@@ -75,6 +75,20 @@ export function connect(token) {
 /** Signs all tabs in, or out if the token is empty. */
 export const setToken = (token) => port.postMessage({ token });
 
+/** Calls `changed` with each `{data, error}` of a GET path, until the function that it returns is called. */
+export function watch(path, changed) {
+  if (!watched.has(path)) watched.set(path, new Store({}));
+  const view = watched.get(path);
+  view.listeners.add(changed);
+  if (view.value.data || view.value.error) changed(view.value);
+  announce();
+  return () => {
+    view.listeners.delete(changed);
+    if (!view.listeners.size) watched.delete(path);
+    announce();
+  };
+}
+
 /**
  * Returns `{data, error, pending}` of a GET path, and draws the component again when it changes; nothing without
  * a path. While only the query is new, the last answer stays, marked `pending`, so that typing does not flicker.
@@ -83,18 +97,7 @@ export function useView(route, query) {
   const path = route && withQuery(route, query);
   const [seen, setSeen] = useState({});
   useLayoutEffect(() => {
-    if (!path) return;
-    if (!watched.has(path)) watched.set(path, new Store({}));
-    const view = watched.get(path);
-    const changed = (answer) => setSeen({ ...answer, route, path });
-    view.listeners.add(changed);
-    if (view.value.data || view.value.error) changed(view.value);
-    announce();
-    return () => {
-      view.listeners.delete(changed);
-      if (!view.listeners.size) watched.delete(path);
-      announce();
-    };
+    if (path) return watch(path, (answer) => setSeen({ ...answer, route, path }));
   }, [path]);
   return route && seen.route === route ? { ...seen, pending: seen.path !== path } : {};
 }

@@ -1,12 +1,10 @@
 // Signing in. A pasted token is exchanged for one that ends after twelve hours, and only that is kept.
 
-import { call } from "../core/api.js";
+import { call, redeem } from "../core/api.js";
 import { html, useState } from "../core/html.js";
 import { setToken } from "../core/live.js";
 import { Field } from "../parts/actions.js";
 import { Command, Problem } from "../parts/layout.js";
-
-export const redeem = async (code) => (await call("POST", "/v1/sign-ins/redeem", { code }, "")).token;
 
 async function signIn(token) {
   if (!/^[!-~]{1,1000}$/.test(token))
