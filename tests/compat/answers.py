@@ -32,6 +32,8 @@ MOVING = {
         "version": "the release that opens it",
     },
     "/v1/webhooks": {"error": "of the latest try", "failing_since": "of the latest series of tries"},
+    "/v1/users": {"used_at": "is recorded once an hour"},
+    "/v1/audit": {"next": "more happens"},
     "/v1/events": {"latest": "more happens"},
 }  # fmt: skip
 
@@ -59,9 +61,10 @@ def read_all(cluster: StoredCluster) -> dict[str, Any]:
         read(f"/v1/code/{entry['index']}/hosts")
         if entry["size"]:
             read(f"/v1/blobs/{entry['digest']}")
-    for path in ("code/status", "schedules", "webhooks", "order", "groups", "hosts", "archive", "masters",
+    for path in ("code/status", "schedules", "webhooks", "order", "groups", "hosts", "archive", "masters", "users",
                  "accounting?since=0&limit=1000"):  # fmt: skip
         read(f"/v1/{path}")
+    read(f"/v1/audit?limit={len(cluster.get('/v1/audit', limit=10_000)['entries'])}")
     events = cluster.get("/v1/events", after=0, limit=10_000)["events"]
     assert events[-1]["index"] - events[0]["index"] < 9_999, "one page does not take all events"
     read(f"/v1/events?after=0&limit={events[-1]['index']}")
@@ -75,6 +78,9 @@ def read_output(cluster: StoredCluster) -> dict[str, Any]:
         for task in cluster.get(f"/v1/jobs/{job['id']}/tasks", limit=1000)["tasks"] if job["state"] in FINAL else ():
             for stream in ("stdout", "stderr"):
                 path = f"/v1/tasks/{task['id']}/logs?stream={stream}"
+                answers[path] = answer(cluster, path)
+            if task["left_files"]:
+                path = f"/v1/tasks/{task['id']}/left-files"
                 answers[path] = answer(cluster, path)
     return answers
 

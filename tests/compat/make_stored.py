@@ -195,6 +195,37 @@ class Maker:
         self.until(retried, "succeeded")
         wait_until(lambda: self.cluster.get(f"/v1/jobs/{opened.id}")["tasks"]["succeeded"] == 1)
 
+    def mended(self) -> None:
+        """A cancelled task, a retry that brings a dependent back, files that a task left, data beside a call."""
+        partly = self.job("true", name="partly-cancelled", count=2, hold=True)
+        self.post("/v1/tasks/cancel", tasks=[f"{partly}.1"], by="ada")
+        self.post("/v1/jobs/release", jobs=[partly])
+        first = self.job("sh", "-c", "test $DEPALMA_ATTEMPT = 2", name="retried-first")
+        dependent = self.job("true", name="brought-back", after=[{"job": first}])
+        self.until(dependent, "cancelled")
+        self.post("/v1/jobs/retry", jobs=[first], by="ada")
+        for job in (partly, dependent, self.job("sh", "-c", "echo left > note", name="leaves-files")):
+            self.until(job, *FINAL)
+        text = self.client.put("word " * 2_000)
+        self.client.map("words:count", [text], name="stored-value", user="ada", hold=True)
+
+    def people(self) -> None:
+        """Roles, tokens that hold and one that was revoked, a person's job and workstation."""
+        century = {"valid_s": 100 * 365 * 86_400}
+        self.post("/v1/users", name="ada", role="admin", **century)
+        bob = self.post("/v1/users", name="bob", **century)["token"]
+        revoked = self.post("/v1/users/bob/tokens", **century)
+        self.cluster.call("DELETE", f"/v1/users/bob/tokens?id={revoked['id']}")
+        self.post("/v1/users", name="portal", role="viewer", **century)
+        self.patch("/v1/users/portal", role="user", submits_for=["bob"])
+        self.post("/v1/users", name="left", **century)
+        self.cluster.call("DELETE", "/v1/users/left")
+        self.secrets["tokens"] = {"bob": bob, "revoked": revoked["token"]}
+        spec = {"kind": "command", "argv": ["true"], "name": "of-a-person", "hold": True}
+        assert self.cluster.send("POST", "/v1/jobs", spec, {"Authorization": f"Bearer {bob}"})[0] == 201
+        self.patch("/v1/hosts/h3", person="bob")
+        self.post("/v1/hosts/h3/pause", by="bob")
+
     def waiting(self) -> None:
         """Jobs that wait: held, for another, for a time, for a host; and one whose answer is asked for again."""
         held = self.job("echo", "released", name="held", hold=True, priority=7, env={"COLOUR": "blue"})
@@ -265,9 +296,11 @@ def make(folder: Path) -> dict[str, Any]:
         leads(cluster, "m1")
         cluster.send("GET", "/v1/snapshot")  # the leader writes one; the others have none
         maker.finished()
+        maker.mended()
         output = read_output(cluster)
         maker.running()
         maker.waiting()
+        maker.people()
         wait_until(lambda: cluster.get("/v1/schedules/ticked")["runs"] == 1, 90.0)
         maker.until(cluster.get("/v1/schedules/ticked")["last_job"], *FINAL)
         expected = {"secrets": maker.secrets, "reads": read_all(cluster), "output": output}

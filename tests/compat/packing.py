@@ -25,6 +25,12 @@ def _identities() -> dict[bytes, bytes]:
     return {token: value for token, value in found.items() if value}
 
 
+def _lock(agent: Path) -> dict[bytes, bytes]:
+    """Returns the same for the lock of an agent's folder: with another one, the folder is taken for a clone's."""
+    held = (agent / "lock").stat()
+    return {b"THIS-LOCK": f"{held.st_dev}/{held.st_ino}".encode()}
+
+
 def pack(folder: Path, conditions: Path, target: Path, private: Iterable[str]) -> None:
     """Writes the archive; refuses to if anything in it names what is private. The same files make the same archive."""
     wanted = {Path(CLUSTER_FILE): folder / CLUSTER_FILE}
@@ -38,7 +44,7 @@ def pack(folder: Path, conditions: Path, target: Path, private: Iterable[str]) -
                 continue
             content = file.read_bytes()
             if name.parts[0] in AGENTS:
-                for token, value in _identities().items():
+                for token, value in (_identities() | _lock(folder / name.parts[0])).items():
                     content = content.replace(value, token)
             found = [
                 each for each in (*private, *map(bytes.decode, _identities().values())) if each.encode() in content
@@ -65,9 +71,11 @@ def unpack(stored: Path, condition: str, folder: Path) -> None:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
         archive.extractall(folder)
     for agent in AGENTS:
+        (folder / agent / "lock").touch()
+        identities = _identities() | _lock(folder / agent)
         for file in filter(Path.is_file, (folder / agent).rglob("*")):
             content = file.read_bytes()
-            for token, value in _identities().items():
+            for token, value in identities.items():
                 content = content.replace(token, value)
             file.write_bytes(content)
     for master in MASTERS:

@@ -51,6 +51,7 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     cluster, expected = opened
     reads, secrets = expected["reads"], expected["secrets"]
     ids = {job["name"]: job["id"] for job in reads["/v1/jobs?all=1&limit=1000"]["body"]["jobs"]}
+    wait_until(lambda: not cluster.get("/v1/audit", limit=1)["notes"])  # the masters compare their records first
     all_is_there(cluster, reads)
     assert len(logs(cluster, ids["chatty"])) == 65_536  # the masters keep the end of it, the agent all
     a_repeated_request_is_known(cluster, **secrets["repeated"])
@@ -62,15 +63,23 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     the_outbox_is_delivered(cluster, secrets["webhook"])
     schedules_can_be_changed(cluster)
     an_invitation_is_known(cluster, secrets["join"])
+    if "tokens" in secrets:
+        tokens_are_known(cluster, **secrets["tokens"])
 
 
 def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
     if "/v1/schedules" in reads:
         _forget_what_is_due(reads["/v1/schedules"])
+    reads = {path: before for path, before in reads.items() if not _has_expired(path, before)}
     with ThreadPoolExecutor(4) as readers:
         answers = readers.map(lambda path: answer(cluster, path), reads)
         found = [each for path, now in zip(reads, answers, strict=True) for each in differences(reads[path], now, path)]
     assert not found, f"{len(found)} differences:\n  " + "\n  ".join(found[:30])
+
+
+def _has_expired(path: str, before: dict[str, Any]) -> bool:
+    """The audit record is kept for a year, and no setting changes that."""
+    return path.startswith("/v1/audit") and before["body"]["entries"][0]["at"] < time.time() - 365 * 86_400
 
 
 def _forget_what_is_due(before: dict[str, Any]) -> None:
@@ -123,6 +132,9 @@ def what_waited_runs(cluster: StoredCluster, ids: dict[str, int]) -> None:
         opened.add(["l m n o"])
         opened.close()
         assert list(opened.results()) == [2, 4]
+        if "stored-value" in ids:
+            client.job(ids["stored-value"]).release()
+            assert list(client.job(ids["stored-value"]).results()) == [2_000]
         new = client.command(["echo", "new"])
         assert new.id > max(ids.values())
         assert new.wait(60).exit_code == 0
@@ -172,6 +184,12 @@ def schedules_can_be_changed(cluster: StoredCluster) -> None:
     job = {"kind": "command", "argv": ["true"]}
     cluster.call("POST", "/v1/schedules", {"name": "new", "cron": "@yearly", "job": job})
     assert [each["name"] for each in cluster.get("/v1/schedules")["schedules"]] == ["missed", "new", "ticked"]
+
+
+def tokens_are_known(cluster: StoredCluster, bob: str, revoked: str) -> None:
+    _, _, data = cluster.send("GET", "/v1/whoami", headers={"Authorization": f"Bearer {bob}"})
+    assert json.loads(data)["name"] == "bob"
+    assert cluster.send("GET", "/v1/whoami", headers={"Authorization": f"Bearer {revoked}"})[0] == 401
 
 
 def an_invitation_is_known(cluster: StoredCluster, text: str) -> None:

@@ -20,7 +20,7 @@ async def _nothing_is_left_unseen() -> AsyncIterator[None]:
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
     yield
     await asyncio.sleep(0)
-    gc.collect()
+    gc.collect(1)
     assert not told
 
 

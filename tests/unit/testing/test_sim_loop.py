@@ -85,7 +85,7 @@ def test_a_task_that_its_process_did_not_live_to_begin_is_closed_without_a_word(
     process.loop.call_soon(die)
     process.timeline.run_for(5.0)
     process.loop.close()
-    gc.collect()
+    gc.collect(1)  # a full collection takes seconds late in a run
 
     assert process.seen == []
 
