@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import pickle
+from pathlib import Path
 from typing import Any
 
 import cloudpickle
@@ -32,6 +33,19 @@ def remember(seen=[]):
 @functools.cache
 def cached():
     return []
+"""
+NOTES = """
+import functools, time
+class Note:
+    def __init__(self, path):
+        self.file = open(path, "w")
+        self.write = self.file.write
+    def __del__(self):
+        time.sleep(0.2)
+        self.file.close()
+@functools.cache
+def opened(path):
+    return Note(path)
 """
 
 
@@ -178,6 +192,12 @@ async def test_a_function_that_came_by_value_has_its_globals_as_they_were_sent(s
     assert [await slot.calls(spec, [()]) for _ in range(2)] == [[[1]]] * 2, "nor do jobs of one task share it"
     of_an_executor = Pickled(cloudpickle.dumps(script["f"]))
     assert await slot.calls(JobSpec(kind="function", function="operator:call"), [(of_an_executor,)] * 3) == [[1]] * 3
+
+
+async def test_a_file_that_a_cache_holds_is_closed_before_its_task_is_reported(slot: Slot, tmp_path: Path) -> None:
+    slot.module("notes", NOTES)
+    await slot.run(f"import notes; notes.opened({str(tmp_path / 'note')!r}).write('all of it')")
+    assert (tmp_path / "note").read_text() == "all of it"
 
 
 async def test_a_job_may_ask_to_keep_its_state(slot: Slot) -> None:

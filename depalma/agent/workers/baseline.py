@@ -60,6 +60,8 @@ class Baseline:
         try:
             setting, children = self._settings.put_back(thorough=False), self._kill_children()
             faulthandler.cancel_dump_traceback_later()
+            self._own.clear_caches()  # what these two let go of may close its files, or print
+            script_classes.put_back()
             return setting or children or self._spoiled or self._threads_left()
         except BaseException as error:  # it may have broken anything, and its signal handlers may still raise
             return _broken_by(error)
@@ -72,8 +74,6 @@ class Baseline:
             setting = "" if was_short else self._settings.put_back(thorough=True)
             self._environment.put_back()
             self._generators.renew()
-            self._own.clear_caches()
-            script_classes.put_back()
             if not was_short and _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
                 return "the number of open files"
             return setting or self._module_state(was_short)
