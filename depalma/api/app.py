@@ -48,6 +48,7 @@ from depalma.api import (
     slurm,
     snapshot,
     steering,
+    submission_socket,
     task_cancellation,
     tasks,
     webhooks,
@@ -80,6 +81,7 @@ log = logging.getLogger(__name__)
 
 ROUTES: tuple[Route, ...] = (
     *jobs.ROUTES,
+    *submission_socket.ROUTES,
     *job_listing.ROUTES,
     *archived_jobs.ROUTES,
     *steering.ROUTES,

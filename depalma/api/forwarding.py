@@ -18,6 +18,7 @@ from depalma.api.route import PUBLIC_BODY_BYTES
 from depalma.api.services import Services
 from depalma.client.credential_headers import LOGIN_HEADER
 from depalma.client.request_trace import RequestTrace, noting
+from depalma.client.wire import SESSION_HEADER
 from depalma.leader.known_masters import urls
 from depalma.model.protocol import HOST_HEADER
 from depalma.security.tokens import proof
@@ -34,7 +35,7 @@ _PASSED_ON = (
     HOST_HEADER,
     LOGIN_HEADER,
     "Depalma-Seen",
-    "Depalma-Session",
+    SESSION_HEADER,
     "Idempotency-Key",
 )
 #: Response headers that belong to one connection, or that this server sets itself.

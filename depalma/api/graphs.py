@@ -10,6 +10,7 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Right, Route
 from depalma.api.submission import prepare_spec
+from depalma.client.wire import SESSION_HEADER
 from depalma.model import JobSpec
 from depalma.state.commands import SubmitGraph
 from depalma.state.handlers.graphs import bad_graph
@@ -35,7 +36,7 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     specs = tuple([await prepare_spec(spec, api.services.blobs) for spec in wanted.jobs])
     applied = await api.execute(SubmitGraph(idempotency_key(request), specs, now()))
     assert isinstance(applied.value, tuple | list)
-    session = request.headers.get("Depalma-Session")
+    session = request.headers.get(SESSION_HEADER)
     streamed = session and all(api.streams.attach(session, job) for job in applied.value)
     headers = {"Depalma-Streamed": "true"} if streamed else None  # older masters ignore the session here
     return api.reply(request, GraphCreated(list(applied.value)), status=201, version=applied.version, headers=headers)

@@ -14,6 +14,7 @@ from depalma.api.route import READ_QUERY, Mode, Right, Route
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import prepare_items, prepare_spec
+from depalma.client.wire import SESSION_HEADER
 from depalma.leader.dry_run import trial
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
@@ -56,15 +57,19 @@ def find_job(api: Api, text: str) -> Job:
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job."""
     spec: JobSpec = _SPEC.decode(request, await api.body(request))
-    spec = await prepare_spec(spec, api.services.blobs)
-    applied = await api.execute(SubmitJob(idempotency_key(request), spec, now()))
-    job_id = applied.value
-    assert isinstance(job_id, int)
-    session = request.headers.get("Depalma-Session")
-    if session:
-        api.streams.attach(session, job_id)
+    job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
-    return api.reply(request, JobCreated(job_id), status=201, version=applied.version, headers=headers)
+    return api.reply(request, JobCreated(job_id), status=201, version=version, headers=headers)
+
+
+async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
+    """Returns the id of the caller's job, and a version that has it. Its results go to the session's stream."""
+    spec = await prepare_spec(spec, api.services.blobs)
+    applied = await api.execute(SubmitJob(request_id, spec, now()))
+    assert isinstance(applied.value, int)
+    if session:
+        api.streams.attach(session, applied.value)
+    return applied.value, applied.version
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:

@@ -240,8 +240,11 @@ def check_query(request: web.Request, allowed: frozenset[str]) -> None:
 def plain_key(request: web.Request) -> str:
     """Returns the Idempotency-Key of a write, a new one if the client sends none."""
     key = request.headers.get("Idempotency-Key")
-    if key is None:
-        return uuid.uuid4().hex
+    return uuid.uuid4().hex if key is None else checked_key(key)
+
+
+def checked_key(key: str) -> str:
+    """Returns an Idempotency-Key. Errors: Problem bad_field if it is none."""
     if not 1 <= len(key) <= MAX_KEY_CHARACTERS or not key.isprintable():
         raise bad_field("Idempotency-Key", key, f"1 to {MAX_KEY_CHARACTERS} printable characters")
     return key

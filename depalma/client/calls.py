@@ -19,7 +19,7 @@ from depalma.client.display import Rows
 from depalma.client.specs import PreparedJob, login_name
 from depalma.client.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
-from depalma.client.wire import ResultsRequest
+from depalma.client.wire import SESSION_HEADER, ResultsRequest
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
 from depalma.model.views import EventPage
@@ -110,7 +110,7 @@ def store(data: bytes) -> ApiCall[Payload]:
 
 def submit(prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None) -> ApiCall[Submitted]:
     """Creates a job; its results go to the stream of `session`, if the same master serves that."""
-    headers = (("Depalma-Session", session),) if session else ()
+    headers = ((SESSION_HEADER, session),) if session else ()
     uploaded = yield from upload_attachments(prepared.pickles, confirmed)
     body = msgspec.msgpack.encode((yield from stored(prepared, uploaded)))
     answer = yield Request("POST", "/v1/jobs", body, MSGPACK, headers=headers)
@@ -130,7 +130,7 @@ def submit_many(prepared_jobs: Sequence[PreparedJob], session: str = "") -> ApiC
     uploaded = yield from upload_attachments(one for prepared in prepared_jobs for one in prepared.pickles)
     for prepared in prepared_jobs:
         specs.append((yield from stored(prepared, uploaded)))
-    headers = (("Depalma-Session", session),) if session else ()
+    headers = ((SESSION_HEADER, session),) if session else ()
     answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK, headers=headers)
     master = answer.master if "depalma-streamed" in answer.headers else ""
     return [Submitted(int(job), master) for job in answer.json()["ids"]]

@@ -12,7 +12,7 @@ import time
 from io import BufferedReader
 from urllib.parse import urlsplit
 
-from depalma.client import sockets
+from depalma.client import sockets, websocket
 from depalma.client.http_response import HttpResponse
 from depalma.client.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import ConfigError, DepalmaError, NoLeader
@@ -106,6 +106,19 @@ class HttpConnection:
         self.request(request.method, request.path, request.body, headers)
         return self.getresponse()
 
+    def upgrade(self, path: str, headers: dict[str, str], timeout_s: float) -> HttpResponse:
+        """Asks for a WebSocket. After a response of status 101 the connection is good for `ask` only."""
+        (self.sock or self.connect()).settimeout(timeout_s)
+        self.request("GET", path, headers=headers | websocket.upgrade_headers())
+        return self.getresponse()
+
+    def ask(self, message: bytes) -> bytes:
+        """Sends a message over the WebSocket and returns the next one that comes."""
+        assert self.sock is not None
+        assert self._reader is not None
+        websocket.send(self.sock, message)
+        return websocket.receive(self._reader)
+
     def close(self) -> None:
         """Closes the connection, if it is open."""
         for part in (self._reader, self.sock):
@@ -159,7 +172,7 @@ class ConnectionPool:
         self._lock = threading.RLock()
         self._idle: dict[str, list[HttpConnection]] = {}
         self._process = os.getpid()
-        self._closed = False
+        self.is_closed = False
 
     def call(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the cluster's response. Errors: NoLeader after the deadline, Rejected."""
@@ -189,7 +202,7 @@ class ConnectionPool:
 
     def _drive(self, exchange: Exchange, *, again: bool = True) -> Response | HttpStream:
         while True:
-            if self._closed:
+            if self.is_closed:
                 raise DepalmaError("the client is closed")
             step = exchange.next(time.monotonic())
             if isinstance(step, Wait):
@@ -210,7 +223,7 @@ class ConnectionPool:
     def _send(
         self, attempt: SendTo, request: Request, headers: dict[str, str], exchange: Exchange
     ) -> Response | HttpStream:
-        connection = self._take(attempt.url)
+        connection = self.take(attempt.url)
         reused = connection is not None
         while True:
             if connection is None:
@@ -239,10 +252,11 @@ class ConnectionPool:
         if response.will_close:
             connection.close()
         else:
-            self._put(attempt.url, connection)
+            self.put(attempt.url, connection)
         return answer
 
-    def _take(self, url: str) -> HttpConnection | None:
+    def take(self, url: str) -> HttpConnection | None:
+        """Returns an idle connection, if there is one: of a master, or of a WebSocket there."""
         with self._lock:
             if self._process != os.getpid():
                 self._idle.clear()
@@ -250,17 +264,18 @@ class ConnectionPool:
             idle = self._idle.get(url)
             return idle.pop() if idle else None
 
-    def _put(self, url: str, connection: HttpConnection) -> None:
+    def put(self, url: str, connection: HttpConnection) -> None:
+        """Keeps an idle connection, or closes it."""
         with self._lock:
             idle = self._idle.setdefault(url, [])
-            if not self._closed and len(idle) < KEPT_PER_MASTER:
+            if not self.is_closed and len(idle) < KEPT_PER_MASTER:
                 idle.append(connection)
                 return
         connection.close()
 
     def refuse(self) -> None:
         """Ends calls in progress at their next step, and refuses new ones."""
-        self._closed = True
+        self.is_closed = True
 
     def close(self) -> None:
         """Refuses calls and closes the idle connections."""

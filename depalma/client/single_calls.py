@@ -18,6 +18,7 @@ from depalma.client.connections import ConnectionPool
 from depalma.client.futures import LoneFuture, PendingFutures
 from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
+from depalma.client.submission_socket import SubmissionSocket
 from depalma.client.transport import FORGOTTEN
 from depalma.client.uploads import Confirmed
 from depalma.errors import Rejected
@@ -65,6 +66,7 @@ class SingleCalls:
     def __init__(self, connections: ConnectionPool, stream: ResultStream) -> None:
         self.pending = PendingFutures()
         self._connections = connections
+        self._socket = SubmissionSocket(connections)
         self._stream = stream
         self._streak = _Streak()
         self._confirmed_code = Confirmed()
@@ -89,7 +91,7 @@ class SingleCalls:
             # Beside large data the question costs little, and restores what the masters have lost.
             has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
             submission = calls.submit(prepared, session, None if has_data else self._confirmed_code)
-            self.watch(future, api_call.run(submission, self._connections.call), session)
+            self.watch(future, api_call.run(submission, self._socket.call), session)
         streak.calls += 1
         streak.last_at = time.monotonic()
 

@@ -1,4 +1,4 @@
-"""The frames of a result stream (`POST /v1/results`), for both ends. [pure]
+"""The frames of a result stream (`POST /v1/results`) and the messages of `/v1/submissions`, for both ends. [pure]
 
 A frame is its length (u32, little endian) and that many bytes of msgpack: one `ResultBatch`. A frame of length zero
 says only that the master lives. A batch repeats nothing: a reader that keeps the last `cursor` of each job can go on
@@ -8,12 +8,16 @@ at another master after a broken stream and misses none, gets none twice.
 from __future__ import annotations
 
 import struct
+from typing import Annotated
 
 import msgspec
 from msgspec import Struct
 
 from depalma.model import Payload
 
+SUBMISSIONS_PATH = "/v1/submissions"
+#: Names the result stream that a new job is added to.
+SESSION_HEADER = "Depalma-Session"
 _LENGTH = struct.Struct("<I")
 #: A batch is ended at this size, or with this many results.
 BATCH_BYTES = 1024 * 1024
@@ -63,6 +67,22 @@ class ResultBatch(Struct, frozen=True, array_like=True):
     results: tuple[TaskResult, ...]
     state: str
     final: bool
+
+
+class Submission(Struct, frozen=True, array_like=True):
+    """What `POST /v1/jobs` has in Idempotency-Key, Depalma-Seen, Depalma-Session and its body."""
+
+    key: str
+    seen: Annotated[int, msgspec.Meta(ge=0, lt=10**18)]
+    session: str
+    spec: msgspec.Raw
+
+
+class SubmissionAnswer(Struct, frozen=True):
+    """The job of a submission, and a version of the state that has it."""
+
+    id: int
+    version: int
 
 
 class BadFrame(ValueError):

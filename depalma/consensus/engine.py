@@ -8,6 +8,7 @@ from typing import Protocol
 
 from depalma.clock import Clock
 from depalma.consensus.append_filter import AppendAccepted, filter_append
+from depalma.consensus.batching import Batching
 from depalma.consensus.election import JOINED_MISMATCH, CandidateLog, ElectionTiming, PreVoteRound
 from depalma.consensus.envelope import NO_OP
 from depalma.consensus.errors import SnapshotDamaged
@@ -34,6 +35,8 @@ logger = logging.getLogger(__name__)
 
 #: committed entries are applied for at most this long at a time, so that the event loop is not blocked
 APPLY_S = 0.02
+#: an entry that comes this long after the last commit begins a new row, and goes to all followers at once
+ROW_GAP_S = 0.03
 
 
 class EngineCallbacks(Protocol):
@@ -106,6 +109,7 @@ class Engine:
         self._heartbeat_due = False
         self._leader_heard_at = float("-inf")
         self.schedule = TickSchedule(timing.heartbeat_s, clock.monotonic())
+        self._batching = Batching()
         #: since the last tick: a leader has sent entries; a follower has answered
         self._got_entries = self._got_reply = False
         #: whether another tick has work to do at once, without a new message or a timeout
@@ -227,7 +231,8 @@ class Engine:
         periodic = now >= self.schedule.due_at
         if periodic and now > self.schedule.due_at + LATE_S:
             self._allow_for_late_tick(now)
-        self.needs_tick = False
+        was_cut_short, self.needs_tick = self.needs_tick, False
+        batching, written_bytes = self._batching, self._journal.written_bytes
         if self.leader_state is not None:
             if periodic or self._got_reply or self._majority == 1 or raft.applied < raft.commit_index:
                 raft.tick()
@@ -235,13 +240,20 @@ class Engine:
                 self.append_proposals()
         elif raft.deadline < now:
             self._run_election(now)
-        elif periodic or not self._got_entries:
-            # A leader that waits for an acknowledgement does not wait for this too, and it costs less in batches.
-            self.on_commit()
+        else:
+            if self._got_entries:
+                batching.busy_at = now
+            # A leader that waits for an acknowledgement does not wait for this too.
+            if (periodic or not self._got_entries) and (was_cut_short or batching.take(now, written_bytes)):
+                self.on_commit()
         self._got_entries = self._got_reply = self._asked_by_leader = False
         commit_index = raft.commit_index
         if self.leader_state is not None:
-            self._lead(self.leader_state, commit_index, now, to_all=periodic or busy)
+            if commit_index != self._indexes_seen[1]:
+                batching.busy_at = now
+            is_first = now - batching.busy_at >= ROW_GAP_S
+            to_all = busy or ((periodic or is_first) and batching.take(now, written_bytes))
+            self._lead(self.leader_state, commit_index, now, to_all=to_all)
             # With a silent follower it may have to step down.
             busy = busy or (periodic and raft.all_heard_at < now - 2 * self._timing.heartbeat_s)
         seen, self._indexes_seen = self._indexes_seen, (self._log.last_index, commit_index)

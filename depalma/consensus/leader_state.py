@@ -16,8 +16,6 @@ logger = logging.getLogger(__name__)
 INSTALL_BYTES = 1 * MIB
 #: a follower learns of a commit with the next entries, or after this time
 COMMIT_NOTICE_S = 0.015
-#: a follower that the majority does not need gets entries at once only if it has got nothing for this long
-BATCH_S = 0.03
 
 
 class LeaderState:
@@ -167,11 +165,11 @@ class LeaderState:
     ) -> None:
         """Send each connected follower the entries or the piece of a snapshot that it needs now.
 
-        Unless `to_all`, entries in quick succession go to the quickest followers only: the others get them in a batch
-        with the next periodic tick, for one wake-up and one sync.
+        Unless `to_all`, entries go to the quickest followers only: the others get them in a batch, for one wake-up and
+        one sync.
         """
         for peer, follower in self._followers.items():
-            if peer not in connected or (not (heartbeat or to_all) and self._can_wait(peer, follower, connected, now)):
+            if peer not in connected or (not (heartbeat or to_all) and self._can_wait(peer, follower, connected)):
                 continue
             can_join = self._set_join_index(peer, follower, commit_index)
             if follower.awaits_reply() and now - follower.progress_at > LOST_AFTER_HEARTBEATS * self._heartbeat_s:
@@ -186,12 +184,12 @@ class LeaderState:
             else:
                 self._send_appends(peer, follower, commit_index, heartbeat or can_join, now)
 
-    def _can_wait(self, peer: str, follower: Follower, connected: Collection[str], now: float) -> bool:
+    def _can_wait(self, peer: str, follower: Follower, connected: Collection[str]) -> bool:
         if not follower.joined or follower.mode is not ReplicationMode.STREAM or follower.round_sent < self.round:
             return False
         if follower.next > self._log.last_index:
             return True
-        return peer not in self._quickest and now - follower.sent_at < BATCH_S and self._quickest_suffice(connected)
+        return peer not in self._quickest and self._quickest_suffice(connected)
 
     def _send_appends(self, peer: str, follower: Follower, commit_index: int, heartbeat: bool, now: float) -> None:
         notice = follower.commit_sent < commit_index and now - follower.sent_at >= COMMIT_NOTICE_S

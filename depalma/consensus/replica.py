@@ -12,6 +12,7 @@ from random import Random
 from depalma.clock import SystemClock
 from depalma.consensus.core import Core
 from depalma.consensus.credentials import CredentialStore
+from depalma.consensus.deadlines import Deadlines
 from depalma.consensus.disk import FileDisk, disk_errors
 from depalma.consensus.errors import (
     MembershipRefused,
@@ -31,10 +32,6 @@ from depalma.consensus.transport import PeerConnections
 from depalma.security.certificates import CertificateFiles
 
 logger = logging.getLogger(__name__)
-
-
-def _time_out(callback: Callback, timeout_s: float) -> None:
-    callback(None, OutcomeUnknown(f"no answer within {timeout_s} s"))
 
 
 class Replica:
@@ -70,6 +67,7 @@ class Replica:
         self._leadership_listeners: list[Callable[[bool, int], None]] = []
         self._applied_listeners: list[Callable[[int], None]] = []
         self._loop: asyncio.AbstractEventLoop
+        self._deadlines: Deadlines
         self._running = False
         self._tick_is_due = self._is_ticking = False
         self._timer: asyncio.TimerHandle | None = None
@@ -82,6 +80,7 @@ class Replica:
         JournalDamaged, SnapshotDamaged, Removed, or OSError if the port is taken.
         """
         self._loop = asyncio.get_running_loop()
+        self._deadlines = Deadlines(self._loop)
         self._credential_store.load()
         with disk_errors("opening", str(self._settings.directory)):
             self._disk.open()
@@ -288,11 +287,11 @@ class Replica:
             self._tick_now()
         else:
             self._wake()
-        timer = self._loop.call_later(timeout_s, _time_out, answer, timeout_s)
+        self._deadlines.add(future, timeout_s)
         try:
             return await future
         finally:
-            timer.cancel()
+            del self._deadlines.waiting[future]
 
     def _receive(self, peer: str, frames: list[bytes]) -> None:
         for frame in frames:
@@ -350,6 +349,7 @@ class Replica:
         was_running, self._running = self._running, False
         if self._timer is not None:
             self._timer.cancel()
+        self._deadlines.close()
         self._connections.close()
         if was_running:
             self._core.fail_all(reason)
