@@ -19,6 +19,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 
 from aiohttp import web
@@ -29,12 +30,14 @@ from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.master_status import master_statuses
+from depalma.api.result_streams import CompletionStreams
 from depalma.audit.archive import AuditArchive
 from depalma.backup.schedule import BackupSchedule
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Member, NotLeader, OperatorError, OutcomeUnknown, Removed, Replica, ReplicaSettings
+from depalma.consensus.foresight import Foresee
 from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.garbage_collection import spare_old_objects
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
@@ -177,6 +180,7 @@ class Master:
         self.backups = BackupSchedule(config, master_id, secrets.folder, lambda: self.state, self._current_snapshot)
         self._backup_task: asyncio.Task[None] | None = None
         self._runner: web.AppRunner | None = None
+        self._streams = CompletionStreams(self)
         self._listener: Listener | None = None
         self._own_config = own
 
@@ -208,10 +212,18 @@ class Master:
 
     async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
-        assignments = self._leader_duties.first_assignments(command) if self.replica.is_quiet else ()
-        is_lone = bool(assignments) or (type(command) is FinishTasks and len(command.reports) == 1)
-        data = with_origin(encode(command), origin)
-        outcome = await self.replica.propose(data, followed_by=assignments, at_once=is_lone)
+        assignments = self._leader_duties.first_assignments(command, origin) if self.replica.is_quiet else ()
+        foresee: Foresee | None = None
+        if assignments:
+            foresee = assignments[0].foresee
+        elif type(command) is FinishTasks and len(command.reports) == 1:
+            foresee = partial(self._streams.foresee, command)
+        outcome = await self.replica.propose(
+            with_origin(encode(command), origin),
+            followed_by=[(encode(each.command), each.applied) for each in assignments],
+            at_once=foresee is not None,
+            foresee=foresee,
+        )
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):
@@ -292,7 +304,9 @@ class Master:
         self.audit.take(self.state.changes.audited)
         self.state.changes.audited.clear()
         self.event_loop_lag.start()
-        self._runner = web.AppRunner(make_app(self), access_log=None, handle_signals=False, shutdown_timeout=1.0)
+        self._runner = web.AppRunner(
+            make_app(self, self._streams), access_log=None, handle_signals=False, shutdown_timeout=1.0
+        )
         await self._runner.setup()
         assert self._runner.server is not None
         keys = None if self.trust is None else ServerKeys(self._files, self.trust)

@@ -30,9 +30,12 @@ from depalma.client.wire import (
     TaskResult,
     frame,
 )
+from depalma.consensus.foresight import Action
 from depalma.eager import EagerWriter
 from depalma.leader.change_notifier import LEADER
+from depalma.state.commands import FinishTasks
 from depalma.state.jobs import Job
+from depalma.state.queries.foresight import succeeded_job
 
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
@@ -47,6 +50,7 @@ class CompletionStreams:
         self._services = services
         self._by_session: dict[str, CompletionStream] = {}
         self._open: set[CompletionStream] = set()
+        self._newest: CompletionStream | None = None  #: the one that got the last new job
 
     def __len__(self) -> int:
         return len(self._open)
@@ -66,6 +70,8 @@ class CompletionStreams:
         """Drops a stream that ended."""
         stream.close()
         self._open.discard(stream)
+        if self._newest is stream:
+            self._newest = None
         if self._by_session.get(session) is stream:
             del self._by_session[session]
 
@@ -75,7 +81,12 @@ class CompletionStreams:
         if stream is None:
             return False
         stream.add_new(job)
+        self._newest = stream
         return True
+
+    def foresee(self, command: FinishTasks) -> Action | None:
+        """Returns what writes the result of a lone call to its stream, once the command is committed."""
+        return None if self._newest is None else self._newest.foresee(command)
 
     def close(self) -> None:
         """Ends all streams."""
@@ -94,6 +105,7 @@ class CompletionStream:
         self._begun: set[int] = set()  #: jobs that have had a batch
         self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
+        self._foreseen = b""  #: frames of jobs that have ended by commands which were committed, and not applied then
         self._writer = EagerWriter()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
@@ -115,6 +127,23 @@ class CompletionStream:
         else:
             self._follow(job_id, 0)
             self._changed_jobs[job_id] = None
+
+    def foresee(self, command: FinishTasks) -> Action | None:
+        """See CompletionStreams."""
+        if len(self._jobs) != 1 or (found := succeeded_job(self._services.machine.state, command)) is None:
+            return None
+        job, report = found
+        if self._jobs.get(job.id) != 0 or not self._caller.may_read(job):
+            return None
+        ending = report.exit_code, report.signal, "", report.result, command.host, report.attempt, report.error_code
+        batch = ResultBatch(job.id, 1, (TaskResult(report.task, "succeeded", *ending),), "succeeded", True)
+        return partial(self._write_last, job.id, frame(batch))
+
+    def _write_last(self, job: int, data: bytes) -> None:
+        if job in self._jobs:
+            self._drop(job)
+            self._foreseen += data
+            self._writer.write_now()
 
     def _follow(self, job: int, cursor: int) -> None:
         self._jobs[job] = cursor
@@ -138,7 +167,9 @@ class CompletionStream:
             async with asyncio.timeout(None) as stuck:
                 self._begin_period(stuck)
                 write = partial(self._write, response, stuck)
-                await self._writer.serve(write, lambda: self._closed or not (follow or self._changed_jobs))
+                await self._writer.serve(
+                    write, lambda: self._closed or not (follow or self._changed_jobs or self._foreseen)
+                )
         except TimeoutError:
             raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
         finally:
@@ -181,7 +212,7 @@ class CompletionStream:
 
     def _collect(self) -> bytes:
         """Returns frames for changed jobs, up to about the size of one batch."""
-        frames: list[bytes] = []
+        frames, self._foreseen = [self._foreseen], b""
         room = BATCH_BYTES
         while self._changed_jobs and room > 0:
             job = next(iter(self._changed_jobs))

@@ -14,17 +14,18 @@ from functools import partial
 
 from depalma import dispatcher
 from depalma.consensus import NotLeader, OutcomeUnknown
-from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
+from depalma.leader.first_assignment import FirstAssignment
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.waiting_tasks import WaitingTasks
 from depalma.model import AttemptRef
 from depalma.scheduler.first_tasks import FirstTasks
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
-from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, SubmitJob, encode
+from depalma.state.commands import AddTasks, AssignNested, AssignOutcome, AssignTasks, SubmitJob
+from depalma.state.commands.origin import Origin
 
 log = logging.getLogger(__name__)
 
@@ -58,20 +59,16 @@ class DispatchLoop:
         if self._context.state.ready or self._waiting.need_a_look or not self._host_capacity.is_current:
             self._wake.set()
 
-    def first_assignments(self, command: SubmitJob | AddTasks) -> list[tuple[bytes, Callback]]:
-        """Returns the assignments of a submission's first tasks, each with the callback that sends it to its agent."""
+    def first_assignments(self, command: SubmitJob | AddTasks, origin: Origin | None) -> list[FirstAssignment]:
+        """Returns the assignments of a submission's first tasks."""
         context = self._context
         if context.state.ready or (
             isinstance(command, AddTasks) and command.job in self._sessions.review.pauses.by_job
         ):
             return []
         planned = self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term)
-        return [(encode(each), partial(self._first_committed, each)) for each in planned]
-
-    def _first_committed(self, command: AssignTasks, outcome: object, error: BaseException | None) -> None:
-        # An error means that leadership is over: the agent's hello to the next leader settles it.
-        if isinstance(outcome, Applied) and isinstance(outcome.value, AssignOutcome) and outcome.value.accepted:
-            self._send_to(command.host, command.incarnation, outcome.value.accepted, at_once=True)
+        send = partial(self._send_to, at_once=True)
+        return [FirstAssignment(context, self._sessions, send, command, origin, each) for each in planned]
 
     async def run(self) -> None:
         """Runs rounds until cancelled."""

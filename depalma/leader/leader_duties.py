@@ -12,12 +12,12 @@ import msgspec
 
 from depalma.config import HostConfig
 from depalma.consensus import MembershipRefused, NotLeader, OutcomeUnknown
-from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.code_lag import LaggingHosts
 from depalma.leader.context import LeaderContext
 from depalma.leader.dispatch_loop import DispatchLoop
+from depalma.leader.first_assignment import FirstAssignment
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.host_reconciler import HostReconciler
 from depalma.leader.idle_jobs import IdleJobs
@@ -39,6 +39,7 @@ from depalma.state.commands import (
     SetOwner,
     SubmitJob,
 )
+from depalma.state.commands.origin import Origin
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import rest_of_gangs
 
@@ -106,11 +107,11 @@ class LeaderDuties:
                 {"message": f"duty '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
 
-    def first_assignments(self, command: AnyCommand) -> list[tuple[bytes, Callback]]:
+    def first_assignments(self, command: AnyCommand, origin: Origin | None = None) -> list[FirstAssignment]:
         """Returns what to propose right after a command that will be the next one to be applied."""
         if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
             return []
-        return self._dispatch_loop.first_assignments(command)
+        return self._dispatch_loop.first_assignments(command, origin)
 
     def changed(self, changes: Changes) -> None:
         """Reacts to the changes of the commands that were just applied."""

@@ -58,35 +58,32 @@ class TaskOrders:
                 continue
             job = ref[0]
             if job not in session.sent_jobs and job not in templates:
-                templates[job] = self._template(session, job)
+                templates[job] = self.template(session, self._context.state.jobs[job])
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
             size_bytes += 66 * len(assignment.own_code + assignment.attached)
             if size_bytes > _FRAME_LIMIT_BYTES:
-                self._send(session, templates, tasks)
+                self._send_live(session, templates, tasks)
                 templates, tasks, size_bytes = {}, [], 0
                 await session.has_written()
         if tasks:
-            self._send(session, templates, tasks)
+            self._send_live(session, templates, tasks)
 
     def assign_at_once(self, session: AgentSession, ref: AttemptRef) -> bool:
         """Does the same for one attempt without a turn of the event loop. Returns False if it needs a blob for that."""
         if (attempt := self._live(session, ref)) is None:
             return True
         job = self._context.state.jobs[ref[0]]
-        payload, position = job.argument_of(ref[1])
-        function = job.spec.function_pickle
-        if (payload and payload.digest) or (function and function.digest):
+        if (assignment := _from_the_log(job, _bare(job, ref, attempt))) is None:
             return False
-        assignment = _bare(job, ref, attempt)
-        if job.spec.kind == "function":
-            assignment = _with_attachments(assignment, _inline_table(function), _inline_table(payload), position)
-        if payload is not None:
-            assignment = replace(assignment, argument=items.read(payload.inline, position))
-        templates = {} if job.id in session.sent_jobs else {job.id: self._template(session, job.id)}
-        self._send(session, templates, [assignment])
+        self.send(session, {} if job.id in session.sent_jobs else {job.id: self.template(session, job)}, [assignment])
         return True
+
+    def first_order(self, session: AgentSession, job: Job, fence: int) -> tuple[JobTemplate, Assignment] | None:
+        """Returns what will start the first task of a job that is not in the state yet; None if that needs a blob."""
+        assignment = _from_the_log(job, Assignment(job.id, job.first, 1, fence))
+        return None if assignment is None else (self.template(session, job), assignment)
 
     def kill(self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str) -> None:
         """Tells the agent to end attempts, each only once for an outcome."""
@@ -105,17 +102,21 @@ class TaskOrders:
         for (host, reason), refs in doomed.items():
             self.kill(sessions[host], refs, outcome="cancelled", reason=reason)
 
-    def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
+    def _send_live(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         # While arguments were awaited, an attempt may have been returned and its task given to another host.
-        tasks = [task for task in tasks if self._live(session, (task.job, task.task, task.attempt)) is not None]
+        live = [task for task in tasks if self._live(session, (task.job, task.task, task.attempt)) is not None]
+        self.send(session, templates, live)
+
+    def send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
+        """Sends assignments that are committed."""
         if len(session.sent_jobs) > MAX_SENT_JOBS:
             session.sent_jobs.clear()
         session.sent_jobs.update(templates)
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
 
-    def _template(self, session: AgentSession, job_id: int) -> JobTemplate:
-        state = self._context.state
-        job = state.jobs[job_id]
+    def template(self, session: AgentSession, job: Job) -> JobTemplate:
+        """Returns what the tasks of a job share, for a host that is about to get one."""
+        state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
         person = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
@@ -177,6 +178,17 @@ class TaskOrders:
 def _bare(job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
     return Assignment(*ref, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative)
+
+
+def _from_the_log(job: Job, bare: Assignment) -> Assignment | None:
+    """Returns the assignment with its argument and attachments; None if these are in a blob."""
+    payload, position = job.argument_of(bare.task)
+    function = job.spec.function_pickle
+    if (payload and payload.digest) or (function and function.digest):
+        return None
+    if job.spec.kind == "function":
+        bare = _with_attachments(bare, _inline_table(function), _inline_table(payload), position)
+    return bare if payload is None else replace(bare, argument=items.read(payload.inline, position))
 
 
 def _inline_table(payload: Payload | None) -> Table:

@@ -74,10 +74,18 @@ class RequestDedup:
             if key in generation:
                 self.repeated = self.now
                 return KnownAnswer(generation[key])
-        _, says, seen = request.rpartition(_SEEN)
-        if says and seen.isascii() and seen.isdigit() and int(seen) + 1 < self.complete_from:
+        if self._may_be_forgotten(request):
             raise ForgottenAnswer
         return None
+
+    def is_new(self, kind: str, request: str) -> bool:
+        """Returns whether `find` would return None; changes nothing."""
+        key = f"{kind}:{request}"
+        return not (key in self.younger or key in self.older or self._may_be_forgotten(request))
+
+    def _may_be_forgotten(self, request: str) -> bool:
+        _, says, seen = request.rpartition(_SEEN)
+        return bool(says) and seen.isascii() and seen.isdigit() and int(seen) + 1 < self.complete_from
 
     def keep(self, kind: str, request: str, value: Answer, at: float) -> None:
         """Remembers the answer to a request that has an id."""

@@ -7,12 +7,13 @@ from dataclasses import dataclass
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.consensus.settings import Callback
 from depalma.leader.admission import Admission
+from depalma.leader.first_assignment import FirstAssignment
 from depalma.leader.leader_duties import LeaderDuties
 from depalma.leader.leases import Leases
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
-from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob, decode
+from depalma.state.commands import AnyCommand, SubmitJob
+from depalma.state.commands.origin import Origin
 from depalma.state.hosts import Host
 from depalma.testing.sim_hosts import SimHosts
 
@@ -78,11 +79,11 @@ class _GullibleDuties(LeaderDuties):
 class _HastyDuties(LeaderDuties):
     """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
 
-    def first_assignments(self, command: AnyCommand) -> list[tuple[bytes, Callback]]:
-        proposals = super().first_assignments(command)
-        for data, _ in proposals:
-            planned, state = decode(data), self._context.state
-            if isinstance(command, SubmitJob) and isinstance(planned, AssignTasks) and not command.spec.gpus:
+    def first_assignments(self, command: AnyCommand, origin: Origin | None = None) -> list[FirstAssignment]:
+        proposals = super().first_assignments(command, origin)
+        for each in proposals:
+            planned, state = each.command, self._context.state
+            if isinstance(command, SubmitJob) and not command.spec.gpus:
                 job = JobTemplate(state.next_job, command.spec, 0, "")
                 tasks = tuple(Assignment(*ref, state.version + 2) for ref in planned.tasks)
                 order = Assign(self.sessions.orders.next_order(), planned.term, (job,), tasks)

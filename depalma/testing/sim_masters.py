@@ -14,6 +14,7 @@ from aiohttp import web
 
 from depalma.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Settings
 from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.consensus.foresight import Action, Foresee
 from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.leader_duties import LeaderDuties
@@ -121,10 +122,16 @@ class SimMaster:
         """Does what Master does with a client's command: first assignments follow it in the log."""
         assignments = self.duties.first_assignments(command) if self.is_quiet else []
         answer = self._cluster.propose(self.master_id, c.encode(command))
-        for data, callback in assignments:
-            assigned = self._cluster.propose(self.master_id, data)
-            assigned.listen(partial(self._call_back, callback, assigned))
+        for each in assignments:
+            assigned = self._cluster.propose(self.master_id, c.encode(each.command))
+            assigned.listen(partial(self._call_back, each.applied, assigned))
+        if assignments and self.node.core is not None:
+            self.node.core.foresee(partial(self._foresee, assignments[0].foresee))
         return answer
+
+    def _foresee(self, foresee: Foresee) -> Action | None:
+        action = foresee()
+        return None if action is None else lambda: self.loop.call_soon(action)
 
     @property
     def is_quiet(self) -> bool:

@@ -42,7 +42,7 @@ def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | Command
     if command.term < state.term:
         return _stale_term(state, command.term)
     fence = state.version
-    refusal = _host_refusal(state, command.host, command.incarnation)
+    refusal = host_refusal(state, command.host, command.incarnation)
     if refusal:
         return Applied(AssignOutcome((), fence, tuple((ref, refusal) for ref in command.tasks)), state.version)
     host = state.hosts[command.host]
@@ -55,7 +55,7 @@ def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | Command
     return Applied(AssignOutcome(accepted, fence, refused), state.version)
 
 
-def _host_refusal(state: ClusterState, name: str, incarnation: str) -> str:
+def host_refusal(state: ClusterState, name: str, incarnation: str) -> str:
     """Returns the word for why this life of the host's agent gets no task at all now; empty if it does."""
     host = state.hosts.get(name)
     if host is None:
@@ -93,7 +93,7 @@ def _assign_all(
             request = job.request if job is not None else _NO_REQUEST
             if alternative and 0 < alternative <= len(request.alternatives):
                 request = request.alternatives[alternative - 1]
-            barred, room = _job_terms(state, job, host, request)
+            barred, room = job_terms(state, job, host, request)
             if request.gang:
                 barred = "gang"  # all at once or none: see AssignGang
             elif alternative and job is not None and not 0 < alternative <= len(job.request.alternatives):
@@ -103,7 +103,7 @@ def _assign_all(
             refused.append((ref, problem))
             continue
         index, number = ref[1], ref[2]
-        problem = _task_problem(job, index, number)
+        problem = task_problem(job, index, number)
         if problem:
             refused.append((ref, problem))
             continue
@@ -128,7 +128,7 @@ def _assign_all(
     return tuple(accepted), tuple(refused)
 
 
-def _job_terms(state: ClusterState, job: Job | None, host: Host, request: ResourceRequest) -> tuple[str, int]:
+def job_terms(state: ClusterState, job: Job | None, host: Host, request: ResourceRequest) -> tuple[str, int]:
     """Returns why no task of the job may go to the host now and take what the request says, and how many may at
     most."""
     if job is None:
@@ -156,7 +156,7 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
     return "", room
 
 
-def _task_problem(job: Job, index: int, number: int) -> str:
+def task_problem(job: Job, index: int, number: int) -> str:
     """Returns the word for why this attempt of a task cannot be given to any host; empty if it can."""
     position = index - job.first
     states = job.states
@@ -200,7 +200,7 @@ def _gang_refusal(state: ClusterState, command: AssignGang, refs: list[AttemptRe
         return "unknown_job"
     if not job.request.gang or any(ref[0] != job.id for ref in refs):
         return "not_a_gang"
-    problem = next(filter(None, (_task_problem(job, ref[1], ref[2]) for ref in refs)), "")
+    problem = next(filter(None, (task_problem(job, ref[1], ref[2]) for ref in refs)), "")
     if problem:
         return problem
     positions = sorted(ref[1] - job.first for ref in refs)
@@ -220,11 +220,11 @@ def _part_refusal(
     given: tuple[AttemptRef, ...],
     size: int,
 ) -> str:
-    refusal = _host_refusal(state, name, incarnation)
+    refusal = host_refusal(state, name, incarnation)
     if refusal:
         return refusal
     host = state.hosts[name]
-    barred, room = _job_terms(state, job, host, job.request)
+    barred, room = job_terms(state, job, host, job.request)
     if barred:
         return barred
     if room < size:

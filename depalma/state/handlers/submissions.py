@@ -17,18 +17,22 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Applied | CommandReje
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
         return Applied(known.value, state.version)
-    spec = command.spec
-    if wrong := bad_spec(spec):
+    if wrong := bad_submission(state, command.spec):
         return wrong
-    if not -1 <= spec.code_index <= state.code_index:
-        return bad_field("code_index", spec.code_index, f"-1 (newest) to {state.code_index}")
-    if wrong := bad_jobs_after(state, spec):
-        return wrong
-    job = create(state, spec, command.at)
+    job = create(state, command.spec, command.at)
     begin(state, job, command.at)
     state.settle(job, command.at)
     state.dedup.keep("submit", command.request, job.id, command.at)
     return Applied(job.id, state.version)
+
+
+def bad_submission(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
+    """Refuses a spec that could never run, or that names code or jobs which are not there."""
+    if wrong := bad_spec(spec):
+        return wrong
+    if not -1 <= spec.code_index <= state.code_index:
+        return bad_field("code_index", spec.code_index, f"-1 (newest) to {state.code_index}")
+    return bad_jobs_after(state, spec) if spec.after else None
 
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
