@@ -130,7 +130,7 @@ class CompletionStream:
 
     def foresee(self, command: FinishTasks) -> Action | None:
         """See CompletionStreams."""
-        if len(self._jobs) != 1 or (found := succeeded_job(self._services.machine.state, command)) is None:
+        if (found := succeeded_job(self._services.machine.state, command)) is None:
             return None
         job, report = found
         if self._jobs.get(job.id) != 0 or not self._caller.may_read(job):

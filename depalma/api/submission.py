@@ -13,7 +13,7 @@ from depalma import items
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
-from depalma.model.attachments import digests_in
+from depalma.model.attachments import digests_in, table_of
 from depalma.state.handlers.validation import bad_spec
 
 
@@ -61,6 +61,8 @@ async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Pay
 
 
 async def _require_attachments(payload: Payload, field: str, blobs: BlobService) -> None:
+    if not (payload.digest or table_of(payload.inline)):
+        return
     for digest in digests_in(await blobs.attachments(payload)):
         await require_blob(digest, 0, f"an attachment of {field}", blobs)
 

@@ -5,7 +5,6 @@ For the base class they are pending until they are done, so that they can be can
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
@@ -153,9 +152,10 @@ class TaskFuture(Future[R]):
 
     def _complete(self, set_outcome: Callable[[Any], None], outcome: object) -> None:
         try:
-            with contextlib.suppress(InvalidStateError):  # it was cancelled
-                set_outcome(outcome)
-                self._cancel_remotely = None
+            set_outcome(outcome)
+            self._cancel_remotely = None
+        except InvalidStateError:
+            return  # it was cancelled
         finally:
             if self._pending is not None:
                 self._pending.discard(self)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Protocol
 
 from depalma.client.wire import RETRIED, ResultBatch, TaskResult
@@ -25,6 +26,9 @@ class ResultSink(Protocol):
 
     def broken(self, error: Exception) -> None:
         """No more results will come: the cluster cannot be reached, or refuses."""
+
+
+_CURSOR = attrgetter("cursor")
 
 
 class _Reader:
@@ -52,7 +56,7 @@ class _Entry:
     @property
     def cursor(self) -> int:
         """The first result that is still needed."""
-        return min((reader.cursor for reader in self.readers), default=len(self.unclaimed))
+        return min(map(_CURSOR, self.readers), default=len(self.unclaimed))
 
 
 class CursorGap(Exception):
@@ -149,4 +153,4 @@ class ResultRegistry:
 
     def _entry(self, job: int) -> _Entry:
         with self._lock:
-            return self._entries.setdefault(job, _Entry())
+            return self._entries.get(job) or self._entries.setdefault(job, _Entry())

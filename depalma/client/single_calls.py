@@ -82,14 +82,15 @@ class SingleCalls:
         if self._newest is None and time.monotonic() - streak.last_at > BURST_GAP_S:
             streak.calls = 0
         overlaps = len(self.pending) > 0  # who waits for each result gains nothing
-        size_bytes = len(prepared.function) + sum(map(len, prepared.arguments or ()))
+        pickles = prepared.pickles
+        size_bytes = sum(map(len, pickles))
         if overlaps and streak.calls >= BURST_CALLS and size_bytes < BATCH_BYTES and not at_once:
             self._enqueue((prepared, future), size_bytes)
         else:
             self.flush()
             session = self._stream.prepare()
             # Beside large data the question costs little, and restores what the masters have lost.
-            has_data = any(isinstance(one, Packed) and one.blobs for one in prepared.pickles)
+            has_data = any(isinstance(one, Packed) and one.blobs for one in pickles)
             submission = calls.submit(prepared, session, None if has_data else self._confirmed_code)
             self.watch(future, api_call.run(submission, self._socket.call), session)
         streak.calls += 1

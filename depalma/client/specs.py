@@ -86,6 +86,17 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, An
 
     `also` are other options of the caller, which it has already checked.
     """
+    values = _of_options(options, also) if options else {}
+    if parent := parent_variables(os.environ):
+        values["env"] = values.get("env", {}) | parent
+    if "user" not in values:
+        values["user"] = os.environ.get(JOB_USER, login_name())
+    for name, value in values.items():
+        _sendable(name, value)
+    return values
+
+
+def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, Any]:
     unknown = sorted(map(str, set(options) - _OPTIONS))
     if unknown:
         from difflib import get_close_matches
@@ -120,11 +131,6 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, An
     after = (*dependencies("after", values.pop("after", ())), *dependencies("after_each", values.pop("after_each", ())))
     if after:
         values["after"] = after
-    if parent := parent_variables(os.environ):
-        values["env"] = values.get("env", {}) | parent
-    values.setdefault("user", os.environ.get(JOB_USER, login_name()))
-    for name, value in values.items():
-        _sendable(name, value)
     return values
 
 

@@ -50,8 +50,8 @@ class Uploaded(NamedTuple):
 
     def function(self, pickled: bytes) -> bytes:
         """Returns the bytes of a job's function."""
-        if not isinstance(pickled, Packed):
-            return pickled
+        if not isinstance(pickled, Packed) or (pickled.code is None and pickled.parts is None):
+            return bytes(pickled)
         return b"".join((header([self._attached(pickled)]), pickled if self.data else self_contained(pickled)))
 
     def arguments(self, calls: Sequence[bytes]) -> bytes:
@@ -68,14 +68,19 @@ class Uploaded(NamedTuple):
         return Attached((bundle.digest,) if bundle else (), data)
 
 
+_NONE = Uploaded()
+
+
 def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = None) -> ApiCall[Uploaded]:
     """Returns when a majority of masters has the attachments of these pickles. Errors: Rejected (too_large)."""
-    packed = [one for one in pickles if isinstance(one, Packed)]
+    packed = [one for one in pickles if isinstance(one, Packed) and (one.code is not None or one.blobs)]
+    if not packed:
+        return _NONE
     bundles = (version.bundle() for version in {one.code for one in packed} if version is not None)
     code = {blob.digest: blob for blob in bundles if blob is not None}
     blobs = code | {blob.digest: blob for one in packed for blob in one.blobs}
     if not blobs:
-        return Uploaded()
+        return _NONE
     if (most := max(len(one.blobs) for one in packed)) > MOST_DIGESTS:
         raise Rejected(f"a call has {most} large values; allowed: {MOST_DIGESTS}. Join or split them", code="too_large")
     if confirmed is not None and confirmed.covers(blobs):
@@ -85,7 +90,7 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
         answer = yield from _ask(list(blobs))
     except Rejected as error:
         if error.code == "not_found":
-            return Uploaded()
+            return _NONE
         raise
     asked_s = time.monotonic()
     for digest in answer.missing:

@@ -7,14 +7,14 @@ they arrive again loses acknowledged entries. The engine passes on only what thi
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from depalma.consensus.errors import InvariantBroken
 from depalma.consensus.log import Entry, Log
 
 
-@dataclass(frozen=True, slots=True)
-class AppendAccepted:
+class AppendAccepted(Struct, frozen=True):
     """Append `entries` after `prev_index` and truncate what follows it. Without entries, truncate nothing."""
 
     prev_index: int
@@ -24,8 +24,7 @@ class AppendAccepted:
     matched: int
 
 
-@dataclass(frozen=True, slots=True)
-class AppendRefused:
+class AppendRefused(Struct, frozen=True):
     """The entry at `prev_index` is missing or has another term; the leader should continue at `hint`."""
 
     prev_index: int

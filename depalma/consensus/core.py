@@ -267,29 +267,33 @@ class Core:
                 self._peer_discovery.receive(message)
             else:
                 self.engine.receive(peer, message)
-        engine, reads, applied, due_at = self.engine, self._reads, self.applied_index, self.due_at
+        engine, reads, applied, due_at = self.engine, self._reads, self.applied_index, self.engine.schedule.due_at
         if reads.count:
             reads.start_round()
         engine.tick(busy=bool(self._writing or self._snapshot_requests) or self._membership_changes.defers_proposals)
-        self._announce_members()
+        if self._new_peers or self._peer_discovery.has_news:
+            self._announce_members()
         if self._outbox and self.may_send_before_flush():
             self._send_outbox()
         self.journal.flush()
         # Everything up to here is on disk; only now may it be sent and answered.
-        self._send_outbox()
+        if self._outbox:
+            self._send_outbox()
         if self._foresight.wanted and self._pending:
             index, (_, callbacks) = next(iter(self._pending.items()))
             self._foresight.prepare(index, callbacks or ())
         self._update_peers()
         if reads.count:
             self._answers.extend((callback, self.applied_index, None) for callback in reads.finished())
-        self._notify_leadership()
-        self._run_callbacks()
+        if self.leads_term is None or self._leadership_changes:
+            self._notify_leadership()
+        if self._answers:
+            self._run_callbacks()
         if self.applied_index != applied:
             self.on_applied(self.applied_index)
-        if self.due_at != due_at or self._snapshot_requests:
+        if engine.schedule.due_at != due_at or self._snapshot_requests:
             self._maintain_snapshots()
-        return engine.needs_tick or reads.can_start_round
+        return engine.needs_tick or (reads.count > 0 and reads.can_start_round)
 
     def fail_all(self, reason: str) -> None:
         """Answer all waiting callers that the outcome is unknown, including answers that are ready but not on disk."""
@@ -319,26 +323,28 @@ class Core:
         changes = self._membership_changes
         changes.tick(self._clock.monotonic())
         while self._queue and self._uncommitted_bytes < UNCOMMITTED_BYTES and not changes.defers_proposals:
-            group = self._next_group()
-            commands = [command for command, _ in group]
-            self._append(envelope.pack(commands), commands, [callback for _, callback in group])
+            commands, callbacks = self._next_group()
+            self._append(envelope.pack(commands), commands, callbacks)
 
     def _append(self, entry: bytes, commands: list[bytes], callbacks: list[Callback]) -> int:
         index = self.engine.append(entry)
-        size = sum(len(command) for command in commands)
+        size = sum(map(len, commands))
         self._pending[index] = (size, callbacks)
         self._uncommitted_bytes += size
         return index
 
-    def _next_group(self) -> list[tuple[bytes, Callback]]:
-        group = [self._queue.popleft()]
-        size = len(group[0][0])
-        while self._queue and len(group) < self._settings.group_commands:
+    def _next_group(self) -> tuple[list[bytes], list[Callback]]:
+        commands: list[bytes] = []
+        callbacks: list[Callback] = []
+        size = 0
+        while self._queue and len(commands) < self._settings.group_commands:
             size += len(self._queue[0][0])
-            if size > self._settings.group_bytes:
+            if commands and size > self._settings.group_bytes:
                 break
-            group.append(self._queue.popleft())
-        return group
+            command, callback = self._queue.popleft()
+            commands.append(command)
+            callbacks.append(callback)
+        return commands, callbacks
 
     def apply_entry(self, index: int, entry: bytes) -> None:
         if index == self._foresight.index:
@@ -409,6 +415,8 @@ class Core:
     def _update_peers(self) -> None:
         """Report the peers to connect to. Raises Removed if the cluster has removed this replica."""
         changes = self._membership_changes
+        if self._peer_discovery.is_current(changes.version):
+            return
         peers = self._peer_discovery.changed(self.engine.commit_index, changes.learners, changes.version)
         if peers is None:
             return

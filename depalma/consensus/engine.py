@@ -89,7 +89,7 @@ class Engine:
         #: the other members, and how many members (this replica included) are a majority
         self._peers: tuple[str, ...] = ()
         self._majority = 1
-        self._members_seen: tuple[int, int] | None = None
+        self._members_seen: int | None = None
         #: whether the log says that this replica is a member
         self.is_member = False
         self._journal = journal
@@ -207,8 +207,9 @@ class Engine:
     def append(self, command: bytes) -> int:
         """Append an entry while leading; returns its index."""
         index = self._log.last_index + 1
-        self._journal.append(command, index, self.term)
-        self._update_members()
+        self._journal.append(command, index, self._journal.term)
+        if self._members_seen != self._log.membership_changes:
+            self._update_members()
         return index
 
     def send_timeout_now(self, peer: str) -> None:
@@ -258,7 +259,9 @@ class Engine:
             busy = busy or (periodic and raft.all_heard_at < now - 2 * self._timing.heartbeat_s)
         seen, self._indexes_seen = self._indexes_seen, (self._log.last_index, commit_index)
         deadline = raft.deadline if self.leader_state is None else raft.heartbeat_at
-        self.schedule.plan(now, deadline, busy=busy or seen != self._indexes_seen)
+        # A follower has nothing to put off but applying.
+        has_work = raft.applied < commit_index if self.leader_state is None else seen != self._indexes_seen
+        self.schedule.plan(now, deadline, busy=busy or has_work)
 
     def _lead(self, leader: LeaderState, commit_index: int, now: float, *, to_all: bool) -> None:
         if not self._journal.joined and commit_index >= leader.first_index:
@@ -417,7 +420,8 @@ class Engine:
         if 0 < message.join_index <= found.matched:
             self._journal.set_joined()
         self._raft.receive_append(peer, message.term, message.commit_index, found)
-        self._update_members()
+        if self._members_seen != self._log.membership_changes:
+            self._update_members()
 
     def _on_install(self, peer: str, message: Install) -> None:
         self._raft.receive_heartbeat(peer, message.term)

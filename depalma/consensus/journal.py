@@ -71,6 +71,7 @@ class JoinedRecord(_Record, tag=5):
 
 Record = EntryRecord | VoteRecord | TruncateRecord | BaseRecord | JoinedRecord
 
+_COMMANDS = bytes([COMMANDS])
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[Record])
 
@@ -134,6 +135,7 @@ class Journal:
         self._file: AppendFile | None = None
         self._file_bytes = 0
         self._pending: list[Record] = []
+        self._pending_commands = 0
         self._group = 0
         #: offset of the last group in the last segment that was read
         self._last_group = 0
@@ -159,6 +161,7 @@ class Journal:
         """Append an entry."""
         self.log.append((command, index, term))
         self._pending.append(EntryRecord(index, term, command))
+        self._pending_commands += command[:1] == _COMMANDS
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on."""
@@ -181,7 +184,7 @@ class Journal:
     @property
     def only_commands_pending(self) -> bool:
         """Whether all that is not on disk yet are appended commands: no term, vote, truncation or member list."""
-        return all(type(record) is EntryRecord and record.command[0] == COMMANDS for record in self._pending)
+        return self._pending_commands == len(self._pending)
 
     def flush(self) -> None:
         """Return when all changes are on disk, with one write and one sync, or none if nothing changed."""
@@ -192,7 +195,7 @@ class Journal:
         assert self._file is not None
         try:
             self._write_group(self._file, self._pending)
-            self._pending = []
+            self._pending, self._pending_commands = [], 0
             if self._file_bytes >= self._segment_bytes:
                 self._start_segment(self.log.last_index, self.log.last_term, reset=False)
         except OSError as error:

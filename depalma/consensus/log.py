@@ -32,7 +32,7 @@ class Log:
     )
 
     def __init__(self) -> None:
-        #: grows whenever `membership` changes
+        #: grows whenever `membership` changes, or the list before the log
         self.membership_changes = 0
         self.reset(FIRST_INDEX, FIRST_TERM)
 

@@ -32,17 +32,16 @@ class Membership:
         #: the members in the settings, in force until log or snapshot has a list
         self._founders = MemberList(members=founders)
         self._base = self._founders
-        self._rebases = 0
 
     def rebase(self, member_list: MemberList | None) -> None:
         """Use the list of a new snapshot for the entries before the log; None: the snapshot has none."""
         self._base = member_list or self._founders
-        self._rebases += 1
+        self._log.membership_changes += 1
 
     @property
-    def version(self) -> tuple[int, int]:
+    def version(self) -> int:
         """Changes whenever `current` may have changed."""
-        return self._log.membership_changes, self._rebases
+        return self._log.membership_changes
 
     @property
     def current(self) -> MemberList:

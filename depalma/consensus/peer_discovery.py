@@ -25,7 +25,7 @@ class PeerDiscovery:
         self._seen: object = None
         #: the newest committed list, and whether it still has to be announced to all peers
         self._committed = MemberList()
-        self._unannounced = False
+        self.has_news = False
 
     def receive(self, message: MembersAnnounced) -> None:
         """Take the newest committed list that a member knows.
@@ -35,6 +35,10 @@ class PeerDiscovery:
         if message.member_list.number > max(self._announced.number, self._committed.number):
             self._announced = message.member_list
 
+    def is_current(self, version: object) -> bool:
+        """Whether `changed` would return None, however far the commit index has come."""
+        return self._seen == (self._membership.version, True, version, self._announced.number)
+
     def changed(self, commit_index: int, learners: Members, version: object) -> Members | None:
         """The peers to connect to, or None if they are the same. `version` changes whenever `learners` does."""
         settled = self._membership.index <= commit_index
@@ -43,7 +47,7 @@ class PeerDiscovery:
             return None
         self._seen = seen
         current, committed = self._membership.current, self._membership.at(commit_index)
-        self._unannounced = self._unannounced or committed.number > self._committed.number
+        self.has_news = self.has_news or committed.number > self._committed.number
         self._committed = committed
         newest = max(self._announced, committed, key=lambda member_list: member_list.number)
         others = [member for member in (*self._known, *newest.members) if member.id not in newest.former]
@@ -53,8 +57,6 @@ class PeerDiscovery:
 
     def announcements(self, term: int, to: Collection[str], new: Collection[str]) -> list[tuple[str, MembersAnnounced]]:
         """The messages to send now: to all peers after a new list is committed, else to newly connected ones."""
-        if not (new or self._unannounced):
-            return []
-        receivers = sorted(to) if self._unannounced else sorted(set(new) & set(to))
-        self._unannounced = False
+        receivers = sorted(to) if self.has_news else sorted(set(new) & set(to))
+        self.has_news = False
         return [(peer, MembersAnnounced(term, self._committed)) for peer in receivers if self._committed.number]

@@ -7,7 +7,7 @@ from math import inf
 #: the interval while the log changes; work that is put off to be done in batches waits no longer than this
 TICK_S = 0.02
 #: a replica is idle when it has had no work for this long
-IDLE_AFTER_S = 0.1
+IDLE_AFTER_S = 0.04
 #: a tick that comes later than this shows that the process was not scheduled
 LATE_S = 0.06
 #: timers aim behind their time by this much, since they may fire a little early

@@ -25,7 +25,7 @@ QUEUED_BYTES = 8 * 1024 * 1024
 #: Limit of queued bulk frames; more senders wait.
 BULK_FRAMES = 4
 #: Confirmations of reports are collected for this long.
-CONFIRM_S = 0.02
+CONFIRM_S = 0.05
 
 
 class NotAdmitted(Exception):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterable
+from operator import attrgetter
 
 import msgspec
 from aiohttp import WSMsgType, web
@@ -70,6 +71,11 @@ log = logging.getLogger(__name__)
 
 #: After an agent has returned waiting tasks, it gets none ahead for this long.
 NO_AHEAD_S = 5.0
+_OUTCOME = attrgetter("outcome")
+
+
+def _all_succeeded(reports: Iterable[Report]) -> bool:
+    return {"succeeded"}.issuperset(map(_OUTCOME, reports))
 
 
 class AgentSessions:
@@ -302,7 +308,7 @@ class AgentSessions:
 
     async def _record(self, session: AgentSession, frame: Reports) -> None:
         context, reports = self._context, frame.reports
-        if has_failures := any(report.outcome != "succeeded" for report in reports):
+        if has_failures := not _all_succeeded(reports):
             reports = await self.review.reviewed(session, reports)
         host = context.state.hosts.get(session.host)
         live = host.attempts if host is not None else {}  # rates of a finished job would never be dropped
@@ -320,7 +326,7 @@ class AgentSessions:
                 over = (*outcome.recorded, *outcome.stale)
                 session.forget_kills(over)
                 # Nothing waits for the confirmation of a success; a task that was returned may come again at once.
-                session.confirm(over, at_once=bool(outcome.stale) or any(one.outcome != "succeeded" for one in part))
+                session.confirm(over, at_once=bool(outcome.stale) or not _all_succeeded(part))
 
     def _heartbeat(self, session: AgentSession, frame: Heartbeat) -> None:
         self._leases.heard(session.host, self._context.clock())

@@ -186,8 +186,8 @@ def _from_the_log(job: Job, bare: Assignment) -> Assignment | None:
     function = job.spec.function_pickle
     if (payload and payload.digest) or (function and function.digest):
         return None
-    if job.spec.kind == "function":
-        bare = _with_attachments(bare, _inline_table(function), _inline_table(payload), position)
+    if job.spec.kind == "function" and any(tables := (_inline_table(function), _inline_table(payload))):
+        bare = _with_attachments(bare, *tables, position)
     return bare if payload is None else replace(bare, argument=items.read(payload.inline, position))
 
 

@@ -6,7 +6,7 @@ preference only, so a mistake costs nothing.
 
 from __future__ import annotations
 
-from depalma.model import JobSpec, Payload
+from depalma.model import JobSpec
 from depalma.model.attachments import attached_to, table_of
 
 #: Smaller files are not worth filling hosts unevenly.
@@ -15,9 +15,9 @@ LEAST_BYTES = 1 << 20
 
 def data_of(spec: JobSpec) -> tuple[str, ...]:
     """Returns the digests of what a host has to fetch before it runs tasks of the job, if that is much."""
-    files = tuple(payload.digest for payload in (spec.inputs, spec.function_pickle) if payload and _is_large(payload))
-    return files + attached_to(table_of(spec.function_pickle.inline), 0).data if spec.function_pickle else files
-
-
-def _is_large(payload: Payload) -> bool:
-    return bool(payload.digest) and payload.size_bytes >= LEAST_BYTES
+    files: tuple[str, ...] = ()
+    for payload in (spec.inputs, spec.function_pickle):
+        if payload is not None and payload.digest and payload.size_bytes >= LEAST_BYTES:
+            files += (payload.digest,)
+    table = table_of(spec.function_pickle.inline) if spec.function_pickle else ()
+    return files + attached_to(table, 0).data if table else files

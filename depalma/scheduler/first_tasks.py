@@ -8,6 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from heapq import heappop, heapreplace
+from operator import attrgetter
+
+from msgspec.structs import replace
 
 from depalma.model import JobSpec
 from depalma.model.nesting import PARENT
@@ -20,6 +23,7 @@ from depalma.state.queue.resource_requests import ResourceRequest, request_of
 
 #: More tasks are not worth a later answer to their submission.
 MOST_TASKS = 64
+_USED = attrgetter("used")
 
 
 class FirstTasks:
@@ -27,6 +31,8 @@ class FirstTasks:
 
     def __init__(self) -> None:
         self._job_class: JobClass | None = None  #: of the last submission: it knows which hosts fit
+        #: the offers and all else that the last lone task was placed by, and where it went
+        self._last: tuple[Mapping[str, HostOffer], object, AssignTasks] | None = None
 
     def plan(
         self, state: ClusterState, hosts: Mapping[str, HostOffer], command: SubmitJob | AddTasks, term: int
@@ -54,9 +60,15 @@ class FirstTasks:
             return []
         most = 1 if spec.limits or state.limits.are_set or state.quotas else MOST_TASKS
         count = min(count, most, spec.max_running - running if spec.max_running else count)
+        is_lone = count == 1 and not request.needs
+        grounds = is_lone and (request, term, state.host_index.version, [*map(_USED, state.hosts.values())])
+        if self._last is not None and self._last[0] is hosts and self._last[1] == grounds:
+            return [replace(self._last[2], tasks=((job_id, first, 1),), at=command.at)]
         pool = HostPool(state, hosts, {}, ahead=False)
         self._place(pool, request, job_id, range(first, first + count))
-        return pool.commands(command.at, term)
+        planned = pool.commands(command.at, term)
+        self._last = (hosts, grounds, planned[0]) if is_lone and planned else None
+        return planned
 
     def _place(self, pool: HostPool, request: ResourceRequest, job: int, tasks: range) -> None:
         if self._job_class is None or self._job_class.request != request:

@@ -786,7 +786,8 @@ class AgentCore:
             self.executors.dispatch(now, self._actions)
         if self.ready_reports:
             reports, self.ready_reports = tuple(self.ready_reports), []
-            self.pending.update({(report.job, report.task, report.attempt): report for report in reports})
+            for report in reports:
+                self.pending[report.job, report.task, report.attempt] = report
             self._actions.append(ev.KeepReports(reports, send=self.connected))
 
     def _suspend_heads(self, now: float) -> None:

@@ -27,7 +27,7 @@ class WorkerKey(NamedTuple):
     @property
     def of_fork_server(self) -> WorkerKey:
         """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
-        return self._replace(isolated=False, own_code=())
+        return self._replace(isolated=False, own_code=()) if self.isolated or self.own_code else self
 
 
 def worker_key(spec: JobSpec, code_index: int, person: str = "") -> WorkerKey:

@@ -50,10 +50,12 @@ class Environment:
 
     def replace(self, old: Mapping[str, str], new: Mapping[str, str]) -> None:
         """Sets variables in the place of those that were set before. Errors: ValueError, OSError."""
-        for gone in map(os.fsencode, old.keys() - new.keys()):
-            self.set(gone, self._inherited.get(gone))
-        for name, value in new.items() - old.items():
-            self.set(os.fsencode(name), os.fsencode(value))
+        if old.keys() != new.keys():
+            for gone in map(os.fsencode, old.keys() - new.keys()):
+                self.set(gone, self._inherited.get(gone))
+        for name, value in new.items():
+            if old.get(name) != value:
+                self.set(os.fsencode(name), os.fsencode(value))
 
     def put_back(self) -> None:
         """Undoes what anybody else has set."""

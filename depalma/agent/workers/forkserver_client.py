@@ -91,8 +91,9 @@ class ForkServerClients:
         self._imports: dict[WorkerKey, _Imports] = {}
 
     def _imports_of(self, key: WorkerKey) -> _Imports:
-        key = key._replace(code_index=0)  # later code will need the same libraries
-        imports = self._imports[key] = self._imports.pop(key, _Imports())
+        if key.code_index:
+            key = key._replace(code_index=0)  # later code will need the same libraries
+        imports = self._imports[key] = self._imports.pop(key, None) or _Imports()
         if len(self._imports) > _REMEMBERED:
             del self._imports[next(iter(self._imports))]
         return imports

@@ -1,8 +1,8 @@
 """The process that runs Python functions, task after task, for one key (`core/worker_key.py`).
 
 Started by file name as `worker.py FOLDER NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to
-the agent as descriptor 3. One message is one task, and the next one is read only after the answer to the one before. So
-what the agent can take back from the socket has not started, and of the messages that were read all but the last are
+the agent as descriptor 3. One message is one task, with its job if that is new here, and the next one is read only after
+the answer to the one before. So what the agent can take back from the socket has not started, and of the messages that were read all but the last are
 answered: a crash costs exactly one task. A worker that cannot clean up after a task (`baseline.py`) answers and ends.
 
 It imports little, because each worker pays for that; cloudpickle only when a value needs it.
@@ -74,9 +74,9 @@ class WorkerTask(NamedTuple):
 class WorkerJob:
     """What the tasks of a job share in this worker."""
 
-    def __init__(self, message: tuple[Any, ...]) -> None:
-        self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = message[1:8]
-        self.own_code, self.unforkable, self.of_person, self.has_one_task = message[8:]
+    def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
+        self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
+        self.own_code, self.unforkable, self.of_person, self.has_one_task = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self._function: Callable[..., Any] | None = None
 
@@ -140,15 +140,15 @@ class Worker:
             data = buffer[: self.sock.recv_into(buffer)]
             if not data:
                 return
-            message = marshal.loads(data)
-            if message[0] == "job":
-                if len(message) == 7:
-                    message = (*marshal.loads(_read(message[2])), *message[3:])
-                self.jobs.pop(message[1], None)
-                self.jobs[message[1]] = WorkerJob(message)
+            task, job = marshal.loads(data)
+            if job is not None:
+                shared, rest = job
+                made = WorkerJob(marshal.loads(_read(shared)) if isinstance(shared, str) else shared, rest)
+                self.jobs.pop(made.key, None)
+                self.jobs[made.key] = made
                 if len(self.jobs) > _JOBS:
                     del self.jobs[next(iter(self.jobs))]
-            elif not self._run(WorkerTask(*message)):
+            if not self._run(WorkerTask(*task)):
                 return
 
     def _run(self, task: WorkerTask) -> bool:
@@ -266,7 +266,8 @@ class Worker:
     def _enter(self, job: WorkerJob) -> str:
         """Sets up what the tasks of a job share. Returns why that is not possible; empty if it is."""
         try:
-            self._environment.replace(self._task_variables, {})
+            if self._task_variables:
+                self._environment.replace(self._task_variables, {})
             self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
             loading.enter(self.root, job.own_code, of_person=job.of_person)
         except (OSError, ValueError) as error:

@@ -61,20 +61,17 @@ class WorkerHandle:
     def send(
         self, attempt: LocalAttempt, argument: tuple[bytes | None, str, int, str, str], job: tuple[Any, ...] | None
     ) -> bool:
-        """Sends one attempt, and before it the job if the worker does not know it. Returns whether there was room."""
+        """Sends one attempt, with its job if the worker does not know it. Returns whether there was room."""
+        own = gpus_of(attempt), own_variables(attempt), attempt.job.key
+        task = WorkerTask(*attempt.ref, attempt.argument.fence, *argument, *own)
         try:
-            if job is not None:
-                self.near.send(marshal.dumps(job))
-                self.jobs[attempt.job.key] = None
-                if len(self.jobs) > _JOBS:
-                    del self.jobs[next(iter(self.jobs))]
-            value, path, item, inputs, keep_scratch = argument
-            own = gpus_of(attempt), own_variables(attempt), attempt.job.key
-            fence = attempt.argument.fence
-            task = WorkerTask(*attempt.ref, fence, value, path, item, inputs, keep_scratch, *own)
-            self.near.send(marshal.dumps(tuple(task)))
+            self.near.send(marshal.dumps((tuple(task), job)))
         except BlockingIOError:
             return False
+        if job is not None:
+            self.jobs[attempt.job.key] = None
+            if len(self.jobs) > _JOBS:
+                del self.jobs[next(iter(self.jobs))]
         self.sent[attempt.ref] = None
         return True
 
@@ -83,13 +80,12 @@ class WorkerHandle:
         refs: list[AttemptRef] = []
         with contextlib.suppress(BlockingIOError):
             while True:
-                message = marshal.loads(self.far.recv(_MESSAGE_BYTES, socket.MSG_DONTWAIT))
-                if message[0] == "job":
-                    self.jobs.pop(message[1], None)
-                else:
-                    ref = (message[0], message[1], message[2])
-                    refs.append(ref)
-                    self.sent.pop(ref, None)
+                fields, job = marshal.loads(self.far.recv(_MESSAGE_BYTES, socket.MSG_DONTWAIT))
+                task = WorkerTask(*fields)
+                if job is not None:
+                    self.jobs.pop(task.job_key, None)
+                refs.append((task.job, task.task, task.attempt))
+                self.sent.pop(refs[-1], None)
         return tuple(refs)
 
     def answers(self) -> Iterator[Report | None]:
@@ -152,19 +148,19 @@ def job_message(
     own_code: tuple[str, ...],
     unforkable: set[str],
 ) -> tuple[Any, ...]:
-    """Returns the message that tells a worker about a job; if it is large, it names a file in `folder` instead."""
+    """Returns the arguments of a `WorkerJob`; if the first is large, a file in `folder` stands for it."""
     spec = job.spec
     inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
     limits = tuple(limits_of(spec)) if is_isolated(spec) else ()
-    message = ("job", job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
+    shared = (job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
     rest = own_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
-    data = marshal.dumps(message)
+    data = marshal.dumps(shared)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
-        return (*message, *rest)
+        return shared, rest
     path = folder / f"job.{job.key}"
     path.with_name("job.new").write_bytes(data)
     path.with_name("job.new").rename(path)  # another worker may be reading it
-    return ("job", job.key, str(path), *rest)
+    return str(path), rest
 
 
 def gpus_of(attempt: LocalAttempt) -> str:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
+from msgspec.structs import replace
+
 from depalma import items
 from depalma.model import MAX_TASKS, JobSpec, Payload
 from depalma.model.gpu_fractions import parts_of
@@ -42,6 +44,8 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 #: What a resource cannot be called: it is counted already.
 _RESERVED = frozenset({MEMORY, GPUS, "memory", "gpu", "slots", "cpus"})
 _PYTHON = re.compile(r"3\.[0-9]{1,3}")
+#: The last spec that passed, without its pickles: calls in a row differ in these alone, and each is checked twice.
+_last_good: list[JobSpec] = []
 
 
 def bad_field(field: str, given: object, allowed: str) -> CommandRejected:
@@ -126,9 +130,14 @@ def bad_arguments(field: str, arguments: Payload, count: int) -> CommandRejected
 
 def bad_spec(spec: JobSpec) -> CommandRejected | None:
     """Refuses a spec that could never run, by the first field that is wrong."""
+    options = replace(spec, function_pickle=None, arguments=None)
+    if options in _last_good:
+        return _bad_work(spec) or _bad_tasks(spec)
     wrong = _bad_work(spec) or _bad_texts(spec) or _bad_numbers(spec) or _bad_files(spec)
     wrong = wrong or _bad_placement(spec) or _bad_gang(spec) or _bad_tasks(spec) or _bad_after(spec)
-    return wrong or _bad_alternatives(spec)
+    if (wrong := wrong or _bad_alternatives(spec)) is None:
+        _last_good[:] = [options]
+    return wrong
 
 
 def _bad_alternatives(spec: JobSpec) -> CommandRejected | None:

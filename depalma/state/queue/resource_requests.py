@@ -52,7 +52,9 @@ def request_of(spec: JobSpec, code_index: int) -> ResourceRequest:
     needs = needs_of(spec) if spec.memory_bytes or spec.gpus or spec.resources else ()
     ends_within_s = within(spec.timeout_s + spec.grace_s) if spec.timeout_s else 0.0
     own_slots = slots_of(spec.cpus)
-    alternatives = tuple(request_of(spec_as(spec, number + 1), code_index) for number in range(len(spec.alternatives)))
+    alternatives: tuple[ResourceRequest, ...] = ()
+    for number in range(len(spec.alternatives)):
+        alternatives += (request_of(spec_as(spec, number + 1), code_index),)
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "",
