@@ -18,7 +18,8 @@ import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.runner import Runner
-from depalma.model.nesting import CLUSTER_VARIABLES, TaskAccess
+from depalma.model.nesting import CLUSTER_VARIABLES
+from depalma.model.task_access import TaskAccess
 from depalma.security.trust import Trust
 
 log = logging.getLogger(__name__)

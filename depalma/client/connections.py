@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import encodings.idna  # noqa: F401 - or a thread imports it when it connects, and a fork meanwhile inherits the lock
+import codecs
 import os
 import re
 import socket
-import ssl
 import threading
 import time
 from io import BufferedReader
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from depalma.client import sockets, websocket
 from depalma.client.http_response import HttpResponse
 from depalma.client.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import ConfigError, DepalmaError, NoLeader
-from depalma.security.trust import Trust
+
+if TYPE_CHECKING:
+    from depalma.security.trust import Trust
 
 NEEDS_AUTHORITY = "https needs the certificate of the cluster's authority: give ca=… or --ca, or set DEPALMA_CA"
 #: Idle connections kept per master.
@@ -24,7 +26,7 @@ KEPT_PER_MASTER = 8
 #: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
 _JOIN_BYTES = 256 * 1024
 #: What a server that closed an idle connection looks like from here: most likely the request was not processed.
-_STALE = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
+_STALE = (ConnectionResetError, BrokenPipeError)
 FAILURES = (OSError,)
 _REQUEST_LINE = re.compile(r"[!-~]+ [!-~]+")
 
@@ -58,6 +60,8 @@ class HttpConnection:
         """Connects; with https, returns after the other side has proved to be a master."""
         if self._trust is None:
             return self._connect()
+        import ssl  # not for plain http; a Trust has imported it
+
         trusted = self._trust.pem
         try:
             return self._connect()
@@ -173,6 +177,13 @@ class ConnectionPool:
         self._idle: dict[str, list[HttpConnection]] = {}
         self._process = os.getpid()
         self.is_closed = False
+        self._stale: tuple[type[OSError], ...] = _STALE
+        if trust is not None:
+            import ssl
+
+            self._stale += ssl.SSLEOFError, ssl.SSLZeroReturnError
+        if not "".join(endpoints.urls).isascii():
+            codecs.lookup("idna")  # or a thread imports it when it connects, and a fork meanwhile inherits the lock
 
     def call(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the cluster's response. Errors: NoLeader after the deadline, Rejected."""
@@ -232,7 +243,7 @@ class ConnectionPool:
                 connection.sock.settimeout(attempt.timeout_s)
             try:
                 return self._converse(connection, attempt, request, headers)
-            except _STALE:
+            except self._stale:
                 connection.close()
                 if not reused:
                     raise

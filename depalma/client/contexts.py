@@ -1,7 +1,6 @@
-"""Which cluster to use: arguments, then environment, then the current context of the user's configuration file.
+"""Which cluster to use: arguments, then environment, then the current context of the user's file (context_file.py).
 
-`$XDG_CONFIG_HOME/depalma/config.yaml` (mode 0600) holds named contexts, each the masters and a token *file*: `{current:
-lab, contexts: {lab: {masters: [http://10.0.0.1:7070], token_file: /home/me/lab.token}}}`.
+What only one of these needs is imported when it is used: YAML, msgspec and TLS are a third of a short `depalmactl`.
 """
 
 from __future__ import annotations
@@ -9,106 +8,26 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
-import msgspec
-from msgspec import Struct
-
 from depalma.client.connections import NEEDS_AUTHORITY
-from depalma.client.task_cluster import access_of_task, file_with
 from depalma.errors import ConfigError
 from depalma.model import saved_text
-from depalma.model.names import normalised, with_normalised_names
 from depalma.model.nesting import AGENT_SOCKET
-from depalma.security.trust import BadAuthority, Trust
+
+if TYPE_CHECKING:
+    from depalma.client.context_file import Context, Contexts
+    from depalma.security.trust import Trust
 
 
-class Context(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """How to reach one cluster."""
-
-    masters: tuple[str, ...]  #: base URLs
-    token_file: str = ""
-    ca: str = ""  #: certificate file of the cluster's own authority, for masters by https
-
-
-class Contexts(Struct, frozen=True, forbid_unknown_fields=True):
-    """The content of the configuration file."""
-
-    current: str = ""
-    contexts: dict[str, Context] = {}
-
-    def adding(self, name: str, context: Context, *, use: bool) -> Contexts:
-        """Returns these with a new or replaced context, made current if `use` or if it is the only one."""
-        contexts = {**self.contexts, name: context}
-        return Contexts(current=name if use or not self.current else self.current, contexts=contexts)
-
-    def using(self, name: str) -> Contexts:
-        """Returns these with another current one. Errors: ConfigError."""
-        self.get(name)
-        return Contexts(current=name, contexts=self.contexts)
-
-    def removing(self, name: str) -> Contexts:
-        """Returns these without one. Errors: ConfigError."""
-        self.get(name)
-        rest = {key: value for key, value in self.contexts.items() if key != name}
-        return Contexts(current="" if self.current == name else self.current, contexts=rest)
-
-    def get(self, name: str) -> Context:
-        """Returns the context of that name. Errors: ConfigError that names those there are."""
-        name = normalised(name)
-        if name not in self.contexts:
-            raise ConfigError(f"no context {name!r}; there are: {', '.join(sorted(self.contexts)) or 'none'}")
-        return self.contexts[name]
-
-
-class ConnectionSettings(Struct, frozen=True):
+class ConnectionSettings(NamedTuple):
     """How to connect, and where that was configured."""
 
     masters: tuple[str, ...]
     token: str
     origin: str  #: for people: `argument`, `DEPALMA_MASTERS`, `context lab`
     trust: Trust | None = None  #: for masters by https
-
-
-def path() -> Path:
-    """Returns the path of the configuration file."""
-    base = os.environ.get("XDG_CONFIG_HOME") or ""
-    folder = Path(base) if os.path.isabs(base) else Path.home() / ".config"
-    return folder / "depalma" / "config.yaml"
-
-
-def load(file: Path | None = None) -> Contexts:
-    """Returns the contexts, none if there is no file. Errors: ConfigError."""
-    from depalma import yaml_files  # a client that is told its masters needs no YAML
-
-    file = file or path()
-    try:
-        return with_normalised_names(msgspec.convert(yaml_files.load(file, Contexts) or {}, Contexts))
-    except FileNotFoundError:
-        return Contexts()
-    except msgspec.ValidationError as error:
-        raise ConfigError(f"{file}: {error}") from error
-
-
-def save(contexts: Contexts, file: Path | None = None) -> None:
-    """Writes the contexts: all or nothing, readable by the user alone."""
-    import tempfile
-
-    import yaml
-
-    file = file or path()
-    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    text = yaml.safe_dump(msgspec.to_builtins(contexts), sort_keys=True)
-    descriptor, temporary = tempfile.mkstemp(dir=file.parent, prefix=".config-")  # mode 0600
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
-            stream.write(text)
-            stream.flush()
-            os.fsync(stream.fileno())
-        os.replace(temporary, file)
-    except BaseException:
-        Path(temporary).unlink(missing_ok=True)
-        raise
 
 
 def resolve(
@@ -127,15 +46,18 @@ def resolve(
     """
     urls, origin = _urls(masters), "argument"
     chosen: Context | None = None
-    if not (urls or context) and AGENT_SOCKET in environ and (access := access_of_task(environ)):
-        urls, origin, ca = access.masters, "the cluster of this task", ca or file_with(access.authority)
-        token = _token(token, token_file, environ) or access.token
+    if not (urls or context) and AGENT_SOCKET in environ:
+        from depalma.client.task_cluster import access_of_task, file_with
+
+        if access := access_of_task(environ):
+            urls, origin, ca = access.masters, "the cluster of this task", ca or file_with(access.authority)
+            token = _token(token, token_file, environ) or access.token
     if not urls and context:
-        chosen, origin = load().get(context), f"context {context}"
+        chosen, origin = _of_the_file().get(context), f"context {context}"
     elif not urls and environ.get("DEPALMA_MASTERS"):
         urls, origin = _urls(environ["DEPALMA_MASTERS"]), "DEPALMA_MASTERS"
     elif not urls:
-        contexts = load()
+        contexts = _of_the_file()
         name = environ.get("DEPALMA_CONTEXT") or contexts.current
         if not name:
             raise ConfigError(
@@ -157,6 +79,12 @@ def resolve(
     return ConnectionSettings(masters=urls, token=chosen_token, origin=origin, trust=trust)
 
 
+def _of_the_file() -> Contexts:
+    from depalma.client import context_file
+
+    return context_file.load()
+
+
 def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trust | None:
     """Returns the authority with which masters are verified; None for plain http. Errors: ConfigError."""
     secure = [url for url in urls if url.startswith("https:")]
@@ -166,6 +94,8 @@ def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trus
         return None
     if not ca:
         raise ConfigError(f"{secure[0]} ({origin}): {NEEDS_AUTHORITY}")
+    from depalma.security.trust import BadAuthority, Trust
+
     try:
         return Trust(ca)
     except BadAuthority as error:

@@ -17,7 +17,8 @@ LITTLE_BYTES = 64 * 1024
 
 def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
     """Returns a connection without delay of small packets. Errors: OSError."""
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    # For a text it would import the codec of international names.
+    found = socket.getaddrinfo(host.encode() if host.isascii() else host, port, type=socket.SOCK_STREAM)
     tries = [(entry, _FIRST_TRY_S if len(found) > 1 else timeout_s) for entry in found]
     problem = OSError(f"{host} has no address")
     for entry, wait_s in tries:

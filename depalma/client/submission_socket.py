@@ -9,7 +9,6 @@ from __future__ import annotations
 import time
 
 import msgspec
-from msgspec.structs import replace
 
 from depalma.client import websocket
 from depalma.client.connections import FAILURES, ConnectionPool, HttpConnection
@@ -69,7 +68,7 @@ class SubmissionSocket:
         finally:
             if connection is not None:
                 connection.close()
-        again = replace(request, key=key, seen=seen, maybe_done=was_sent)
+        again = request._replace(key=key, seen=seen, maybe_done=was_sent)
         exchange = Exchange(endpoints, again, now=began, deadline_s=pool.deadline_s)
         if isinstance(failure, TimeoutError):  # frozen, perhaps: the others are asked first
             exchange.failed(SendTo(url, ATTEMPT_S), failure, time.monotonic())

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Sequence
 
-from depalma.model.work_folder import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.submit_folder import SUBMIT_DIR, SUBMIT_DIR_ID
 
 
 def variables() -> dict[str, str]:

@@ -10,7 +10,8 @@ from functools import cache
 import msgspec
 
 from depalma.errors import ConfigError
-from depalma.model.nesting import AGENT_SOCKET, CLUSTER_VARIABLES, TaskAccess
+from depalma.model.nesting import AGENT_SOCKET, CLUSTER_VARIABLES
+from depalma.model.task_access import TaskAccess
 
 
 def access_of_task(environ: Mapping[str, str]) -> TaskAccess | None:

@@ -8,14 +8,11 @@ not done twice.
 from __future__ import annotations
 
 import errno
+import json
 import os
-import ssl
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
-
-import msgspec
-from msgspec import Struct, structs
 
 from depalma.client.credential_headers import LOGIN_HEADER, expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, NoLeader, Rejected
@@ -43,10 +40,12 @@ MAYBE_DONE = "whether it was done is not known"
 FORGOTTEN = "request_forgotten"
 #: Errors of connections on which nothing was sent.
 _NEVER_SENT = frozenset({errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH})
+#: From this size on, msgspec decodes JSON faster by more than its import takes.
+_LONG_BYTES = 1024 * 1024
 _WRITES = frozenset({"POST", "PUT", "DELETE", "PATCH"})
 
 
-class Request(Struct, frozen=True):
+class Request(NamedTuple):
     """One HTTP request, whichever master it goes to."""
 
     method: str
@@ -64,7 +63,7 @@ class Request(Struct, frozen=True):
     maybe_done: bool = False  #: it was sent before with this key, with unknown outcome
 
 
-class Response(Struct, frozen=True):
+class Response(NamedTuple):
     """The response of a master. Header names are in lower case."""
 
     status: int
@@ -73,15 +72,18 @@ class Response(Struct, frozen=True):
 
     def json(self) -> Any:
         """Returns the decoded body."""
-        if self.headers.get("content-type", "").startswith(MSGPACK):
-            return msgspec.msgpack.decode(self.body)
-        return msgspec.json.decode(self.body) if self.body else {}
+        is_packed = self.headers.get("content-type", "").startswith(MSGPACK)
+        if not is_packed and len(self.body) < _LONG_BYTES:
+            return json.loads(self.body) if self.body else {}
+        import msgspec
+
+        return msgspec.msgpack.decode(self.body) if is_packed else msgspec.json.decode(self.body)
 
     def problem(self) -> dict[str, Any]:
         """Returns the problem+json of a refusal (made up from the status if the body is something else)."""
         try:
-            value = msgspec.json.decode(self.body)
-        except msgspec.DecodeError:
+            value = json.loads(self.body)
+        except (ValueError, RecursionError):
             value = None
         if not isinstance(value, dict):
             text = self.body[:200].decode("utf-8", "replace")
@@ -94,14 +96,14 @@ class Response(Struct, frozen=True):
         return self.headers.get("depalma-master", "")
 
 
-class SendTo(Struct, frozen=True):
+class SendTo(NamedTuple):
     """Send the request to this master now."""
 
     url: str
     timeout_s: float
 
 
-class Wait(Struct, frozen=True):
+class Wait(NamedTuple):
     """Wait before asking again."""
 
     seconds: float
@@ -143,7 +145,7 @@ class Endpoints:
         """Returns a write with a key, and the version seen before; unchanged if it has a key."""
         if request.key or request.method not in _WRITES:
             return request
-        return structs.replace(request, key=new_key(), seen=self.seen)
+        return request._replace(key=new_key(), seen=self.seen)
 
     def learn(self, masters: str) -> None:
         """Notes the URLs of the masters, as one of them reports them, separated by commas: they may change meanwhile.
@@ -199,7 +201,7 @@ class Exchange:
     @property
     def again(self) -> Request:
         """The request for another exchange that continues this one after it failed."""
-        return structs.replace(self.request, maybe_done=self._maybe_done)
+        return self.request._replace(maybe_done=self._maybe_done)
 
     @property
     def headers(self) -> list[tuple[str, str]]:
@@ -248,7 +250,7 @@ class Exchange:
             return False
         error = refusal(answer)
         if isinstance(error, Rejected) and error.code == FORGOTTEN and self._is_new():
-            self.request = self._endpoints.keyed(structs.replace(self.request, key="", seen=None))
+            self.request = self._endpoints.keyed(self.request._replace(key="", seen=None))
             self._tried.discard(attempt.url)
             return False
         if self.request.raw and status < 500:
@@ -312,6 +314,8 @@ class Exchange:
 
 
 def _describe(error: BaseException) -> str:
+    import ssl
+
     if isinstance(error, TimeoutError):
         return "no answer in time"
     if isinstance(error, ssl.SSLCertVerificationError):

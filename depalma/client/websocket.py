@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import socket
-from base64 import b64encode
+from binascii import b2a_base64
 from io import BufferedIOBase
 
 from depalma.client.http_response import BadResponse
@@ -20,7 +20,7 @@ _LONGER = 126  #: in the place of the length: it follows in two bytes
 
 def upgrade_headers() -> dict[str, str]:
     """Returns the headers of a GET that asks for a WebSocket."""
-    key = b64encode(os.urandom(16)).decode()
+    key = b2a_base64(os.urandom(16), newline=False).decode()
     return {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": key}
 
 

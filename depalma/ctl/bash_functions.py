@@ -6,8 +6,6 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from depalma.model.jobs import SCRIPT_START
-
 #: What the function `module` of Lmod and Environment Modules cannot do without.
 _OF_MODULES = ("LMOD_", "MODULEPATH", "MODULESHOME", "MODULES_CMD")
 
@@ -30,7 +28,11 @@ def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str
     """Returns a job whose command can call the functions that it names: bash runs it then."""
     argv = list(spec.get("argv", ()))
     functions = exported_functions(" ".join(argv), environ)
-    if not functions or tuple(argv[: len(SCRIPT_START)]) == SCRIPT_START:
+    if not functions:
+        return spec
+    from depalma.model.jobs import SCRIPT_START  # and with it msgspec
+
+    if tuple(argv[: len(SCRIPT_START)]) == SCRIPT_START:
         return spec
     if f"BASH_FUNC_{argv[0]}%%" in functions:
         argv = ["bash", "-c", '"$@"', "bash", *argv]

@@ -13,12 +13,11 @@ import click
 
 from depalma.ctl import failures
 from depalma.ctl.code_diff import code_diff
-from depalma.ctl.command import SubGroup
+from depalma.ctl.command import PASS_THROUGH, SubGroup
 from depalma.ctl.job_options import login_name
 from depalma.ctl.option_values import DURATION, Whole
 from depalma.ctl.output import Column, show_rows, show_value
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import PASS_THROUGH
 from depalma.ctl.text_format import ago, listed, moment, size
 
 if TYPE_CHECKING:

@@ -18,6 +18,8 @@ from depalma.ctl.session import FORMATS, CliSession
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 #: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
 ARGUMENTS = "depalma.arguments"
+#: The settings of a command whose last arguments are another command.
+PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
 #: These have Slurm's options and output, not ours, and are listed under `slurm`.
 SLURM_COMMANDS = ("sbatch", "squeue", "scancel", "sinfo", "sacct", "srun")
 

@@ -55,14 +55,14 @@ def context_add(
     session: CliSession, name: str, masters: str, token_file: str | None, ca: str | None, use: bool
 ) -> None:
     """Add a context, or replace the one of that name."""
-    from depalma.client import contexts
+    from depalma.client import context_file, contexts
 
     token_path = str(Path(token_file).resolve()) if token_file else ""
     authority = str(Path(ca).resolve()) if ca else ""
     urls = contexts.resolve(masters=masters, environ={}, ca=authority).masters
-    entry = contexts.Context(masters=urls, token_file=token_path, ca=authority)
-    known = contexts.load().adding(name, entry, use=use)
-    contexts.save(known)
+    entry = context_file.Context(masters=urls, token_file=token_path, ca=authority)
+    known = context_file.load().adding(name, entry, use=use)
+    context_file.save(known)
     current = known.current == name
     _show_changed(session, name, f"context {name} added" + (", and current" if current else ""))
 
@@ -72,9 +72,9 @@ def context_add(
 @click.pass_obj
 def context_use(session: CliSession, name: str) -> None:
     """Make a context the current one."""
-    from depalma.client import contexts
+    from depalma.client import context_file
 
-    contexts.save(contexts.load().using(name))
+    context_file.save(context_file.load().using(name))
     _show_changed(session, name, f"context {name} is current")
 
 
@@ -83,9 +83,9 @@ def context_use(session: CliSession, name: str) -> None:
 @click.pass_obj
 def context_rm(session: CliSession, name: str) -> None:
     """Remove a context. The cluster itself and the token file stay as they are."""
-    from depalma.client import contexts
+    from depalma.client import context_file
 
-    contexts.save(contexts.load().removing(name))
+    context_file.save(context_file.load().removing(name))
     _show_changed(session, name, f"context {name} removed")
 
 
@@ -97,9 +97,9 @@ def context_ls(session: CliSession) -> None:
 
 
 def _rows() -> list[dict[str, Any]]:
-    from depalma.client import contexts
+    from depalma.client import context_file
 
-    known = contexts.load()
+    known = context_file.load()
     return [
         {
             "name": name,

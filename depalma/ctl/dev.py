@@ -173,23 +173,23 @@ def _orderly_termination() -> Iterator[None]:
 
 
 def _add_context(name: str, cluster: LocalCluster, folder: Path, *, use: bool) -> None:
-    from depalma.client import contexts
+    from depalma.client import context_file
 
-    known = contexts.load()
+    known = context_file.load()
     if use and known.current not in ("", name):
         (folder / _PREVIOUS).write_text(known.current)
-    entry = contexts.Context(masters=tuple(cluster.masters), token_file=cluster.token_file, ca=cluster.ca)
-    contexts.save(known.adding(name, entry, use=use))
+    entry = context_file.Context(masters=tuple(cluster.masters), token_file=cluster.token_file, ca=cluster.ca)
+    context_file.save(known.adding(name, entry, use=use))
 
 
 def _remove_context(name: str, folder: Path) -> None:
     """Removes it if it is still this cluster's, and makes the one before it current again."""
-    from depalma.client import contexts
+    from depalma.client import context_file
 
     previous = folder / _PREVIOUS
     before = previous.read_text().strip() if previous.exists() else ""
     previous.unlink(missing_ok=True)
-    known = contexts.load()
+    known = context_file.load()
     entry = known.contexts.get(name)
     if entry is None or not Path(entry.token_file).is_relative_to(folder):
         return
@@ -198,4 +198,4 @@ def _remove_context(name: str, folder: Path) -> None:
     if was_current and before:
         with suppress(ConfigError):  # it was removed meanwhile
             known = known.using(before)
-    contexts.save(known)
+    context_file.save(known)

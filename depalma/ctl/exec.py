@@ -16,11 +16,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.ctl import failures, ids
-from depalma.ctl.command import command
+from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.failures import Failure
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import PASS_THROUGH
 from depalma.ctl.text_format import clean
 
 if TYPE_CHECKING:

@@ -77,6 +77,8 @@ def follow_task(
             yield from follow_attempt(session, task, stream, attempt, warn)
         except Failure as failure:
             warn(f"the rest is missing: {clean(str(failure))}")
+        if view["state"] in FINAL and view["attempt"] == attempt:
+            return
 
 
 def next_attempt(session: CliSession, task: str, after: int) -> dict[str, Any]:

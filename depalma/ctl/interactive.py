@@ -13,8 +13,8 @@ from typing import Any
 
 from depalma.ctl.folders import tell_folders
 from depalma.ctl.interruptions import attending
+from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import post_job
 from depalma.ctl.text_format import clean
 from depalma.ctl.wait import FINAL, ending, exit_code, wait_for
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import base64
 import getpass
-import hashlib
 import os
 import posixpath
 import sys
@@ -33,7 +31,6 @@ from depalma.ctl.option_values import (
 )
 from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.time_options import MOMENT
-from depalma.model import INLINE_LIMIT_BYTES
 from depalma.model.nesting import JOB_USER, parent_variables
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -302,6 +299,11 @@ def _stdin(name: str | None) -> bytes:
 
 def stored(session: CliSession, data: bytes) -> dict[str, Any]:
     """Returns the bytes as the API takes them, after large ones were uploaded."""
+    import base64
+    import hashlib
+
+    from depalma.model import INLINE_LIMIT_BYTES  # none of these for a plain command
+
     if len(data) <= INLINE_LIMIT_BYTES:
         return {"inline": base64.b64encode(data).decode(), "size_bytes": len(data)}
     digest = hashlib.sha256(data).hexdigest()

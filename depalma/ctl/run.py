@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 import click
 
 from depalma.ctl import failures
-from depalma.ctl.command import command
+from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.dependency_options import put_after
 from depalma.ctl.folders import tell_folders
 from depalma.ctl.follow_output import follow_task
@@ -21,8 +21,8 @@ from depalma.ctl.interactive import run_interactive, wants_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
+from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import PASS_THROUGH, post_job
 from depalma.ctl.text_format import clean
 from depalma.ctl.wait import FINAL, cause, exit_code
 from depalma.errors import DepalmaError

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -10,19 +9,14 @@ from typing import Any
 import click
 
 from depalma.ctl import failures
-from depalma.ctl.bash_functions import with_functions
-from depalma.ctl.command import ARGUMENTS, command
+from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, command
 from depalma.ctl.dependency_options import put_after
-from depalma.ctl.folders import place
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.output import show_value
+from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count
-from depalma.ctl.unknown_places import warn_of_unknown_places
 from depalma.model import saved_text
-from depalma.model.work_folder import SUBMIT_DIR, SUBMIT_DIR_ID
-
-PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
 
 
 @command(
@@ -82,16 +76,6 @@ def submit(
         from depalma.ctl.wait import wait_and_exit
 
         wait_and_exit(session, [job])
-
-
-def post_job(session: CliSession, spec: dict[str, Any]) -> int:
-    """Submits and returns the id."""
-    warn_of_unknown_places(session, [spec])
-    job = int(session.post("/v1/jobs", with_functions(spec, os.environ))["id"])
-    session.be_patient()
-    if SUBMIT_DIR_ID in spec.get("env", ()) and not session.structured:
-        session.narrate(f"job {job} runs in {place('', spec['env'][SUBMIT_DIR])}")
-    return job
 
 
 def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False) -> None:

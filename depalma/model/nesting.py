@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
-from msgspec import Struct
-
-from depalma.model.jobs import AttemptRef
+if TYPE_CHECKING:
+    from depalma.model.jobs import AttemptRef
 
 #: Of a job: `JOB.TASK.ATTEMPT.FENCE` of the task that submitted it. The fence tells it from one of another cluster.
 PARENT = "DEPALMA_PARENT"
@@ -23,15 +23,6 @@ CLUSTER_VARIABLES = ("DEPALMA_MASTERS", "DEPALMA_CONTEXT")
 #: How the line of `explain` begins that says why a nested job can never start; `job N ` follows.
 DEADLOCK = "deadlock: "
 _OF_THE_TASK = ("DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_FENCE")
-
-
-class TaskAccess(Struct, frozen=True):
-    """How a task reaches the cluster that runs it."""
-
-    masters: tuple[str, ...]
-    token: str  #: acts as the user of the task's job until that ends; empty = the leader is too old to give one
-    authority: str  #: PEM; empty = plain http
-    inherited: dict[str, str]  #: the agent's own CLUSTER_VARIABLES, which say nothing about what the task wants
 
 
 def parent_variables(environ: Mapping[str, str]) -> dict[str, str]:

@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-#: Variables of a job that is to run where it was submitted, on hosts that share that folder. They are no fields of its
-#: spec, so that masters and agents of every release take the job. See agent/supervisor/submit_folder.py.
-SUBMIT_DIR, SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR", "DEPALMA_SUBMIT_DIR_ID"
 #: Streams that a host has of an attempt besides its output: the list of its left files, and their bytes in that order.
 LEFT_INDEX, LEFT_BYTES = "left-index", "left-bytes"
 

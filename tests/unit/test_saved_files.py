@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from depalma import archive, config, task_files, yaml_files
-from depalma.client import contexts
+from depalma.client import context_file, contexts
 from depalma.client.cluster_methods import packed_code
 from depalma.client.graphs import GraphFile, specs_of
 from depalma.ctl.script import Script
@@ -59,7 +59,7 @@ SAMPLES = {
         re.search(r"^jobs:\n(?: .*\n)+", GUIDE, re.MULTILINE)[0] + REMARK,
         lambda path: specs_of(yaml_files.load(path, GraphFile)),
     ),
-    "config.yaml": ("current: büro\ncontexts:\n  büro: {masters: ['http://a:1']}\n", contexts.load),
+    "config.yaml": ("current: büro\ncontexts:\n  büro: {masters: ['http://a:1']}\n", context_file.load),
     "job.sh": ("#!/bin/bash\n#SBATCH --array=0-3\n#DEPALMA --name grün\necho süß\n", script),
     ".depalmaignore": ("*.bin\ngrün.dat\n", packed_folder),
     "requirements.txt": ("numpy\n" + REMARK, lambda path: packed_code(ROOT / "examples" / "hello.py", None, path)),

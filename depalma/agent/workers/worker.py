@@ -1,9 +1,10 @@
 """The process that runs Python functions, task after task, for one key (`core/worker_key.py`).
 
-Started by file name as `worker.py FOLDER NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to
-the agent as descriptor 3. One message is one task, with its job if that is new here, and the next one is read only after
-the answer to the one before. So what the agent can take back from the socket has not started, and of the messages that were read all but the last are
-answered: a crash costs exactly one task. A worker that cannot clean up after a task (`baseline.py`) answers and ends.
+Started by file name as `worker.py FOLDER NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
+agent as descriptor 3. One message is one task, with its job if that is new here, and the next one is read only after
+the answer to the one before. So what the agent can take back from the socket has not started, and of the messages that
+were read all but the last are answered: a crash costs exactly one task. A worker that cannot clean up after a task
+(`baseline.py`) answers and ends.
 
 It imports little, because each worker pays for that; cloudpickle only when a value needs it.
 """

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 import click
 
 from depalma.ctl import failures
-from depalma.ctl.command import ARGUMENTS, CliCommand, command
+from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, CliCommand, command
 from depalma.ctl.dependency_options import put_after
 from depalma.ctl.interruptions import attending
 from depalma.ctl.job_options import build_spec, payload_of, spec_options, stage_files
@@ -23,8 +23,9 @@ from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.map.template import REPLACEMENT, Template, filled
 from depalma.ctl.option_values import Parsed
 from depalma.ctl.output import show_rows
+from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import PASS_THROUGH, announce, post_job
+from depalma.ctl.submit import announce
 from depalma.ctl.text_format import count
 from depalma.ctl.wait import exit_code, print_endings, wait_and_exit, watcher_for
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
-from depalma.client import contexts
+from depalma.client import context_file
 from depalma.config import ClusterConfig
 from depalma.ctl.selftest.trial import Failed
 from depalma.ctl.session import CliSession
@@ -97,7 +97,7 @@ def over_ssh(config: ClusterConfig, ssh_config: Path | None) -> Iterator[Daemons
 def on_this_machine(session: CliSession, file: Path | None) -> Daemons | None:
     """Returns the daemons of the local cluster that the session talks to, if it is one: its files tell its folder."""
     files = [file, session.token_file, os.environ.get("DEPALMA_TOKEN_FILE")]
-    files += [context.token_file for context in contexts.load().contexts.values()]
+    files += [context.token_file for context in context_file.load().contexts.values()]
     for folder in (parent for one in files if one for parent in Path(one).absolute().parents[:2]):
         with contextlib.suppress(ConfigError):
             cluster = LocalCluster.attach(folder)

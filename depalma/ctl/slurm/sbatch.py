@@ -9,12 +9,13 @@ from typing import Any
 
 import click
 
+from depalma.ctl.post_job import post_job
 from depalma.ctl.script import Script
 from depalma.ctl.script_job import script_spec
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
-from depalma.ctl.submit import post_job, submit
+from depalma.ctl.submit import submit
 
 OPTIONS = SBATCH
 _SAME_NAMES = (

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
-from depalma.model.work_folder import SUBMIT_DIR, SUBMIT_DIR_ID, JobFolders, LeftFiles, left_files
+from depalma.model.submit_folder import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.work_folder import JobFolders, LeftFiles, left_files
 from depalma.state.jobs import Job
 
 _ROWS = 2_000

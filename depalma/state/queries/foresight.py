@@ -42,7 +42,7 @@ def started_job(
 
 
 def succeeded_job(state: ClusterState, finish: FinishTasks) -> tuple[Job, Report] | None:
-    """Returns the job of one task that will have succeeded by `finish`, and the report that will be its first result."""
+    """Returns the job of one task that will have succeeded by `finish`, and the report of its first result."""
     host = state.hosts.get(finish.host)
     if host is None or host.incarnation != finish.incarnation or len(finish.reports) != 1 or bad_common(finish.at, ""):
         return None

@@ -18,7 +18,8 @@ from depalma.model import (
 )
 from depalma.model.code_tree import CodeEntry
 from depalma.model.jobs import shown_argv, spec_as
-from depalma.model.work_folder import SUBMIT_DIR, left_files
+from depalma.model.submit_folder import SUBMIT_DIR
+from depalma.model.work_folder import left_files
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask

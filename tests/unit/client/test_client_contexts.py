@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma.client import contexts
-from depalma.client.contexts import Context, Contexts, resolve
+from depalma.client import context_file, contexts
+from depalma.client.context_file import Context, Contexts
+from depalma.client.contexts import resolve
 from depalma.errors import ConfigError
 
 URL = "http://10.0.0.1:7070"
@@ -25,7 +26,7 @@ def save(tmp_path: Path) -> None:
     (tmp_path / "lab.token").write_text("from-file\n")
     lab = Context(masters=(URL,), token_file=str(tmp_path / "lab.token"))
     other = Context(masters=("http://10.0.0.9:7070",))
-    contexts.save(Contexts().adding("lab", lab, use=False).adding("other", other, use=False))
+    context_file.save(Contexts().adding("lab", lab, use=False).adding("other", other, use=False))
 
 
 def test_contexts_are_kept_for_the_user_alone(tmp_path: Path) -> None:
@@ -33,15 +34,15 @@ def test_contexts_are_kept_for_the_user_alone(tmp_path: Path) -> None:
     file = tmp_path / "depalma" / "config.yaml"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert [path.name for path in file.parent.iterdir()] == ["config.yaml"]
-    assert contexts.load().current == "lab"
-    assert set(contexts.load().contexts) == {"lab", "other"}
+    assert context_file.load().current == "lab"
+    assert set(context_file.load().contexts) == {"lab", "other"}
 
 
 def test_using_and_removing(tmp_path: Path) -> None:
     save(tmp_path)
-    assert contexts.load().using("other").current == "other"
-    assert contexts.load().removing("lab").current == ""
-    for act in (contexts.load().using, contexts.load().removing):
+    assert context_file.load().using("other").current == "other"
+    assert context_file.load().removing("lab").current == ""
+    for act in (context_file.load().using, context_file.load().removing):
         with pytest.raises(ConfigError, match="no context 'x'; there are: lab, other"):
             act("x")
 

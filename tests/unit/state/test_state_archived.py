@@ -15,7 +15,8 @@ from depalma.jobarchive import record as records
 from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.work_folder import SUBMIT_DIR, FolderReport
+from depalma.model.submit_folder import SUBMIT_DIR
+from depalma.model.work_folder import FolderReport
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions

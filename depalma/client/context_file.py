@@ -1,0 +1,94 @@
+"""The user's configuration file, `$XDG_CONFIG_HOME/depalma/config.yaml` (mode 0600).
+
+It holds named contexts, each the masters and a token *file*: `{current: lab, contexts: {lab: {masters:
+[http://10.0.0.1:7070], token_file: /home/me/lab.token}}}`.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from depalma import yaml_files
+from depalma.errors import ConfigError
+from depalma.model.names import normalised, with_normalised_names
+
+
+class Context(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """How to reach one cluster."""
+
+    masters: tuple[str, ...]  #: base URLs
+    token_file: str = ""
+    ca: str = ""  #: certificate file of the cluster's own authority, for masters by https
+
+
+class Contexts(Struct, frozen=True, forbid_unknown_fields=True):
+    """The content of the configuration file."""
+
+    current: str = ""
+    contexts: dict[str, Context] = {}
+
+    def adding(self, name: str, context: Context, *, use: bool) -> Contexts:
+        """Returns these with a new or replaced context, made current if `use` or if it is the only one."""
+        contexts = {**self.contexts, name: context}
+        return Contexts(current=name if use or not self.current else self.current, contexts=contexts)
+
+    def using(self, name: str) -> Contexts:
+        """Returns these with another current one. Errors: ConfigError."""
+        self.get(name)
+        return Contexts(current=name, contexts=self.contexts)
+
+    def removing(self, name: str) -> Contexts:
+        """Returns these without one. Errors: ConfigError."""
+        self.get(name)
+        rest = {key: value for key, value in self.contexts.items() if key != name}
+        return Contexts(current="" if self.current == name else self.current, contexts=rest)
+
+    def get(self, name: str) -> Context:
+        """Returns the context of that name. Errors: ConfigError that names those there are."""
+        name = normalised(name)
+        if name not in self.contexts:
+            raise ConfigError(f"no context {name!r}; there are: {', '.join(sorted(self.contexts)) or 'none'}")
+        return self.contexts[name]
+
+
+def path() -> Path:
+    """Returns the path of the configuration file."""
+    base = os.environ.get("XDG_CONFIG_HOME") or ""
+    folder = Path(base) if os.path.isabs(base) else Path.home() / ".config"
+    return folder / "depalma" / "config.yaml"
+
+
+def load(file: Path | None = None) -> Contexts:
+    """Returns the contexts, none if there is no file. Errors: ConfigError."""
+    file = file or path()
+    try:
+        return with_normalised_names(msgspec.convert(yaml_files.load(file, Contexts) or {}, Contexts))
+    except FileNotFoundError:
+        return Contexts()
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{file}: {error}") from error
+
+
+def save(contexts: Contexts, file: Path | None = None) -> None:
+    """Writes the contexts: all or nothing, readable by the user alone."""
+    import tempfile
+
+    import yaml
+
+    file = file or path()
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    text = yaml.safe_dump(msgspec.to_builtins(contexts), sort_keys=True)
+    descriptor, temporary = tempfile.mkstemp(dir=file.parent, prefix=".config-")  # mode 0600
+    try:
+        with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
+            stream.write(text)
+            stream.flush()
+            os.fsync(stream.fileno())
+        os.replace(temporary, file)
+    except BaseException:
+        Path(temporary).unlink(missing_ok=True)
+        raise
