@@ -36,8 +36,16 @@ from depalma.backup.schedule import BackupSchedule
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.config import ClusterConfig, Secrets
-from depalma.consensus import Member, NotLeader, OperatorError, OutcomeUnknown, Removed, Replica, ReplicaSettings
-from depalma.consensus.foresight import Foresee
+from depalma.consensus import (
+    Foresee,
+    Member,
+    NotLeader,
+    OperatorError,
+    OutcomeUnknown,
+    Removed,
+    Replica,
+    ReplicaSettings,
+)
 from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.garbage_collection import spare_old_objects
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive

@@ -33,7 +33,7 @@ HOMES = {
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
-    "yaml": ("yaml_files.py", "client/contexts.py", "ctl/", "local/"),
+    "yaml": ("yaml_files.py", "client/context_file.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/"),
     "cryptography": ("security/certificates.py",),
     "joblib": ("integrations/joblib_backend.py",),

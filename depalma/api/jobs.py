@@ -112,10 +112,16 @@ async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds tasks to an open job."""
     job_id = integer(request.match_info["job"], "job", least=1)
     added: TasksToAdd = _ADD.decode(request, await api.body(request))
+    first, version = await add_to(api, job_id, added, idempotency_key(request))
+    return api.reply(request, TasksAdded(first), version=version)
+
+
+async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> tuple[int, int]:
+    """Returns the index of the first of the tasks, and a version that has them. `execute` checks whose job it is."""
     arguments = await prepare_items(added.arguments, added.count, api.services.blobs)
-    applied = await api.execute(AddTasks(idempotency_key(request), job_id, arguments, added.count, now()))
+    applied = await api.execute(AddTasks(request_id, job_id, arguments, added.count, now()))
     assert isinstance(applied.value, int)
-    return api.reply(request, TasksAdded(applied.value), version=applied.version)
+    return applied.value, applied.version
 
 
 async def close(api: Api, request: web.Request) -> web.StreamResponse:

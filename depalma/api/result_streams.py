@@ -30,12 +30,12 @@ from depalma.client.wire import (
     TaskResult,
     frame,
 )
-from depalma.consensus.foresight import Action
+from depalma.consensus import Action
 from depalma.eager import EagerWriter
 from depalma.leader.change_notifier import LEADER
 from depalma.state.commands import FinishTasks
 from depalma.state.jobs import Job
-from depalma.state.queries.foresight import succeeded_job
+from depalma.state.queries.foresight import success
 
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
@@ -50,14 +50,14 @@ class CompletionStreams:
         self._services = services
         self._by_session: dict[str, CompletionStream] = {}
         self._open: set[CompletionStream] = set()
-        self._newest: CompletionStream | None = None  #: the one that got the last new job
+        self._by_job: dict[int, CompletionStream] = {}  #: the one that began to follow it last
 
     def __len__(self) -> int:
         return len(self._open)
 
     def open(self, session: str, cursors: Mapping[int, int]) -> CompletionStream:
         """Returns a new stream; ends an older one of the same session."""
-        stream = CompletionStream(self._services, cursors)
+        stream = CompletionStream(self._services, cursors, self._by_job)
         self._open.add(stream)
         if session:
             older = self._by_session.get(session)
@@ -70,8 +70,6 @@ class CompletionStreams:
         """Drops a stream that ended."""
         stream.close()
         self._open.discard(stream)
-        if self._newest is stream:
-            self._newest = None
         if self._by_session.get(session) is stream:
             del self._by_session[session]
 
@@ -81,12 +79,12 @@ class CompletionStreams:
         if stream is None:
             return False
         stream.add_new(job)
-        self._newest = stream
         return True
 
     def foresee(self, command: FinishTasks) -> Action | None:
         """Returns what writes the result of a lone call to its stream, once the command is committed."""
-        return None if self._newest is None else self._newest.foresee(command)
+        stream = self._by_job.get(command.reports[0].job)
+        return None if stream is None else stream.foresee(command)
 
     def close(self) -> None:
         """Ends all streams."""
@@ -97,15 +95,16 @@ class CompletionStreams:
 class CompletionStream:
     """Streams the results of some jobs, in order of completion, from a cursor in each job on."""
 
-    def __init__(self, services: Services, cursors: Mapping[int, int]) -> None:
+    def __init__(self, services: Services, cursors: Mapping[int, int], by_job: dict[int, CompletionStream]) -> None:
         self._services = services
+        self._by_job = by_job
         self._caller = CALLER.get()
         self._hub = services.notifier
         self._jobs: dict[int, int] = {}  #: job → cursor
         self._begun: set[int] = set()  #: jobs that have had a batch
         self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
-        self._foreseen = b""  #: frames of jobs that have ended by commands which were committed, and not applied then
+        self._foreseen = b""  #: frames that were made before their commands were applied, and are committed
         self._writer = EagerWriter()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
@@ -130,33 +129,44 @@ class CompletionStream:
 
     def foresee(self, command: FinishTasks) -> Action | None:
         """See CompletionStreams."""
-        if (found := succeeded_job(self._services.machine.state, command)) is None:
+        if (after := success(self._services.machine.state, command)) is None:
             return None
-        job, report = found
-        if self._jobs.get(job.id) != 0 or not self._caller.may_read(job):
+        job, (report,), cursor = after.job, command.reports, len(after.job.finished_order)
+        if self._jobs.get(job.id) != cursor or not self._caller.may_read(job):
             return None
         ending = report.exit_code, report.signal, "", report.result, command.host, report.attempt, report.error_code
-        batch = ResultBatch(job.id, 1, (TaskResult(report.task, "succeeded", *ending),), "succeeded", True)
-        return partial(self._write_last, job.id, frame(batch))
+        results = (TaskResult(report.task, "succeeded", *ending),)
+        batch = ResultBatch(job.id, cursor + 1, results, after.state, after.is_final)
+        return partial(self._write_ahead, batch, frame(batch))
 
-    def _write_last(self, job: int, data: bytes) -> None:
-        if job in self._jobs:
-            self._drop(job)
-            self._foreseen += data
-            self._writer.write_now()
+    def _write_ahead(self, batch: ResultBatch, data: bytes) -> None:
+        if batch.final:
+            self._drop(batch.job)
+        else:
+            self._jobs[batch.job] = batch.cursor
+            self._begun.add(batch.job)
+        self._foreseen += data
+        self._writer.write_now()
 
     def _follow(self, job: int, cursor: int) -> None:
         self._jobs[job] = cursor
-        self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
+        if not self._closed:
+            self._by_job[job] = self
+            self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
+
+    def _unfollow(self, job: int) -> None:
+        if (unsubscribe := self._unsubscribe.pop(job, None)) is not None:
+            unsubscribe()
+        if self._by_job.get(job) is self:
+            del self._by_job[job]
 
     def close(self) -> None:
         """Ends the stream at its next step."""
         self._closed = True
         self._writer.wake()
         self._unsubscribe_leader()
-        for unsubscribe in self._unsubscribe.values():
-            unsubscribe()
-        self._unsubscribe.clear()
+        for job in list(self._unsubscribe):
+            self._unfollow(job)
 
     async def run(self, response: web.StreamResponse, *, follow: bool) -> None:
         """Writes frames until closed, or, without `follow`, until all present results are written.
@@ -250,9 +260,7 @@ class CompletionStream:
         del self._jobs[job]
         self._begun.discard(job)
         self._changed_jobs.pop(job, None)
-        unsubscribe = self._unsubscribe.pop(job, None)
-        if unsubscribe is not None:
-            unsubscribe()
+        self._unfollow(job)
 
 
 def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:

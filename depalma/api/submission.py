@@ -19,6 +19,8 @@ from depalma.state.handlers.validation import bad_spec
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     """Returns the spec as it goes into the log. Errors: Problem bad_field, unknown_blob; NoMajority."""
+    if _is_ready(spec) and bad_spec(spec) is None:
+        return spec
     arguments = spec.arguments
     if arguments is not None:
         arguments = await prepare_items(arguments, spec.count, blobs)
@@ -34,6 +36,17 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     return spec
+
+
+def _is_ready(spec: JobSpec) -> bool:
+    """Returns whether all payloads go into the log as they are, and name no blob: as those of most calls."""
+    for payload in (spec.arguments, spec.function_pickle, spec.inputs, spec.stdin):
+        if payload is None:
+            continue
+        data = payload.inline
+        if payload.digest or not len(data) == payload.size_bytes <= INLINE_LIMIT_BYTES or table_of(data):
+            return False
+    return True
 
 
 async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Payload:
@@ -61,8 +74,6 @@ async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Pay
 
 
 async def _require_attachments(payload: Payload, field: str, blobs: BlobService) -> None:
-    if not (payload.digest or table_of(payload.inline)):
-        return
     for digest in digests_in(await blobs.attachments(payload)):
         await require_blob(digest, 0, f"an attachment of {field}", blobs)
 

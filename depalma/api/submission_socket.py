@@ -1,4 +1,4 @@
-"""/v1/submissions: a WebSocket that takes jobs one after the other, as `POST /v1/jobs` does, for less time each.
+"""/v1/submissions: a WebSocket that takes jobs and tasks one after the other, for less time each than a POST.
 
 It ends at whatever is no success, and says no more than that: the client asks again by HTTP, with the same key.
 """
@@ -12,10 +12,11 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from depalma.api.context import Api
-from depalma.api.jobs import create
+from depalma.api.jobs import add_to, create
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import checked_key
 from depalma.api.route import Mode, Right, Route
+from depalma.api.schemas import TasksToAdd
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.client.websocket import MAX_MESSAGE_BYTES
 from depalma.client.wire import SUBMISSIONS_PATH, Submission, SubmissionAnswer
@@ -30,6 +31,7 @@ from depalma.state.request_dedup import with_seen
 IDLE_S = 30.0
 _submission = msgspec.msgpack.Decoder(Submission)
 _spec = msgspec.msgpack.Decoder(JobSpec)
+_tasks = msgspec.msgpack.Decoder(TasksToAdd)
 _encoder = msgspec.msgpack.Encoder()
 _UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 _REFUSALS = (Problem, Rejected, ConsensusError, BadBlob, NoMajority, UnknownBlob, OSError)
@@ -56,11 +58,12 @@ class _Socket:
     async def _answer(self, submission: Submission) -> bytes:
         api = self._api
         request_id = with_seen(api.caller.scoped(checked_key(submission.key)), submission.seen)
-        job, version = await create(
-            api, with_normalised_names(_spec.decode(submission.spec)), request_id, submission.session
-        )
-        api.requests[201] = api.requests.get(201, 0) + 1
-        return _encoder.encode(SubmissionAnswer(job, version))
+        if job := submission.job:
+            first, version = await add_to(api, job, _tasks.decode(submission.body), request_id)
+        else:
+            spec = with_normalised_names(_spec.decode(submission.body))
+            (job, version), first = await create(api, spec, request_id, submission.session), spec.first_index
+        return _encoder.encode(SubmissionAnswer(job, first, version))
 
     async def _close_when_over(self) -> None:
         api = self._api
@@ -84,6 +87,6 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", SUBMISSIONS_PATH, Right.SUBMIT, connect, Mode.LEADER, "Submit jobs one after the other (WebSocket)",
+    Route("GET", SUBMISSIONS_PATH, Right.SUBMIT, connect, Mode.LEADER, "Submit jobs and tasks (WebSocket)",
           other_statuses=(101,)),
 )  # fmt: skip

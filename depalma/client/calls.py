@@ -138,19 +138,18 @@ def submit_many(prepared_jobs: Sequence[PreparedJob], session: str = "") -> ApiC
 
 def stored(prepared: PreparedJob, uploaded: Uploaded | None = None) -> ApiCall[JobSpec]:
     """Returns the spec as it is sent, after what is too large for it was uploaded."""
-    spec = prepared.spec
     if uploaded is None:
         uploaded = yield from upload_attachments(prepared.pickles)
+    payloads: dict[str, Any] = {}
     if prepared.arguments:
-        spec = msgspec.structs.replace(spec, arguments=(yield from store(uploaded.arguments(prepared.arguments))))
+        payloads["arguments"] = yield from store(uploaded.arguments(prepared.arguments))
     if prepared.function:
-        spec = msgspec.structs.replace(spec, function_pickle=(yield from store(uploaded.function(prepared.function))))
+        payloads["function_pickle"] = yield from store(uploaded.function(prepared.function))
     if prepared.stdin:
-        spec = msgspec.structs.replace(spec, stdin=(yield from store(prepared.stdin)))
+        payloads["stdin"] = yield from store(prepared.stdin)
     if prepared.inputs:
-        inputs = Payload(digest=(yield from upload(prepared.inputs)), size_bytes=len(prepared.inputs))
-        spec = msgspec.structs.replace(spec, inputs=inputs)
-    return spec
+        payloads["inputs"] = Payload(digest=(yield from upload(prepared.inputs)), size_bytes=len(prepared.inputs))
+    return msgspec.structs.replace(prepared.spec, **payloads)
 
 
 def add_tasks(job: int, arguments: list[bytes], confirmed: Confirmed | None = None) -> ApiCall[int]:

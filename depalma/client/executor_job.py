@@ -164,7 +164,8 @@ class ExecutorJob:
             self._close_job()
             return False
         try:
-            first = self._client._run(calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed))
+            adding = calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed)
+            first = self._client._single_calls.add_tasks(adding)
         except Rejected as error:
             # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
             if error.code == "unknown_job" or (error.code == "job_closed" and not self._was_cancelled(tasks.job)):

@@ -71,8 +71,8 @@ def _explain(error: Exception, values: dict[str, object]) -> None:
 
 def code_of(pickles: Sequence[bytes]) -> Version | None:
     """Returns the own code that these pickles need together, as it is now."""
-    modules = frozenset[str]().union(*{one.modules for one in pickles if isinstance(one, Packed)})
-    return _own_code(modules).for_calls(pickles).version() if modules else None
+    found = {one.modules for one in pickles if isinstance(one, Packed) and one.modules}
+    return _own_code(frozenset[str]().union(*found)).for_calls(pickles).version() if found else None
 
 
 def _own_code(modules: frozenset[str]) -> OwnCode:

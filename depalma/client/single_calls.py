@@ -96,6 +96,11 @@ class SingleCalls:
         streak.calls += 1
         streak.last_at = time.monotonic()
 
+    def add_tasks(self, call: api_call.ApiCall[int]) -> int:
+        """Runs `calls.add_tasks`, after all single calls so far."""
+        self.flush()
+        return api_call.run(call, self._socket.call)
+
     def watch(self, future: LoneFuture, submitted: calls.Submitted, session: str) -> None:
         """Lets a future wait for its job."""
         future.job_id = submitted.id

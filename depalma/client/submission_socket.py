@@ -1,4 +1,4 @@
-"""Submits jobs that follow each other closely over a WebSocket to the leader: HTTP would be a tenth of a call's time.
+"""Submits jobs and tasks that follow each other closely over a WebSocket: HTTP would be a tenth of a call's time.
 
 The socket knows success only. After anything else the request goes by HTTP with the same key, which finds the job if
 there is one, and otherwise makes it, or tells why not.
@@ -6,6 +6,7 @@ there is one, and otherwise makes it, or tells why not.
 
 from __future__ import annotations
 
+import re
 import time
 
 import msgspec
@@ -20,6 +21,7 @@ from depalma.client.wire import SESSION_HEADER, SUBMISSIONS_PATH, Submission, Su
 CLOSELY_S = 5.0
 #: After the leader has refused a socket, as earlier releases and some proxies do, none is asked for for so long.
 PAUSE_S = 60.0
+_SUBMITS = re.compile(r"/v1/jobs(?:/([0-9]+)/tasks)?")
 _ROOM_BYTES = websocket.MAX_MESSAGE_BYTES - 1024  # for what goes with the spec
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(SubmissionAnswer).decode
@@ -35,25 +37,24 @@ class SubmissionSocket:
         self._headers: dict[str, dict[str, str]] = {}  #: by master: those of a response
 
     def call(self, request: Request) -> Response:
-        """Does what `ConnectionPool.call` does."""
+        """Does what `ConnectionPool.call` does, for the requests of `calls.submit` and `calls.add_tasks`."""
         pool, now = self._connections, time.time()
-        if request.path != "/v1/jobs":
+        if (submits := _SUBMITS.fullmatch(request.path)) is None:
             return pool.call(request)
         url = pool.endpoints.leader
         is_close = 0 <= now - self._answered_at < CLOSELY_S and not 0 <= now - self._refused_at < PAUSE_S
         if is_close and url and len(request.body) < _ROOM_BYTES and not pool.is_closed:
-            response = self._submit(url, request)
+            response = self._submit(url, request, int(submits[1] or 0))
         else:
             response = pool.call(request)
         self._answered_at = now
         return response
 
-    def _submit(self, url: str, request: Request) -> Response:
+    def _submit(self, url: str, request: Request, job: int) -> Response:
         pool, endpoints, began = self._connections, self._connections.endpoints, time.monotonic()
         key, seen, was_sent = new_key(), endpoints.seen, False
-        message = _encode(
-            Submission(key, seen, dict(request.headers).get(SESSION_HEADER, ""), msgspec.Raw(request.body))
-        )
+        session = dict(request.headers).get(SESSION_HEADER, "")
+        message = _encode(Submission(job, key, seen, session, msgspec.Raw(request.body)))
         connection, failure = pool.take(url + SUBMISSIONS_PATH), None
         try:
             if connection := connection or self._open(url):

@@ -70,18 +70,20 @@ class ResultBatch(Struct, frozen=True, array_like=True):
 
 
 class Submission(Struct, frozen=True, array_like=True):
-    """What `POST /v1/jobs` has in Idempotency-Key, Depalma-Seen, Depalma-Session and its body."""
+    """`POST /v1/jobs`, or with a `job` `POST /v1/jobs/{job}/tasks`: its headers, and its body in msgpack."""
 
+    job: Annotated[int, msgspec.Meta(ge=0, le=2**53)]
     key: str
     seen: Annotated[int, msgspec.Meta(ge=0, lt=10**18)]
     session: str
-    spec: msgspec.Raw
+    body: msgspec.Raw
 
 
 class SubmissionAnswer(Struct, frozen=True):
-    """The job of a submission, and a version of the state that has it."""
+    """The fields of either response, and a version of the state that has the tasks."""
 
     id: int
+    first: int
     version: int
 
 

@@ -152,7 +152,7 @@ class LeaderState:
         An entry appended after the follower connected was committed by a majority without it. Had one of that majority
         helped to elect a later leader before, it would have refused the entry. In a new cluster there was no such one.
         """
-        if follower.joined or follower.join_index:
+        if follower.join_index:
             return False
         if peer in self._founders and commit_index >= self.first_index:
             follower.join_index = self.first_index
@@ -171,10 +171,11 @@ class LeaderState:
         for peer, follower in self._followers.items():
             if peer not in connected or (not (heartbeat or to_all) and self._can_wait(peer, follower, connected)):
                 continue
-            can_join = self._set_join_index(peer, follower, commit_index)
-            if follower.awaits_reply() and now - follower.progress_at > LOST_AFTER_HEARTBEATS * self._heartbeat_s:
-                follower.timed_out()
+            can_join = not follower.joined and self._set_join_index(peer, follower, commit_index)
             if not follower.awaits_reply():
+                follower.progress_at = now
+            elif now - follower.progress_at > LOST_AFTER_HEARTBEATS * self._heartbeat_s:
+                follower.timed_out()
                 follower.progress_at = now
             if follower.transfer is None and follower.next <= self._log.base_index:
                 assert self._snapshots.newest is not None, "a log without its beginning needs a snapshot"

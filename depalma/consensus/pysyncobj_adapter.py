@@ -101,13 +101,11 @@ class _Peer(int, Node):  # type: ignore[misc]
 class _Wire(Transport):  # type: ignore[misc]
     """Turns the library's outgoing messages into callbacks; with our overrides there are only two kinds."""
 
+    ready = True
+
     def __init__(self, callbacks: RaftCallbacks) -> None:
         super().__init__(None, None, [])
         self._callbacks = callbacks
-
-    @property
-    def ready(self) -> bool:
-        return True
 
     def send(self, node: _Peer, message: dict[str, Any]) -> bool:
         kind = message["type"]

@@ -9,16 +9,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from depalma.consensus.errors import InvariantBroken
-from depalma.consensus.foresight import Action
+from depalma.consensus import Action, InvariantBroken
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef
-from depalma.model.protocol import Assignment, JobTemplate
+from depalma.model.protocol import Assignment
 from depalma.state.commands import AddTasks, Applied, AssignOutcome, AssignTasks, SubmitJob
 from depalma.state.commands.origin import Origin
-from depalma.state.queries.foresight import started_job
+from depalma.state.queries.foresight import first_attempt
 
 
 @dataclass(slots=True)
@@ -36,16 +35,18 @@ class FirstAssignment:
     def foresee(self) -> Action | None:
         """Returns what sends the order, if it is certain that the state will accept both commands."""
         command, session = self.command, self.sessions.by_host.get(self.command.host)
-        if not isinstance(self.submission, SubmitJob) or session is None or session.incarnation != command.incarnation:
+        if session is None or session.incarnation != command.incarnation:
             return None
-        found = started_job(self.context.state, self.submission, self.origin, command)
-        order = found and self.sessions.orders.first_order(session, *found)
-        return partial(self._send_ahead, session, *order) if order else None
+        if (first := first_attempt(self.context.state, self.submission, self.origin, command)) is None:
+            return None
+        bare = Assignment(first.job.id, first.task, 1, first.fence)
+        order = self.sessions.orders.at_once(session, first.job, bare, first.arguments, 0)
+        return None if order is None else partial(self._send_ahead, session, order, first.fence)
 
-    def _send_ahead(self, session: AgentSession, template: JobTemplate, task: Assignment) -> None:
+    def _send_ahead(self, session: AgentSession, order: Action, fence: int) -> None:
         if self.sessions.by_host.get(session.host) is session:
-            self.sessions.orders.send(session, {task.job: template}, [task])
-            self.sent = AssignOutcome(self.command.tasks, task.fence, ())
+            order()
+            self.sent = AssignOutcome(self.command.tasks, fence)
 
     def applied(self, outcome: object, error: BaseException | None) -> None:
         """Takes the answer to the command. Errors: InvariantBroken, which stops this master."""

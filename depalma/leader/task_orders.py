@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -58,7 +59,7 @@ class TaskOrders:
                 continue
             job = ref[0]
             if job not in session.sent_jobs and job not in templates:
-                templates[job] = self.template(session, self._context.state.jobs[job])
+                templates[job] = self._template(session, self._context.state.jobs[job])
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
@@ -75,15 +76,24 @@ class TaskOrders:
         if (attempt := self._live(session, ref)) is None:
             return True
         job = self._context.state.jobs[ref[0]]
-        if (assignment := _from_the_log(job, _bare(job, ref, attempt))) is None:
-            return False
-        self.send(session, {} if job.id in session.sent_jobs else {job.id: self.template(session, job)}, [assignment])
-        return True
+        order = self.at_once(session, job, _bare(job, ref, attempt), *job.argument_of(ref[1]))
+        if order is not None:
+            order()
+        return order is not None
 
-    def first_order(self, session: AgentSession, job: Job, fence: int) -> tuple[JobTemplate, Assignment] | None:
-        """Returns what will start the first task of a job that is not in the state yet; None if that needs a blob."""
-        assignment = _from_the_log(job, Assignment(job.id, job.first, 1, fence))
-        return None if assignment is None else (self.template(session, job), assignment)
+    def at_once(
+        self, session: AgentSession, job: Job, bare: Assignment, arguments: Payload | None, position: int
+    ) -> Callable[[], None] | None:
+        """Returns what sends one attempt, with the argument at this position; None if that needs a blob."""
+        function = job.spec.function_pickle
+        if (arguments and arguments.digest) or (function and function.digest):
+            return None
+        if job.spec.kind == "function" and any(tables := (_inline_table(function), _inline_table(arguments))):
+            bare = _with_attachments(bare, *tables, position)
+        if arguments is not None:
+            bare = replace(bare, argument=items.read(arguments.inline, position))
+        templates = {} if job.id in session.sent_jobs else {job.id: self._template(session, job)}
+        return partial(self._send, session, templates, [bare])
 
     def kill(self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str) -> None:
         """Tells the agent to end attempts, each only once for an outcome."""
@@ -105,17 +115,15 @@ class TaskOrders:
     def _send_live(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         # While arguments were awaited, an attempt may have been returned and its task given to another host.
         live = [task for task in tasks if self._live(session, (task.job, task.task, task.attempt)) is not None]
-        self.send(session, templates, live)
+        self._send(session, templates, live)
 
-    def send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
-        """Sends assignments that are committed."""
+    def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         if len(session.sent_jobs) > MAX_SENT_JOBS:
             session.sent_jobs.clear()
         session.sent_jobs.update(templates)
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
 
-    def template(self, session: AgentSession, job: Job) -> JobTemplate:
-        """Returns what the tasks of a job share, for a host that is about to get one."""
+    def _template(self, session: AgentSession, job: Job) -> JobTemplate:
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
         person = job.spec.user if job.submitted_by else ""
@@ -178,17 +186,6 @@ class TaskOrders:
 def _bare(job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
     return Assignment(*ref, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative)
-
-
-def _from_the_log(job: Job, bare: Assignment) -> Assignment | None:
-    """Returns the assignment with its argument and attachments; None if these are in a blob."""
-    payload, position = job.argument_of(bare.task)
-    function = job.spec.function_pickle
-    if (payload and payload.digest) or (function and function.digest):
-        return None
-    if job.spec.kind == "function" and any(tables := (_inline_table(function), _inline_table(payload))):
-        bare = _with_attachments(bare, *tables, position)
-    return bare if payload is None else replace(bare, argument=items.read(payload.inline, position))
 
 
 def _inline_table(payload: Payload | None) -> Table:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from functools import lru_cache
 
 PERSONAL, BROWSER, TASK = "dpu", "dpb", "dpt"
 
@@ -40,4 +41,12 @@ def master_token(raft_secret: bytes) -> str:
 
 def proof(secret: bytes, text: str) -> str:
     """Returns what only holders of the secret can compute from a text, in hex."""
-    return hmac.digest(secret, b"depalma proof " + text.encode("utf-8", "surrogateescape"), "sha256").hex()
+    keyed = _keyed(secret).copy()
+    keyed.update(text.encode("utf-8", "surrogateescape"))
+    return keyed.hexdigest()
+
+
+@lru_cache(maxsize=4)
+def _keyed(secret: bytes) -> hmac.HMAC:
+    """Each job needs a proof, and to set up the key takes longer than the rest."""
+    return hmac.new(secret, b"depalma proof ", "sha256")

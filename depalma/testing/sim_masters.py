@@ -13,8 +13,7 @@ from typing import Any, cast
 from aiohttp import web
 
 from depalma.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Settings
-from depalma.consensus import NotLeader, OutcomeUnknown
-from depalma.consensus.foresight import Action, Foresee
+from depalma.consensus import Action, Foresee, NotLeader, OutcomeUnknown
 from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.leader_duties import LeaderDuties
@@ -131,7 +130,10 @@ class SimMaster:
 
     def _foresee(self, foresee: Foresee) -> Action | None:
         action = foresee()
-        return None if action is None else lambda: self.loop.call_soon(action)
+        return None if action is None else partial(self._act, action)
+
+    def _act(self, action: Action) -> None:
+        self.loop.call_soon(action)
 
     @property
     def is_quiet(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model import JobSpec
@@ -32,16 +33,24 @@ class WorkerKey(NamedTuple):
 
 def worker_key(spec: JobSpec, code_index: int, person: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
-    environment = environment_of(spec)
-    environment.pop(PARENT, None)
-    return WorkerKey(code_index, spec.user, tuple(sorted(environment.items())), is_isolated(spec), person)
+    environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
+    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), person)
+
+
+@lru_cache(maxsize=8)
+def _key_of_environment(cpus: float, variables: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    return tuple(sorted(item for item in _with_threads(cpus, dict(variables)).items() if item[0] != PARENT))
 
 
 def environment_of(spec: JobSpec) -> dict[str, str]:
     """Returns the variables that a job sets, and those that limit threads to its `cpus`."""
+    return _with_threads(spec.cpus, spec.env)
+
+
+def _with_threads(cpus: float, variables: dict[str, str]) -> dict[str, str]:
     # Libraries prefer their own variable to that of OpenMP: ours must not overrule a user who sets only that one.
-    wanted = spec.env.get("OMP_NUM_THREADS", "").partition(",")[0]
-    return dict.fromkeys(THREAD_VARIABLES, wanted or str(max(1, int(spec.cpus)))) | spec.env
+    wanted = variables.get("OMP_NUM_THREADS", "").partition(",")[0]
+    return dict.fromkeys(THREAD_VARIABLES, wanted or str(max(1, int(cpus)))) | variables
 
 
 def is_isolated(spec: JobSpec) -> bool:

@@ -93,7 +93,7 @@ class ForkServerClients:
     def _imports_of(self, key: WorkerKey) -> _Imports:
         if key.code_index:
             key = key._replace(code_index=0)  # later code will need the same libraries
-        imports = self._imports[key] = self._imports.pop(key, None) or _Imports()
+        imports = self._imports[key] = self._imports.pop(key) if key in self._imports else _Imports()
         if len(self._imports) > _REMEMBERED:
             del self._imports[next(iter(self._imports))]
         return imports

@@ -63,7 +63,8 @@ class WorkerHandle:
     ) -> bool:
         """Sends one attempt, with its job if the worker does not know it. Returns whether there was room."""
         own = gpus_of(attempt), own_variables(attempt), attempt.job.key
-        task = WorkerTask(*attempt.ref, attempt.argument.fence, *argument, *own)
+        value, path, item, inputs, keep_scratch = argument
+        task = WorkerTask(*attempt.ref, attempt.argument.fence, value, path, item, inputs, keep_scratch, *own)
         try:
             self.near.send(marshal.dumps((tuple(task), job)))
         except BlockingIOError:

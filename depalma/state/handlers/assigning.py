@@ -103,7 +103,7 @@ def _assign_all(
             refused.append((ref, problem))
             continue
         index, number = ref[1], ref[2]
-        problem = task_problem(job, index, number)
+        problem = _task_problem(job, index, number)
         if problem:
             refused.append((ref, problem))
             continue
@@ -156,7 +156,7 @@ def job_terms(state: ClusterState, job: Job | None, host: Host, request: Resourc
     return "", room
 
 
-def task_problem(job: Job, index: int, number: int) -> str:
+def _task_problem(job: Job, index: int, number: int) -> str:
     """Returns the word for why this attempt of a task cannot be given to any host; empty if it can."""
     position = index - job.first
     states = job.states
@@ -200,7 +200,7 @@ def _gang_refusal(state: ClusterState, command: AssignGang, refs: list[AttemptRe
         return "unknown_job"
     if not job.request.gang or any(ref[0] != job.id for ref in refs):
         return "not_a_gang"
-    problem = next(filter(None, (task_problem(job, ref[1], ref[2]) for ref in refs)), "")
+    problem = next(filter(None, (_task_problem(job, ref[1], ref[2]) for ref in refs)), "")
     if problem:
         return problem
     positions = sorted(ref[1] - job.first for ref in refs)

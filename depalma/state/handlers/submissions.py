@@ -55,18 +55,21 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandReject
     job = state.jobs.get(command.job)
     if job is None:
         return _unknown(command.job)
-    if not job.open:
-        return CommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
-    wrong = bad_range("count", command.count, 1, MAX_TASKS - job.total) or bad_arguments(
-        "arguments", command.arguments, command.count
-    )
-    if wrong:
+    if wrong := bad_addition(job, command):
         return wrong
     index = job.add_tasks(command.count, command.arguments)
     state.timers.add_tasks(job, index - job.first, command.at)
     state.settle(job, command.at)
     state.dedup.keep("add_tasks", command.request, index, command.at)
     return Applied(index, state.version)
+
+
+def bad_addition(job: Job, command: AddTasks) -> CommandRejected | None:
+    """Refuses tasks that the job cannot take."""
+    if not job.open:
+        return CommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
+    wrong = bad_range("count", command.count, 1, MAX_TASKS - job.total)
+    return wrong or bad_arguments("arguments", command.arguments, command.count)
 
 
 def close_job(state: ClusterState, command: CloseJob) -> Applied | CommandRejected:
