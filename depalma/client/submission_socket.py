@@ -46,6 +46,8 @@ class SubmissionSocket:
         if is_close and url and len(request.body) < _ROOM_BYTES and not pool.is_closed:
             response = self._submit(url, request, int(submits[1] or 0))
         else:
+            if not is_close and (old := pool.take(url + SUBMISSIONS_PATH)) is not None:
+                old.close()
             response = pool.call(request)
         self._answered_at = now
         return response

@@ -54,7 +54,7 @@ def _add_parts(function: FunctionType, parts: list[object], seen: list[FunctionT
     except ValueError:  # a variable that has no value yet
         return False
     values += function.__defaults__ or ()
-    parts += function.__code__, function.__name__, function.__qualname__, function.__closure__, function.__defaults__
+    parts += function.__code__, function.__name__, function.__qualname__, function.__defaults__
     values += module, function.__doc__
     for name in _names_in(function.__code__):
         if name in namespace:
@@ -67,7 +67,8 @@ def _add_parts(function: FunctionType, parts: list[object], seen: list[FunctionT
     for value in values:
         kind = type(value)
         if kind is FunctionType:
-            if value not in seen and (len(parts) > _MOST_PARTS or not _add_parts(value, parts, seen)):
+            # A closure that is kept here would keep whatever its variables are given later.
+            if value.__closure__ or len(parts) > _MOST_PARTS or not (value in seen or _add_parts(value, parts, seen)):
                 return False
         elif kind is ModuleType:
             if sys.modules.get(value.__name__) is not value:

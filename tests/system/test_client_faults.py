@@ -7,6 +7,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -111,6 +112,35 @@ def test_each_submission_through_a_dying_leader_makes_one_job(fresh_cluster: Fre
         ids = [future.job_id for future in futures]
         assert ids == sorted(set(ids))
         assert len(client.jobs(all=True, limit=10_000)) == len(futures)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_calls_one_at_a_time_run_once_each_through_the_loss_of_the_leader(
+    fresh_cluster: Fresh, tmp_path: Path, fault: str
+) -> None:
+    def note(n: int) -> int:
+        with open(tmp_path / "ran", "a") as file:
+            print(n, file=file)
+        return n
+
+    note.__module__ = "__main__"
+    cluster = fresh_cluster()
+    with cluster.client() as client, client.executor() as executor:
+        leader = cluster.leader()
+        strike = threading.Thread(target=getattr(cluster, fault), args=[leader])
+        count = after = 0
+        while after < 20:
+            if count == 20:
+                strike.start()
+            assert (client, executor)[count % 2].submit(note, count).result(60) == count
+            count += 1
+            after += count > 20 and not strike.is_alive()
+        if fault == "pause":
+            cluster.resume(leader)
+        tasks = [job.tasks for job in client.jobs(all=True, limit=10_000)]
+
+    assert sum(each.total for each in tasks) == sum(each.succeeded for each in tasks) == count
+    assert (tmp_path / "ran").read_text().split() == [str(n) for n in range(count)]
 
 
 def test_an_executor_survives_its_leader(fresh_cluster: Fresh) -> None:

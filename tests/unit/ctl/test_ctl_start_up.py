@@ -48,5 +48,5 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
     assert "depalma.client.connections" in found
     assert not found & {"http.client", "logging", "tempfile", "traceback"}
     assert not found & HEAVY
-    assert "yaml" not in found
+    assert not found & {"yaml", "msgspec", "hashlib"}
     assert "depalma.client.client" not in found

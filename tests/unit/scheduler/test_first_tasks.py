@@ -64,6 +64,30 @@ def test_the_plan_is_the_dispatcher_s(bench: Bench, seed: int) -> None:
     assert assigned
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_a_lone_task_goes_where_the_last_did_only_while_the_grounds_are_the_same(bench: Bench, seed: int) -> None:
+    random, first_tasks = Random(seed), FirstTasks()
+    for name in ("h1", "h2", "h3"):
+        bench.host(name, 4)
+    offers = offers_of(bench, random)
+    for _ in range(60):
+        spec = JobSpec(kind="command", argv=("true",), cpus=random.choice([1, 1, 1, 0.5]))
+        command = c.SubmitJob("", spec, bench.tick())
+        early = first_tasks.plan(bench.state, offers, command, bench.term)
+        bench.ok(command)
+        assert early == plan(bench.state, offers, {}, command.at, bench.term, 1000)
+
+        for assignment in early:
+            bench.ok(assignment)
+            if random.random() < 0.9:
+                bench.finish(*assignment.tasks, host=assignment.host)
+            if random.random() < 0.05:
+                bench.lose(assignment.host)
+        if random.random() < 0.1:
+            offers = offers_of(bench, random)
+        bench.cancel(*(job.id for job in bench.state.jobs.values() if job.queued))
+
+
 def submitted(bench: Bench, request: str = "", **options: Any) -> list[c.AssignOutcome]:
     command = c.SubmitJob(request, JobSpec(kind="command", argv=("true",), **options), bench.now)
     early = FirstTasks().plan(bench.state, offers_of(bench, Random(1)), command, bench.term)
