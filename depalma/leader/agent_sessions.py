@@ -96,6 +96,7 @@ class AgentSessions:
         self._heartbeats: list[tuple[AgentSession, Heartbeat]] = []
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._tasks: set[asyncio.Future[None]] = set()
+        self._is_over = False  #: the leadership that these sessions belong to
         self.on_capacity: Callable[[], None] = lambda: None  #: called when a host can take new tasks
 
     def _capacity_changed(self) -> None:
@@ -160,9 +161,9 @@ class AgentSessions:
             log.info("agent of host %s disconnected", host)
 
     async def _admit(self, hello: Hello, websocket: web.WebSocketResponse) -> AgentSession:
+        self._check_leading()
         await self._admission.admit(hello)
-        if not self._context.leading:
-            raise NotAdmitted(Refused("this master does not lead any more"))
+        self._check_leading()
         if hello.host not in self._context.state.hosts:
             raise NotAdmitted(stranger(hello.host))
         session = AgentSession(hello.host, hello.incarnation, hello.facts, websocket)
@@ -182,6 +183,11 @@ class AgentSessions:
         log.info("agent of host %s connected (incarnation %s)", hello.host, hello.incarnation)
         self.on_capacity()
         return session
+
+    def _check_leading(self) -> None:
+        """Errors: NotAdmitted, also if this master leads again: then other sessions keep the leases."""
+        if self._is_over or not self._context.leading:
+            raise NotAdmitted(Refused("this master does not lead any more"))
 
     def welcome(self, session: AgentSession) -> None:
         """Sends the agent its settings; call it again when these have changed."""
@@ -423,6 +429,7 @@ class AgentSessions:
 
     def close_all(self) -> None:
         """Closes all connections, so that the agents look for the new leader."""
+        self._is_over = True
         self.exec_sessions.close_all(f"master {self._context.master_id} leads no more")
         for session in self.by_host.values():
             session.close()

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from depalma.leader import agent_sessions
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.leader_duties import LeaderDuties
 from depalma.master import Master, _unhandled
@@ -413,6 +414,29 @@ async def test_losing_leadership_sends_the_agents_away(tmp_path: Path) -> None:
         assert await one.closed()
         assert not duties.sessions.by_host
         master._leadership(True, master.term)
+
+
+@pytest.mark.parametrize("during", ["hello", "admission"])
+async def test_an_agent_that_connected_in_an_earlier_leadership_gets_no_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, during: str
+) -> None:
+    """Its heartbeats would be answered, and not be counted by the duties that move the tasks of silent hosts."""
+    async with running_master(tmp_path) as master:
+        admission = master.sessions._admission
+        owner, name = (agent_sessions, "receive_hello") if during == "hello" else (admission, "admit")
+        step = getattr(owner, name)
+
+        async def slowly(*arguments: object, **options: object) -> object:
+            value = await step(*arguments, **options)
+            master._leadership(False, master.term)
+            master._leadership(True, master.term)
+            return value
+
+        monkeypatch.setattr(owner, name, slowly)
+        async with agent(master) as one:
+            assert await one.closed()
+            assert [type(frame) for frame in one.frames] == [Refused]
+        assert (master.state.hosts["h1"].incarnation == "one") == (during == "admission")
 
 
 async def test_an_incarnation_keeps_the_lease_that_it_was_given(tmp_path: Path) -> None:
