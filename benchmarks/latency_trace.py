@@ -35,18 +35,17 @@ def commit(of: str) -> list[Hop]:
         Hop("follower", ">consensus.disk:_File.sync", "checks and writes the entry"),
         Hop("follower", "<consensus.disk:_File.sync", "fdatasync"),
         Hop("leader", ">consensus.core:Core.apply_entry", "gets the acknowledgement, commits"),
-        Hop("leader", "<consensus.core:Core.apply_entry", f"applies {of}"),
     ]
 
 
 HOPS = [
     Hop("client", ">client.single_calls:SingleCalls.submit", "pickles the function, makes the job"),
-    Hop("client", ">client.connections:HttpConnection.request", "encodes it"),
-    Hop("leader", ">api.connection:HttpServerConnection.data_received", "wakes with the request"),
-    Hop("leader", ">master:Master.execute", "parses HTTP, checks token and job"),
+    Hop("client", ">client.connections:HttpConnection.ask", "encodes it"),
+    Hop("leader", ">api.connection:HttpServerConnection.data_received", "wakes with the message"),
+    Hop("leader", ">master:Master.execute", "decodes and checks the job"),
     Hop("leader", ">consensus.core:Core.propose", "chooses the host"),
     *commit("submission and assignment"),
-    Hop("leader", "<leader.agent_session:AgentSession.send", "makes the order"),
+    Hop("leader", "<leader.agent_session:AgentSession.send", "sends the order, which it has made during the syncs"),
     Hop("agent", ">agent.driver:Agent._receive", "wakes with the order"),
     Hop("agent", ">agent.workers.worker_handle:WorkerHandle.send", "chooses the worker"),
     Hop("worker", "", "wakes, sets up the job, loads the function"),
@@ -54,7 +53,7 @@ HOPS = [
     Hop("agent", "<agent.session:LeaderSession._report_frames", "keeps and encodes the report"),
     Hop("leader", ">consensus.core:Core.propose", "wakes with the report"),
     *commit("the result"),
-    Hop("leader", "<api.result_streams:CompletionStream._collect", "encodes it for the stream"),
+    Hop("leader", "<api.result_streams:CompletionStream._collect", "has the frame, made during the syncs"),
     Hop("client", ">client.futures:LoneFuture.deliver", "the thread of results wakes"),
     Hop("caller", "", "wakes with the value"),
 ]
@@ -89,7 +88,7 @@ def _record(calls: int, file: Path) -> tuple[list[tuple[int, int, int]], dict[in
     install(str(file))
     now = time.monotonic_ns
     with LocalCluster(3, 1, slots=2) as cluster, cluster.client() as client:
-        times = [(now(), client.submit(lambda: now()).result(), now()) for _ in range(calls)]
+        times = [(now(), client.submit(lambda: time.monotonic_ns()).result(), now()) for _ in range(calls)]
         named = {cluster.leader(): "leader"}
         roles = {one.pid: named.get(one.id, one.role.replace("master", "follower")) for one in cluster.processes}
     return times, {**roles, os.getpid(): "client"}

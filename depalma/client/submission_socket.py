@@ -74,6 +74,7 @@ class SubmissionSocket:
         again = request._replace(key=key, seen=seen, maybe_done=was_sent)
         exchange = Exchange(endpoints, again, now=began, deadline_s=pool.deadline_s)
         if isinstance(failure, TimeoutError):  # frozen, perhaps: the others are asked first
+            self._refused_at = time.time()  # or it is a proxy that agrees to a socket and passes nothing on
             exchange.failed(SendTo(url, ATTEMPT_S), failure, time.monotonic())
         return pool.carry(exchange)
 

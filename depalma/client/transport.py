@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
@@ -40,7 +41,7 @@ MAYBE_DONE = "whether it was done is not known"
 FORGOTTEN = "request_forgotten"
 #: Errors of connections on which nothing was sent.
 _NEVER_SENT = frozenset({errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH})
-#: From this size on, msgspec decodes JSON faster by more than its import takes.
+#: msgspec decodes JSON faster than `json`, but a shorter text is not worth its import.
 _LONG_BYTES = 1024 * 1024
 _WRITES = frozenset({"POST", "PUT", "DELETE", "PATCH"})
 
@@ -73,7 +74,7 @@ class Response(NamedTuple):
     def json(self) -> Any:
         """Returns the decoded body."""
         is_packed = self.headers.get("content-type", "").startswith(MSGPACK)
-        if not is_packed and len(self.body) < _LONG_BYTES:
+        if not is_packed and len(self.body) < _LONG_BYTES and "msgspec" not in sys.modules:
             return json.loads(self.body) if self.body else {}
         import msgspec
 
@@ -314,13 +315,12 @@ class Exchange:
 
 
 def _describe(error: BaseException) -> str:
-    import ssl
-
+    ssl = sys.modules.get("ssl")  # a client of plain http does without it
     if isinstance(error, TimeoutError):
         return "no answer in time"
-    if isinstance(error, ssl.SSLCertVerificationError):
+    if isinstance(error, getattr(ssl, "SSLCertVerificationError", ())):
         return f"{UNTRUSTED}{getattr(error, 'verify_message', '') or error}"
-    if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
+    if getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
         return "it does not speak TLS"
     return str(getattr(error, "strerror", None) or error) or type(error).__name__
 

@@ -1,6 +1,6 @@
 """When a replica does the work that no caller waits for: sending to the slower followers, a follower's applying. Pure.
 
-Done for each of a row of small entries, it would take the processor from the next one; together it costs a third.
+Done for each of a row of small entries, it would take the processor from the next one; together it costs less.
 """
 
 from __future__ import annotations

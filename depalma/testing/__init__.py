@@ -3,9 +3,9 @@
     from depalma.testing import Ledger, ManualClock, SimCluster, SimDisk, SimNetwork
 
 The same seed (with the same PYTHONHASHSEED) repeats a run exactly. `bin/simulate` runs the real replicas with many
-seeds: `simulation.py` is one run, `fault_injector.py` injects faults, `ledger_load.py` and `job_load.py` are clients
-that check every answer, `sim_hosts.py` simulates agents and their faults, and `bugs.py` and `agent_bugs.py` hold known
-bugs that the simulation must find.
+seeds: `simulation.py` is one run, `fault_injector.py` injects faults, the files `*_load.py` are clients that check
+every answer, `sim_hosts.py` simulates agents and their faults, and `bugs.py` and `agent_bugs.py` hold known bugs that
+the simulation must find.
 """
 
 from depalma.testing.clock import ManualClock, SkewedClock, Timeline

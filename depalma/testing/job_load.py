@@ -35,7 +35,6 @@ RECENT_JOBS = 8
 #: a client repeats its request after this time, and gives up after one of the deadlines
 RETRY_S = 0.4
 DEADLINES_S = (0.3, 4.0, 4.0)
-PAUSE_S = 0.05
 _ARGUMENTS = Payload(inline=items.pack([b"x"] * ADDED), size_bytes=len(items.pack([b"x"] * ADDED)))
 
 #: makes a command from a master's time of day; None for a read
@@ -149,6 +148,8 @@ class JobLoad:
 class JobClient:
     """A client that does one operation at a time."""
 
+    pause_s = 0.05  #: between two of them, on average
+
     def __init__(self, load: JobLoad, name: str) -> None:
         self.name = name
         self.is_waiting = False
@@ -166,15 +167,18 @@ class JobClient:
 
     def begin(self) -> None:
         """Start."""
-        self._cluster.timeline.after(self._random.expovariate(1 / PAUSE_S), self._next)
+        self._cluster.timeline.after(self._random.expovariate(1 / self.pause_s), self._next)
 
     def _next(self) -> None:
-        load = self._load
         self.is_waiting = False
         self._operation = None
-        if not load.active:
+        if not self._load.active:
             return
         self._requests += 1
+        self._choose()
+
+    def _choose(self) -> None:
+        load = self._load
         kind = self._random.choices(("submit", "other", "add", "read", "cancel", "close"), (14, 4, 28, 40, 5, 5))[0]
         self._job = self._random.choice(load.jobs) if load.jobs else None
         if kind == "other":
@@ -223,7 +227,7 @@ class JobClient:
             spec = msgspec.structs.replace(spec, alternatives=(Alternative(gpus=0.3), Alternative(cpus=2)))
         at = self._cluster.nodes[self._master].clock.time()
         load.hosts.masters.propose(self._master, c.SubmitJob(f"other-{load.others}", spec, at))
-        self._cluster.timeline.after(PAUSE_S, self._next)
+        self._cluster.timeline.after(self.pause_s, self._next)
 
     def _change(self, kind: str, job: KnownJob) -> None:
         request = f"{self.name}-{self._requests}"
@@ -301,7 +305,7 @@ class JobClient:
             assert isinstance(answer.value, int)
             self._load.jobs.append(KnownJob(operation.key, answer.value, operation.input[1]))
         self._operation = None
-        self._cluster.timeline.after(self._random.expovariate(1 / PAUSE_S), self._next)
+        self._cluster.timeline.after(self._random.expovariate(1 / self.pause_s), self._next)
 
 
 def _output(kind: str, job: KnownJob | None, answer: object) -> tuple[object, int]:

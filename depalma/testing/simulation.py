@@ -17,6 +17,7 @@ from depalma.testing.fault_injector import FaultInjector
 from depalma.testing.job_load import JobLoad
 from depalma.testing.ledger import Ledger
 from depalma.testing.ledger_load import LedgerLoad
+from depalma.testing.lone_call_load import LoneCallLoad
 
 #: virtual seconds with faults, and of the whole run
 FAULTS_S = 20.0
@@ -108,7 +109,7 @@ class Simulation:
         if random.random() < 0.7:
             self._mix_clocks(random)
         if jobs:
-            self.load = load = JobLoad(self.cluster, random)
+            self.load = load = (LoneCallLoad if 0.3 <= chance < 0.4 else JobLoad)(self.cluster, random)
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)
             self.fault_injector = FaultInjector(self.cluster, random)

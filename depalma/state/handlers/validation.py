@@ -44,7 +44,7 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 #: What a resource cannot be called: it is counted already.
 _RESERVED = frozenset({MEMORY, GPUS, "memory", "gpu", "slots", "cpus"})
 _PYTHON = re.compile(r"3\.[0-9]{1,3}")
-#: The last spec that passed, without its pickles: calls in a row differ in these alone, and each is checked twice.
+#: The last spec that passed, without its pickles: calls in a row differ in these alone.
 _last_good: list[JobSpec] = []
 
 

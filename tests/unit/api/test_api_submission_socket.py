@@ -108,6 +108,25 @@ async def test_a_job_whose_answer_is_lost_is_made_once(bench: Bench, connect: An
     assert list(bench.master.state.jobs) == [1, 2, 3]
 
 
+async def test_a_socket_that_stays_silent_is_given_up(bench: Bench, connect: Any) -> None:
+    client, execute = await connect(), bench.master.execute
+    (socket,) = client.pool._idle[f"{bench.url}/v1/submissions"]
+    socket.sock.settimeout(0.01)
+    heard = asyncio.Event()
+
+    async def late(*arguments: Any) -> Any:
+        bench.master.execute = execute
+        await heard.wait()
+        return await execute(*arguments)
+
+    bench.master.execute = late
+    assert [await client.submit(), await client.submit()] == [3, 4]
+    heard.set()
+
+    assert client.posts == 3
+    assert await client.submit() == 5
+
+
 async def test_a_master_without_the_route_is_asked_for_it_once(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("depalma.client.submission_socket.CLOSELY_S", 600)
     monkeypatch.setattr("depalma.client.submission_socket.SUBMISSIONS_PATH", "/v1/of-a-later-release")
