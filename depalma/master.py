@@ -309,8 +309,9 @@ class Master:
         # All restored jobs; the API is not running yet, so nobody waits for their changes.
         self._blob_upkeep.referenced.changed(self.state.changes.jobs)
         self.state.changes.jobs.clear()
-        self.audit.take(self.state.changes.audited)
+        self.audit.take(self.state.changes.audited, restored=self.state.changes.restored)
         self.state.changes.audited.clear()
+        self.state.changes.restored = False
         self.event_loop_lag.start()
         self._runner = web.AppRunner(
             make_app(self, self._streams), access_log=None, handle_signals=False, shutdown_timeout=1.0
