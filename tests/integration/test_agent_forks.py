@@ -148,6 +148,7 @@ async def test_forked_workers_are_supervised_as_all_are(leader: FakeLeader, agen
     assert (await leader.ask_output((2, 0, 1))).data == b"number 5"
     assert (await leader.report((3, 0, 1))).outcome == "timed_out"
     os.kill(pid, 9)
+    await wait_until(lambda: not psutil.pid_exists(pid), "end of the worker")
     await wait_until(lambda: "sleep 1105" not in agent.below(), "end of what it left behind")
     assert (await run(leader, 502)).outcome == "succeeded"
 
