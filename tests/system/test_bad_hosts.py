@@ -71,6 +71,13 @@ class BadHost:
             for number in count():
                 (self.disk / f"filler/{size_bytes}.{number}").write_bytes(bytes(size_bytes))
 
+    def leave_free(self, size_bytes: int) -> None:
+        """Takes all other space, when the agent has taken its reserve. A write that does not fit may take nothing."""
+        last = self.disk / "reserve/15"
+        _wait_until(lambda: last.exists() and last.stat().st_size)
+        (self.disk / "filler").mkdir(exist_ok=True)
+        (self.disk / "filler/large").write_bytes(bytes(shutil.disk_usage(self.disk).free - size_bytes))
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
@@ -110,6 +117,7 @@ def h1(bad_host: BadHost) -> Iterator[BadHost]:
         yield bad_host
     finally:
         bad_host.stop()
+        shutil.rmtree(bad_host.disk / "filler", ignore_errors=True)
 
 
 def hosts_of(job: Any) -> set[str]:
@@ -119,8 +127,9 @@ def hosts_of(job: Any) -> set[str]:
 
 
 def test_a_full_disk_is_known_before_and_shown_everywhere(h1: BadHost, client: Client, ctl: Ctl) -> None:
-    h1.fill(1 << 20)
+    h1.leave_free(100_000)
     h1.becomes("suspect", "unhealthy (disk)", "is full")
+    h1.fill(1024)
     assert hosts_of(client.command(["sh", "-c", "test $DEPALMA_ATTEMPT = 1 && echo a > f"], array=12)) == {"h2"}
     pinned = client.command(["true"], on_host="h1")
     assert "is full" in ctl("host", "ls").stdout
@@ -143,7 +152,6 @@ def test_an_agent_starts_without_inodes_and_says_so(h1: BadHost) -> None:
     h1.becomes("up")
     h1.fill(1)
     h1.becomes("suspect", "inodes free")
-    shutil.rmtree(h1.disk / "filler")
 
 
 def test_the_agents_own_files_go_first_and_no_more_than_needed(h1: BadHost) -> None:
@@ -152,11 +160,10 @@ def test_the_agents_own_files_go_first_and_no_more_than_needed(h1: BadHost) -> N
         file.parent.mkdir(exist_ok=True)
         file.write_bytes(bytes(size_bytes))
         os.utime(file, (time.time() - age_s,) * 2)
-    (h1.disk / "large").write_bytes(bytes(shutil.disk_usage(h1.disk).free - 100_000))
+    h1.leave_free(100_000)
     _wait_until((h1.disk / "output/gone").exists)
     h1.becomes("up")
     assert [file.exists() for file in files] == [False, False, True]
-    (h1.disk / "large").unlink()
 
 
 def test_script_folder_and_python(h1: BadHost) -> None:
