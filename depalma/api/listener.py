@@ -176,6 +176,7 @@ class Listener:
             asyncio.get_running_loop().remove_reader(each)
             each.close()
         self._sockets.clear()
+        await asyncio.sleep(0)  # a handshake that is cancelled before it has begun would not close its connection
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

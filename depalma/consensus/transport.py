@@ -263,7 +263,11 @@ class PeerConnections:
         for task in self._tasks:
             task.cancel()
         if self._server is not None:
-            self._server.close()
+            # asyncio drops a socket unclosed if its server closes in the turn after the accept.
+            loop = self._server.get_loop()
+            for listening in self._server.sockets:
+                loop.remove_reader(listening)
+            loop.call_soon(self._server.close)
         for connection in [*self._by_peer.values(), *self._unauthenticated]:
             connection.abort()
 

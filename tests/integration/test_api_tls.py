@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import io
 import socket
 import ssl
@@ -432,3 +433,15 @@ async def test_a_man_in_the_middle_does_not_get_the_secret_of_an_invitation(
         await runner.cleanup()
     assert "nothing was told to it" in str(refused.value)
     assert set(told) <= {b""}, "the secret was sent"
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_connection_that_comes_while_the_port_closes_is_closed(tmp_path: Path, turns: int) -> None:
+    async with Api(throwaway_secrets(tmp_path / "secrets", ["m1"]), plain=True) as api:
+        with socket.create_connection(("127.0.0.1", api.port), timeout=10) as late:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await api.listener.close()
+            gc.collect()  # warns of a socket that was dropped
+            with contextlib.suppress(ConnectionResetError):
+                assert late.recv(1) == b""

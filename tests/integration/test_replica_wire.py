@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import gc
+import socket
 import struct
 import subprocess
 import sys
@@ -205,3 +208,17 @@ async def test_a_name_that_no_look_up_takes_ends_no_dialling(tmp_path: Path) -> 
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.3):
                 await connections._dial(Member(id="m2", host="a..b", raft_port=7071))
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_connection_that_comes_while_the_port_closes_is_closed(tmp_path: Path, turns: int) -> None:
+    async with Replicas(tmp_path) as cluster:
+        await cluster.start("m3")
+        with socket.create_connection(("127.0.0.1", cluster.members[2].raft_port), timeout=10) as late:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            async with asyncio.timeout(10):
+                await cluster.stop("m3")
+            gc.collect()  # warns of a socket that was dropped
+            with contextlib.suppress(ConnectionResetError):
+                assert late.recv(1) == b""
