@@ -140,11 +140,7 @@ class CompletionStream:
         return partial(self._write_ahead, batch, frame(batch))
 
     def _write_ahead(self, batch: ResultBatch, data: bytes) -> None:
-        if batch.final:
-            self._drop(batch.job)
-        else:
-            self._jobs[batch.job] = batch.cursor
-            self._begun.add(batch.job)
+        self._advance(batch)
         self._foreseen += data
         self._writer.write_now()
 
@@ -248,13 +244,19 @@ class CompletionStream:
         final = job.is_final and not more
         if not results and not final and job_id in self._begun:
             return None
-        self._begun.add(job_id)
-        self._jobs[job_id] = cursor
         if more:
             self._changed_jobs[job_id] = None
-        if final:
-            self._drop(job_id)
-        return ResultBatch(job_id, cursor, tuple(results), job.state(), final)
+        batch = ResultBatch(job_id, cursor, tuple(results), job.state(), final)
+        self._advance(batch)
+        return batch
+
+    def _advance(self, batch: ResultBatch) -> None:
+        """Notes that a batch goes to the reader."""
+        if batch.final:
+            self._drop(batch.job)
+        else:
+            self._jobs[batch.job] = batch.cursor
+            self._begun.add(batch.job)
 
     def _drop(self, job: int) -> None:
         del self._jobs[job]

@@ -158,16 +158,17 @@ def next_append(
         if follower.probe_in_flight and not empty:
             return None
         if not follower.probe_in_flight:
-            entries, size = _entries(log, follower.next, PROBE_BYTES)
-            if size > PROBE_BYTES:
+            entries = _entries(log, follower.next, PROBE_BYTES)
+            if sum(len(command) for _, command in entries) > PROBE_BYTES:
                 entries = []
     else:
         full = follower.window_bytes >= WINDOW_BYTES or len(follower.window) >= WINDOW_MESSAGES
         if not full:
-            entries, size = _entries(log, follower.next, APPEND_BYTES)
+            entries = _entries(log, follower.next)
         if not entries and not empty:
             return None
         if entries:
+            size = sum(len(command) for _, command in entries)
             follower.next += len(entries)
             follower.window.append((prev + len(entries), size))
             follower.window_bytes += size
@@ -177,13 +178,7 @@ def next_append(
     return Append(term, round_number, commit_index, prev, log.term_at(prev), entries, follower.join_index)
 
 
-def _entries(log: Log, first: int, limit_bytes: int) -> tuple[list[tuple[int, bytes]], int]:
-    """The next entries, at least one however large it is, and their size."""
-    entries: list[tuple[int, bytes]] = []
-    size = 0
-    for command, _, term in log.entries(first, APPEND_ENTRIES):
-        if entries and size + len(command) > limit_bytes:
-            break
-        entries.append((term, command))
-        size += len(command)
-    return entries, size
+def _entries(log: Log, first: int, limit_bytes: int = APPEND_BYTES) -> list[tuple[int, bytes]]:
+    """The next entries, at least one however large it is."""
+    found = log.entries(first, APPEND_ENTRIES, limit_bytes)
+    return [(term, command) for command, _, term in found]

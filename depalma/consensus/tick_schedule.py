@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-#: the interval while the log changes; work that is put off to be done in batches waits no longer than this
+#: the interval while the log changes; at each, work that was put off is done if its batch is due
 TICK_S = 0.02
 #: a replica is idle when it has had no work for this long
 IDLE_AFTER_S = 0.04

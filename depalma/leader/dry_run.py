@@ -32,8 +32,7 @@ def trial(
     if never := doomed(state, spec):
         why = f"{never}, so it would be cancelled at once"
         return TrialView(tasks=spec.count, starting={}, waiting=0, starts_by=None, lines=[], forecast=why)
-    code_index = state.code_index if spec.code_index < 0 else spec.code_index
-    job = Job(state.next_job, spec, code_index, now)
+    job = Job(state.next_job, spec, state.code_index_for(spec), now)
     known = spec.user in state.shares.by_user
     _wait(state, job)
     state.jobs[job.id] = job

@@ -49,7 +49,7 @@ class FirstTasks:
             if spec.hold or spec.after or spec.start_at > command.at:
                 return []
             job_id, first, count, running = state.next_job, spec.first_index, spec.count, 0
-            request = request_of(spec, state.code_index if spec.code_index < 0 else spec.code_index)
+            request = request_of(spec, state.code_index_for(spec))
         else:
             job = state.jobs.get(command.job)
             if job is None or job.queued or job.held or job.suspension or job.waits:

@@ -6,7 +6,7 @@ from collections import deque
 
 from msgspec import Struct, field
 
-from depalma.model import MasterAddress
+from depalma.model import JobSpec, MasterAddress
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.origin import Origin
@@ -97,6 +97,10 @@ class ClusterState:
     def code_index(self) -> int:
         """Returns the number of the newest entry of the code log, 0 when it is empty."""
         return len(self.code)
+
+    def code_index_for(self, spec: JobSpec) -> int:
+        """Returns the entry of the code log that a job gets if it is submitted now."""
+        return self.code_index if spec.code_index < 0 else spec.code_index
 
     @property
     def proven_person(self) -> str:

@@ -37,8 +37,7 @@ def bad_submission(state: ClusterState, spec: JobSpec) -> CommandRejected | None
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Makes the next job, of a spec that was checked."""
-    code_index = state.code_index if spec.code_index < 0 else spec.code_index
-    job = state.jobs[state.next_job] = Job(state.next_job, spec, code_index, at)
+    job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
     job.submitted_by = state.proven_person
     state.next_job += 1
     state.timers.add_job(job)

@@ -62,7 +62,7 @@ def _of_new_job(state: ClusterState, submit: SubmitJob, origin: Origin | None) -
     spec = submit.spec
     if spec.count != 1 or spec.after or not state.dedup.is_new("submit", submit.request) or bad_submission(state, spec):
         return None
-    job = Job(state.next_job, spec, state.code_index if spec.code_index < 0 else spec.code_index, submit.at)
+    job = Job(state.next_job, spec, state.code_index_for(spec), submit.at)
     job.submitted_by = origin.person if origin is not None and origin.proven else ""
     return FirstAttempt(job, job.first, state.version + 2, spec.arguments)
 
