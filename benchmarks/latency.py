@@ -27,7 +27,7 @@ from python_peers import ROOT, SLOTS, enter_environment, timed
 from releases import unpack
 
 Measures = dict[str, Callable[[], object]]
-CALLS = {"submit": 100, "executor": 100, "run": 3}  #: of one turn
+CALLS = {"submit": 100, "executor": 100, "run": 3, "run_by_context": 3}  #: of one turn
 #: The second makes Ray listen on loopback only, on Linux too.
 RAY_SETTINGS = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 
@@ -46,17 +46,24 @@ def on_ray() -> Iterator[Measures]:
         yield {"submit": lambda: ray.get(remote.remote())}
 
 
+def ctl(env: dict[str, str], *arguments: str) -> None:
+    argv = [Path(sys.executable).with_name("depalmactl"), *arguments]
+    subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=True)
+
+
 @contextmanager
 def on_depalma() -> Iterator[Measures]:
     from depalma import LocalCluster
 
     with LocalCluster(3, 1, slots=SLOTS) as cluster, cluster.client() as client, client.executor() as executor:
         env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
-        run = [Path(sys.executable).with_name("depalmactl"), "run", "--", "true"]
+        saved = {**os.environ, "XDG_CONFIG_HOME": str(cluster.directory)}
+        ctl(saved, "context", "add", "here", ",".join(cluster.masters), "--token-file", cluster.token_file)
         yield {
             "submit": lambda: client.submit(nothing).result(),
             "executor": lambda: executor.submit(nothing).result(),
-            "run": lambda: subprocess.run(run, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=True),
+            "run": lambda: ctl(env, "run", "--", "true"),
+            "run_by_context": lambda: ctl(saved, "run", "--", "true"),
         }
 
 

@@ -321,7 +321,7 @@ def _settings_problem(settings: Settings) -> str:
         return f"settings.run_as: {settings.run_as!r} given; allowed: agent, person"
     if settings.smtp and mail.server_of(settings.smtp) is None:
         return f"settings.smtp: {settings.smtp!r} given; allowed: HOST or HOST:PORT"
-    if settings.mail_from and not ("@" in settings.mail_from and mail.ADDRESS.fullmatch(settings.mail_from)):
+    if settings.mail_from and not ("@" in settings.mail_from and mail.is_address(settings.mail_from)):
         return f"settings.mail_from: {settings.mail_from!r} given; allowed: an address such as cluster@example.org"
     for field in ("shared_folders", "health_folders"):
         for folder in getattr(settings, field):

@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
+from depalma.client import plain_context
 from depalma.client.connections import NEEDS_AUTHORITY
+from depalma.client.plain_context import PlainContext
 from depalma.errors import ConfigError
 from depalma.model import saved_text
 from depalma.model.nesting import AGENT_SOCKET
 
 if TYPE_CHECKING:
-    from depalma.client.context_file import Context, Contexts
     from depalma.security.trust import Trust
 
 
@@ -45,7 +46,7 @@ def resolve(
     the cluster that runs this task, the current context.
     """
     urls, origin = _urls(masters), "argument"
-    chosen: Context | None = None
+    chosen: PlainContext | None = None
     if not (urls or context) and AGENT_SOCKET in environ:
         from depalma.client.task_cluster import access_of_task, file_with
 
@@ -53,20 +54,13 @@ def resolve(
             urls, origin, ca = access.masters, "the cluster of this task", ca or file_with(access.authority)
             token = _token(token, token_file, environ) or access.token
     if not urls and context:
-        chosen, origin = _of_the_file().get(context), f"context {context}"
+        chosen = _of_the_file(context)
     elif not urls and environ.get("DEPALMA_MASTERS"):
         urls, origin = _urls(environ["DEPALMA_MASTERS"]), "DEPALMA_MASTERS"
     elif not urls:
-        contexts = _of_the_file()
-        name = environ.get("DEPALMA_CONTEXT") or contexts.current
-        if not name:
-            raise ConfigError(
-                "no cluster is named: give masters (--masters), set DEPALMA_MASTERS, or choose a context with "
-                "`depalmactl context use`"
-            )
-        chosen, origin = contexts.get(name), f"context {name}"
+        chosen = _of_the_file(environ.get("DEPALMA_CONTEXT", ""))
     if chosen is not None:
-        urls = _urls(chosen.masters)
+        urls, origin = _urls(chosen.masters), f"context {chosen.name}"
         from_environment = not context and bool(environ.get("DEPALMA_TOKEN") or environ.get("DEPALMA_TOKEN_FILE"))
         if not (token or token_file or from_environment):
             token_file = chosen.token_file or None
@@ -79,10 +73,20 @@ def resolve(
     return ConnectionSettings(masters=urls, token=chosen_token, origin=origin, trust=trust)
 
 
-def _of_the_file() -> Contexts:
+def _of_the_file(name: str) -> PlainContext:
+    """Returns the context of that name, or without a name the current one. Errors: ConfigError."""
+    if found := plain_context.find(name):
+        return found
     from depalma.client import context_file
 
-    return context_file.load()
+    contexts = context_file.load()
+    if not (name := name or contexts.current):
+        raise ConfigError(
+            "no cluster is named: give masters (--masters), set DEPALMA_MASTERS, or choose a context with "
+            "`depalmactl context use`"
+        )
+    context = contexts.get(name)
+    return PlainContext(name, context.masters, context.token_file, context.ca)
 
 
 def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trust | None:

@@ -11,7 +11,7 @@ from depalma.ctl import ids
 from depalma.ctl.option_values import AnyType
 from depalma.ctl.session import CliSession
 
-_AFTER = re.compile(r"^(last|[1-9][0-9]{0,17})(?::(ok|fail|any))?$")
+_AFTER = r"^(last|[1-9][0-9]{0,17})(?::(ok|fail|any))?$"
 
 
 class DependencyType(AnyType):
@@ -27,7 +27,7 @@ class DependencyType(AnyType):
             jobs, when = value, "ok"
         found = []
         for entry in ids.entries(jobs):
-            match = _AFTER.match(entry)
+            match = re.match(_AFTER, entry)
             if not match:
                 self.fail(f"{value!r} is not a job and its end (such as 42, 42:ok, 42:fail, last:any)", param, ctx)
             found.append((match[1], match[2] or when))

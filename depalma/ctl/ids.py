@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
     from depalma.ctl.session import CliSession
 
-_JOB = re.compile(r"^(?:last|[1-9][0-9]{0,17})$")
-_TASK = re.compile(r"^(last|[1-9][0-9]{0,17})\.([0-9]{1,9})$")
+_JOB = r"^(?:last|[1-9][0-9]{0,17})$"
+_TASK = r"^(last|[1-9][0-9]{0,17})\.([0-9]{1,9})$"
 _PAGE = 1000
 
 #: A job (`42` or `last`) and perhaps the index of one task.
@@ -31,7 +31,7 @@ class JobType(AnyType):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         value = value.strip()
-        if not _JOB.match(value):
+        if not re.match(_JOB, value):
             self.fail(f"{value!r} is not a job (such as 42, or last)", param, ctx)
         return str(value)
 
@@ -50,9 +50,9 @@ class TargetType(JobType):
         if isinstance(value, tuple):
             return value
         value = value.strip()
-        if _JOB.match(value):
+        if re.match(_JOB, value):
             return value, None
-        match = _TASK.match(value)
+        match = re.match(_TASK, value)
         if not match:
             self.fail(f"{value!r} is not a job or a task (such as 42, 42.7, or last)", param, ctx)
         return match.group(1), int(match.group(2))
@@ -68,9 +68,9 @@ class JobsType(JobType):
             return value
         names = entries(value)
         for name in names:
-            if _TASK.match(name):
+            if re.match(_TASK, name):
                 self.fail(f"{name!r} is a task; this takes whole jobs", param, ctx)
-            if not _JOB.match(name):
+            if not re.match(_JOB, name):
                 self.fail(f"{name!r} is not a job (such as 42, 40-45, 3,4,5 or last)", param, ctx)
         return names
 

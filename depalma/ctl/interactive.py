@@ -13,12 +13,12 @@ from typing import Any
 
 from depalma.ctl.folders import tell_folders
 from depalma.ctl.interruptions import attending
+from depalma.ctl.job_ending import FINAL, ending, exit_code
 from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean
-from depalma.ctl.wait import FINAL, ending, exit_code, wait_for
 
-_PROMPTS = re.compile(r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave")
+_PROMPTS = r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave"
 _FIFO = 'd="$DEPALMA_SCRATCH/.depalma"; mkdir -p "$d"; mkfifo "$d/exit" 2>/dev/null; '
 #: If nobody has come after two minutes, it gives up. The last pause lets the session end first.
 _HOLD = _FIFO + '(sleep 120; : >"$d/exit") & code=$(cat "$d/exit"); sleep 0.2; exit "${code:-129}"'
@@ -28,12 +28,13 @@ _ENTER = _FIFO + 'exec 9>"$d/exit"; trap : INT QUIT; "$@" 9>&-; code=$?; echo $c
 def wants_terminal(words: Sequence[str]) -> bool:
     """Returns whether a command is a bare shell or interpreter, and a person is there to type."""
     is_bare = set(words[1:]) <= {"-i", "-l", "-il", "-li", "--login", "--norc", "--noprofile"}
-    return is_bare and bool(_PROMPTS.fullmatch(os.path.basename(words[0]))) and os.isatty(0) and os.isatty(1)
+    return is_bare and os.isatty(0) and os.isatty(1) and bool(re.fullmatch(_PROMPTS, os.path.basename(words[0])))
 
 
 def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits a job of one task, and runs its command on this terminal. Returns its exit code."""
     from depalma.ctl.exec import run_in_task
+    from depalma.ctl.wait import wait_for
 
     words = spec["argv"]
     once = {"restartable": False, "retries": 0, "timeout_retries": 0}

@@ -14,7 +14,7 @@ from depalma.model import gpu_fractions
 from depalma.model.id_lists import array_bounds
 from depalma.model.quantities import parse_duration, parse_size
 
-_ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
+_ENV_NAME = r"^[A-Za-z_][A-Za-z0-9_]*$"
 MAX_TASKS = 10_000_000
 ALL = "all"
 
@@ -108,7 +108,7 @@ def parse_env(entries: Sequence[str]) -> dict[str, str]:
     variables = {}
     for entry in entries:
         name, equals, value = entry.partition("=")
-        if not _ENV_NAME.match(name):
+        if not re.match(_ENV_NAME, name):
             raise ValueError(f"{name + (equals and '=...')!r} is not NAME=VALUE (a name has letters, digits and _)")
         if not equals:
             if name not in os.environ:

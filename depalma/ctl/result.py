@@ -14,12 +14,12 @@ import click
 from depalma.ctl import failures, ids, left_files
 from depalma.ctl.command import command
 from depalma.ctl.folders import tell_folders
+from depalma.ctl.job_ending import FINAL
 from depalma.ctl.job_options import checked_output
 from depalma.ctl.option_values import Whole
 from depalma.ctl.output import Column, print_document, print_json, show_rows
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean, moment
-from depalma.ctl.wait import FINAL
 from depalma.errors import Rejected
 
 

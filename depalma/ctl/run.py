@@ -19,12 +19,11 @@ from depalma.ctl.folders import tell_folders
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.interactive import run_interactive, wants_terminal
 from depalma.ctl.interruptions import attending
+from depalma.ctl.job_ending import FINAL, cause, exit_code
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
-from depalma.ctl.output import show_value
 from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean
-from depalma.ctl.wait import FINAL, cause, exit_code
 from depalma.errors import DepalmaError
 
 #: How often to check whether the reader of our output is gone.
@@ -100,6 +99,8 @@ def attend(session: CliSession, job: int) -> int:
             session.warn(f"{pump.stream} is incomplete: {clean(str(pump.error))}")
     tell_folders(session, view)
     if session.structured:
+        from depalma.ctl.output import show_value
+
         texts = [sink.getvalue().decode("utf-8", "replace") for sink in sinks if isinstance(sink, io.BytesIO)]
         show_value(session, {**view, "stdout": texts[0], "stderr": texts[1]}, [], key="id")
     elif view["state"] != "succeeded" and view.get("reason"):

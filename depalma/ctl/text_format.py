@@ -6,13 +6,13 @@ import re
 import time
 from collections.abc import Iterable
 
-_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]")
+_CONTROL = r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]"
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def clean(text: str) -> str:
     """Returns the text with control characters written out: names and messages come from other people's jobs."""
-    return _CONTROL.sub(_written_out, text)
+    return text if text.isprintable() else re.sub(_CONTROL, _written_out, text)
 
 
 def _written_out(match: re.Match[str]) -> str:

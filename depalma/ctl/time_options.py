@@ -5,7 +5,19 @@ from __future__ import annotations
 import time
 
 from depalma.ctl.option_values import Parsed
-from depalma.model.times import parse_moment, parse_past
 
-MOMENT = Parsed("time", lambda text: parse_moment(text, time.time()))
-PAST = Parsed("time", lambda text: parse_past(text, time.time()))
+
+def _moment(text: str) -> float:
+    from depalma.model.times import parse_moment  # it imports datetime, and few calls name a time
+
+    return parse_moment(text, time.time())
+
+
+def _past(text: str) -> float:
+    from depalma.model.times import parse_past
+
+    return parse_past(text, time.time())
+
+
+MOMENT = Parsed("time", _moment)
+PAST = Parsed("time", _past)

@@ -1,4 +1,4 @@
-"""`wait`, and how a job's end becomes an exit code."""
+"""`wait`: waits for jobs and says how they ended."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from depalma.ctl.eta import EtaLines
 from depalma.ctl.failed_tasks import failure_report, with_failure_groups
 from depalma.ctl.folders import tell_folders
 from depalma.ctl.interruptions import watching
+from depalma.ctl.job_ending import FINAL, ending, exit_code
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.output import print_document, print_json
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import clean, duration
+from depalma.ctl.text_format import duration
 
-FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
 #: One blocking read; waiting goes on with another one. Short, as a frozen leader looks like a long wait.
 SLICE_S = 5.0
 _DRAW_S = 0.5
@@ -100,44 +100,6 @@ def wait_for(
             return view
         left_s = slice_s if deadline is None else min(slice_s, deadline - now)
         view = session.get(f"/v1/jobs/{job}", wait=f"{left_s:.3f}s", until="final")
-
-
-def exit_code(session: CliSession, view: Mapping[str, Any]) -> int:
-    """Returns the code that `wait`, `run` and `submit --wait` exit with for a finished job."""
-    if view["state"] == "succeeded":
-        return 0
-    code = view.get("exit_code")
-    if code:
-        return as_exit_code(int(code), None)
-    for state in ("failed", "timed_out", "lost", "cancelled"):
-        tasks = session.get(f"/v1/jobs/{view['id']}/tasks", state=state, limit=1)["tasks"]
-        if tasks:
-            return as_exit_code(tasks[0].get("exit_code"), tasks[0].get("signal"))
-    return failures.FAILED
-
-
-def as_exit_code(code: int | None, signal: int | None) -> int:
-    """Returns the exit code for a task that did not succeed: never 0."""
-    if signal:
-        return 128 + signal
-    if code and code < 0:
-        return 128 - code
-    return min(code, 255) if code else failures.FAILED
-
-
-def cause(view: Mapping[str, Any]) -> str:
-    """Returns why the job ended as it did, to be printed after its state."""
-    return clean(view["reason"]).removeprefix(f"{view['state']}: ")
-
-
-def ending(view: Mapping[str, Any]) -> str:
-    """Returns one line that says how a job ended."""
-    tasks = view["tasks"]
-    took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""
-    parts = [f"{tasks[state]} {state}" for state in ("succeeded", "failed", "cancelled", "lost") if tasks[state]]
-    reason = f": {cause(view)}" if view.get("reason") else ""
-    counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
-    return f"job {view['id']} {view['state']}{counted} after {took}{reason}"
 
 
 def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:

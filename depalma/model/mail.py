@@ -17,7 +17,11 @@ TYPES = (
     *_OF_ALL, "all", "none", "time_limit", "time_limit_50", "time_limit_80", "time_limit_90", "array_tasks",
     "stage_out",
 )  # fmt: skip
-ADDRESS = re.compile(r"[\w+'-]+(\.[\w+'-]+)*(@[\w-]+(\.[\w-]+)*)?", re.ASCII)
+
+
+def is_address(text: str) -> bool:
+    """Returns whether mail can go there; the domain may be left out."""
+    return bool(re.fullmatch(r"[\w+'-]+(\.[\w+'-]+)*(@[\w-]+(\.[\w-]+)*)?", text, re.ASCII))
 
 
 def types_of(text: str) -> frozenset[str]:
@@ -29,7 +33,7 @@ def types_of(text: str) -> frozenset[str]:
 def recipients_of(text: str) -> list[str]:
     """Returns the addresses of a list. Errors: ValueError."""
     found = [one.strip() for one in text.split(",")]
-    if len(found) > MAX_RECIPIENTS or not all(len(one) < 255 and ADDRESS.fullmatch(one) for one in found):
+    if len(found) > MAX_RECIPIENTS or not all(len(one) < 255 and is_address(one) for one in found):
         raise ValueError(f"{text[:200]!r} given; allowed: up to {MAX_RECIPIENTS} addresses such as ann@example.org")
     return found
 

@@ -15,6 +15,7 @@ from depalma.ctl import failures
 from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, CliCommand, command
 from depalma.ctl.dependency_options import put_after
 from depalma.ctl.interruptions import attending
+from depalma.ctl.job_ending import exit_code
 from depalma.ctl.job_options import build_spec, payload_of, spec_options, stage_files
 from depalma.ctl.map import joblog
 from depalma.ctl.map.halt import parse_halt
@@ -27,7 +28,7 @@ from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
 from depalma.ctl.submit import announce
 from depalma.ctl.text_format import count
-from depalma.ctl.wait import exit_code, print_endings, wait_and_exit, watcher_for
+from depalma.ctl.wait import print_endings, wait_and_exit, watcher_for
 
 if TYPE_CHECKING:
     from depalma.ctl.map.printer import Printer

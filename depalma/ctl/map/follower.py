@@ -17,11 +17,11 @@ from depalma.client.transport import BYTES, MSGPACK, Request
 from depalma.client.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
 from depalma.ctl import ids
 from depalma.ctl.failures import Failure
+from depalma.ctl.job_ending import FINAL, as_exit_code
 from depalma.ctl.job_options import login_name, payload_of
 from depalma.ctl.map.halt import Halt
 from depalma.ctl.map.printer import Printer, Task
 from depalma.ctl.session import CliSession
-from depalma.ctl.wait import FINAL, as_exit_code
 from depalma.errors import Rejected
 
 _PAGE = 1000

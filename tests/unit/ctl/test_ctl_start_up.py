@@ -50,3 +50,36 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
     assert not found & HEAVY
     assert not found & {"yaml", "msgspec", "hashlib"}
     assert "depalma.client.client" not in found
+
+
+def test_a_run_by_a_saved_context_imports_no_more_than_it_uses(tmp_path: Path) -> None:
+    (token := tmp_path / "token").write_text("secret")
+    with socket.socket() as taken:
+        taken.bind(("127.0.0.1", 0))
+        masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
+        imported("context", "add", "lab", masters, "--token-file", str(token), tmp_path=tmp_path)
+        found = imported("--timeout", "0.05", "run", "--", "true", tmp_path=tmp_path)
+    assert {"depalma.client.connections", "depalma.model.saved_text"} <= found
+    assert not found & {"yaml", "msgspec", "inspect", "ipaddress", "depalma.model.times"}
+
+
+WITH_STAND_INS = """
+import sys, depalma.ctl, click, urllib.parse, uuid
+
+assert click.DateTime().convert("2026-11-27", None, None).day == 27
+assert uuid.UUID(str(uuid.uuid4())).version == 4
+assert urllib.parse.urlsplit("http://[::1]:7070").hostname == "::1"
+texts = "plain", " indented", "two\\n    lines", "a\\ttab", "blanks at the end  "
+cleaned = [click.core.inspect.cleandoc(text) for text in texts]
+assert click.core.inspect.isfunction(lambda: 0)
+
+import datetime, inspect, ipaddress, platform
+
+assert cleaned == [inspect.cleandoc(text) for text in texts]
+assert click.types.datetime is datetime.datetime
+assert all(module.__file__ for module in (datetime, inspect, ipaddress, platform))
+"""
+
+
+def test_libraries_work_with_stand_ins_and_others_get_the_real_modules() -> None:
+    subprocess.run([sys.executable, "-c", WITH_STAND_INS], timeout=60, check=True)
