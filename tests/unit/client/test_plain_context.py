@@ -10,7 +10,7 @@ import pytest
 from depalma.client import context_file, plain_context
 from depalma.client.context_file import Context, Contexts
 
-LAB = Context(("https://10.0.0.1:7070", "https://m-2.example.org:7070"), "/home/ann/lab.token", "/etc/ca.crt")
+LAB = Context(("https://10.0.0.1:7070", "https://m-2.example.org:7070"), "/srv/lab.token", "/etc/ca.crt")
 SAVED = Contexts("lab", {"dev": Context(("http://127.0.0.1:7070",)), "lab": LAB})
 PIECES = (
     *"\n\r\t\0 :#-'\"~&*!|>%@`[]{},?/.a1\x0c\x1a\x1cü",
