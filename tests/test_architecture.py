@@ -185,23 +185,23 @@ def is_broad(handler: ast.ExceptHandler) -> bool:
     return any(name is None or ast.unparse(name) in ("Exception", "BaseException") for name in names)
 
 
+def swallows(node: ast.AST) -> bool:
+    if isinstance(node, ast.ExceptHandler):
+        return is_broad(node) and all(isinstance(statement, ast.Pass | ast.Continue) for statement in node.body)
+    return (
+        isinstance(node, ast.Call)
+        and getattr(node.func, "attr", getattr(node.func, "id", "")).endswith("suppress")
+        and any(ast.unparse(argument) in ("Exception", "BaseException") for argument in node.args)
+    )
+
+
 def test_no_error_is_swallowed() -> None:
     """`except Exception: pass` hides the bug that the next reader looks for."""
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for path in (*MODULES, *TESTS)
         for node in ast.walk(tree_of(path))
-        if isinstance(node, ast.ExceptHandler)
-        and is_broad(node)
-        and all(isinstance(statement, ast.Pass | ast.Continue) for statement in node.body)
-    ]
-    found += [
-        f"{path.relative_to(ROOT)}:{node.lineno}"
-        for path in (*MODULES, *TESTS)
-        for node in ast.walk(tree_of(path))
-        if isinstance(node, ast.Call)
-        and ast.unparse(node.func).endswith("suppress")
-        and any(ast.unparse(argument) in ("Exception", "BaseException") for argument in node.args)
+        if swallows(node)
     ]
 
     assert not found, offences(found)

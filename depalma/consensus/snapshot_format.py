@@ -68,7 +68,7 @@ def write(put: Callable[[bytes], None], header: Header, pieces: Iterable[bytes])
     buffer = [_PREFIX.pack(MAGIC, FORMAT, len(head), _checksum(FORMAT, head)), head]
     size = count = 0
     for piece in pieces:
-        stored = _packed(piece)
+        stored = packed_piece(piece)
         buffer += (_PIECE.pack(len(stored), len(piece), zlib.crc32(stored)), stored)
         size += len(stored)
         count += 1
@@ -82,7 +82,7 @@ def write(put: Callable[[bytes], None], header: Header, pieces: Iterable[bytes])
     put(data + digest.digest())
 
 
-def _packed(piece: bytes) -> bytes:
+def packed_piece(piece: bytes) -> bytes:
     """Compress the piece if that saves enough. Compressing costs thirty times as much as writing, so samples decide."""
     step = len(piece) // _SAMPLES
     if step > 2 * _SAMPLE_BYTES:
