@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma import yaml_files
-from depalma.client.plain_context import path
+from depalma.client import plain_context
 from depalma.errors import ConfigError
 from depalma.model.names import normalised, with_normalised_names
 
@@ -54,6 +54,11 @@ class Contexts(Struct, frozen=True, forbid_unknown_fields=True):
         if name not in self.contexts:
             raise ConfigError(f"no context {name!r}; there are: {', '.join(sorted(self.contexts)) or 'none'}")
         return self.contexts[name]
+
+
+def path() -> Path:
+    """Returns the path of the configuration file."""
+    return Path(plain_context.path())
 
 
 def load(file: Path | None = None) -> Contexts:

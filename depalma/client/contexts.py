@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
@@ -132,8 +131,9 @@ def _token(token: str | None, token_file: str | os.PathLike[str] | None, environ
         token_file = environ.get("DEPALMA_TOKEN_FILE") or None
     if token_file is None:
         return ""
-    file = Path(os.path.expanduser(token_file))
+    path = os.path.expanduser(token_file)
     try:
-        return saved_text.secret_of(file.read_bytes(), file)
+        with open(path, "rb") as file:
+            return saved_text.secret_of(file.read(), path)
     except OSError as error:
-        raise ConfigError(f"{file}: cannot be read: {error.strerror}") from error
+        raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error

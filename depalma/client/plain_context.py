@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-from pathlib import Path
 from typing import NamedTuple
 
 #: A context, or the last line.
@@ -29,17 +28,18 @@ class PlainContext(NamedTuple):
     ca: str
 
 
-def path() -> Path:
+def path() -> str:
     """Returns the path of the user's configuration file."""
     base = os.environ.get("XDG_CONFIG_HOME") or ""
-    folder = Path(base) if os.path.isabs(base) else Path.home() / ".config"
-    return folder / "depalma" / "config.yaml"
+    folder = base if os.path.isabs(base) else os.path.join(os.path.expanduser("~"), ".config")
+    return os.path.join(folder, "depalma", "config.yaml")
 
 
 def find(name: str) -> PlainContext | None:
     """Returns the context of that name, or without a name the current one; None if the full reader has to tell."""
     try:
-        text = path().read_bytes().decode("ascii")
+        with open(path(), "rb") as file:
+            text = file.read().decode("ascii")
     except (OSError, UnicodeDecodeError):
         return None
     if not text.startswith(_HEAD):

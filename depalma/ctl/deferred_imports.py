@@ -40,7 +40,12 @@ def _cleandoc(text: str) -> Any:
 
 def import_libraries() -> None:
     """Has an effect only before their first import."""
-    stand_ins = [_StandIn("inspect", cleandoc=_cleandoc), _StandIn("ipaddress")]
+    stand_ins = [
+        _StandIn("inspect", cleandoc=_cleandoc),
+        _StandIn("ipaddress"),
+        # click comes without translations, and so do we.
+        _StandIn("gettext", gettext=str, ngettext=lambda one, many, count: one if count == 1 else many),
+    ]
     if sys.version_info < (3, 12) and sys.platform == "linux" and sys.implementation.name == "cpython":
         # Here `uuid` imports the first for one call, and the second defines in Python what it then takes from C.
         stand_ins.append(_StandIn("platform", system=lambda: os.uname().sysname))

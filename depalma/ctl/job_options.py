@@ -7,12 +7,10 @@ import os
 import posixpath
 import sys
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
-from depalma import items
 from depalma.client import submit_folder
 from depalma.ctl import dependency_options, mail_options
 from depalma.ctl.alternative_options import parse_alternatives
@@ -292,7 +290,10 @@ def stage_files(session: CliSession, options: dict[str, Any], spec: dict[str, An
 
 def _stdin(name: str | None) -> bytes:
     try:
-        return b"" if name is None else sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+        if name is None or name == "-":
+            return sys.stdin.buffer.read() if name else b""
+        with open(name, "rb") as file:
+            return file.read()
     except OSError as error:
         raise click.BadParameter(f"{name}: {error.strerror}", param_hint="'--stdin'") from error
 
@@ -313,6 +314,8 @@ def stored(session: CliSession, data: bytes) -> dict[str, Any]:
 
 def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
     """Returns the packed arguments as the API takes them; many are uploaded first."""
+    from depalma import items
+
     return stored(session, items.pack([argument.encode("utf-8", "surrogateescape") for argument in arguments]))
 
 

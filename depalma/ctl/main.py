@@ -147,9 +147,7 @@ def cli(
 
 def main() -> NoReturn:
     """Runs `depalmactl` with the arguments of this process."""
-    # Looking for cycles among modules, while they are imported and again at exit, would be a sixth of a short command.
-    gc.set_threshold(50_000)
-    atexit.register(gc.freeze)
+    atexit.register(gc.freeze)  # no search for cycles at exit
     cli.main(prog_name="depalmactl")
     raise AssertionError("Root.main exits")
 

@@ -7,7 +7,6 @@ import os
 import re
 import sys
 import threading
-from pathlib import Path
 from typing import Any, BinaryIO
 
 import click
@@ -54,9 +53,10 @@ def run(session: CliSession, /, words: tuple[str, ...], tty: bool | None, **opti
     Exit codes: the job's own, 128+n for signal n, 125 when Depalma itself failed.
     """
     failures.passes_job_code = True
-    spec = build_spec(words, options, default_name=Path(words[0]).name)
+    spec = build_spec(words, options, default_name=os.path.basename(words[0]))
     if len(words) == 1 and _is_shell_line(words[0]):
-        spec |= {"argv": ["/bin/sh", "-c", words[0]], "name": options["name"] or Path(words[0].split()[0]).name[:200]}
+        name = options["name"] or os.path.basename(words[0].split()[0])[:200]
+        spec |= {"argv": ["/bin/sh", "-c", words[0]], "name": name}
     if tty and (options["stdin"] or session.structured):
         raise click.UsageError("with --tty, input and output are the terminal's: leave out --stdin and -o")
     put_after(session, spec, options)

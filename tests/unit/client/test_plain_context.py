@@ -32,7 +32,7 @@ def test_what_was_saved_is_found() -> None:
 
 
 def test_in_a_changed_file_it_never_finds_anything_else() -> None:
-    file, chance, found = plain_context.path(), Random(1), 0
+    file, chance, found = context_file.path(), Random(1), 0
     saved = file.read_text()
     changed = [saved.replace(word, piece) for word in ("lab", LAB.ca, LAB.masters[0]) for piece in PIECES]
     for _ in range(1500):

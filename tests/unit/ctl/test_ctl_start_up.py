@@ -60,7 +60,7 @@ def test_a_run_by_a_saved_context_imports_no_more_than_it_uses(tmp_path: Path) -
         imported("context", "add", "lab", masters, "--token-file", str(token), tmp_path=tmp_path)
         found = imported("--timeout", "0.05", "run", "--", "true", tmp_path=tmp_path)
     assert {"depalma.client.connections", "depalma.model.saved_text"} <= found
-    assert not found & {"yaml", "msgspec", "inspect", "ipaddress", "depalma.model.times"}
+    assert not found & {"yaml", "msgspec", "inspect", "ipaddress", "locale", "depalma.model.times"}
 
 
 WITH_STAND_INS = """
@@ -72,12 +72,13 @@ assert urllib.parse.urlsplit("http://[::1]:7070").hostname == "::1"
 texts = "plain", " indented", "two\\n    lines", "a\\ttab", "blanks at the end  "
 cleaned = [click.core.inspect.cleandoc(text) for text in texts]
 assert click.core.inspect.isfunction(lambda: 0)
+assert [click.core.ngettext("one", "many", count) for count in range(3)] == ["many", "one", "many"]
 
-import datetime, inspect, ipaddress, platform
+import datetime, gettext, inspect, ipaddress, platform
 
 assert cleaned == [inspect.cleandoc(text) for text in texts]
 assert click.types.datetime is datetime.datetime
-assert all(module.__file__ for module in (datetime, inspect, ipaddress, platform))
+assert all(module.__file__ for module in (datetime, gettext, inspect, ipaddress, platform))
 """
 
 
