@@ -171,7 +171,7 @@ async def test_what_is_said_to_a_terminal_whose_program_has_ended_is_harmless(
     await wait_until(nothing_of(pair[1], count), "end of the program")
     await user.say(Size(40, 100), Data(0, b"x"), Signal("INT"), End(), Credit(WINDOW_BYTES))
     assert await user.over() == (0, "")
-    assert len(user.output[1]) == WINDOW_BYTES + 1000
+    assert user.output[1].removesuffix(b"x") == bytes(WINDOW_BYTES + 1000)  # the kernel's echo may come in time
 
 
 async def test_a_shell_without_a_terminal_reads_its_input(leader: FakeLeader) -> None:
