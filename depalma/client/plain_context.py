@@ -29,9 +29,11 @@ class PlainContext(NamedTuple):
 
 
 def path() -> str:
-    """Returns the path of the user's configuration file."""
+    """Returns the path of the user's configuration file. Errors: RuntimeError without a home, as of `Path.home`."""
     base = os.environ.get("XDG_CONFIG_HOME") or ""
     folder = base if os.path.isabs(base) else os.path.join(os.path.expanduser("~"), ".config")
+    if folder.startswith("~"):
+        raise RuntimeError("there is no home folder; set HOME or XDG_CONFIG_HOME")
     return os.path.join(folder, "depalma", "config.yaml")
 
 

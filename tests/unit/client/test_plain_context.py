@@ -45,3 +45,14 @@ def test_in_a_changed_file_it_never_finds_anything_else() -> None:
             contexts = context_file.load()
             assert (plain.name, Context(*plain[1:])) == (contexts.current, contexts.get(contexts.current)), text
     assert found > 100
+
+
+def test_without_a_home_no_folder_is_named_after_the_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("XDG_CONFIG_HOME", "HOME"):
+        monkeypatch.delenv(name, raising=False)
+    with monkeypatch.context() as patch:
+        patch.setattr("os.getuid", lambda: 2**31 - 5)  # of no account
+        with pytest.raises(RuntimeError, match="home"):
+            context_file.save(SAVED)
+    assert not (tmp_path / "~").exists()
