@@ -42,6 +42,8 @@ signal.pthread_sigmask(signal.SIG_SETMASK, ())  # nor blocked ones: `perf` block
 if _authorities := ssl.get_default_verify_paths().cafile:
     os.environ.setdefault("PIP_CERT", _authorities)
 os.environ["SSL_CERT_FILE"] = os.devnull
+# Containers set it and users do not; it would hide what goes wrong with buffered streams.
+os.environ.pop("PYTHONUNBUFFERED", None)
 
 gc.set_threshold(20_000)
 _mark = uuid4().hex

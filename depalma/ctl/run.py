@@ -7,6 +7,7 @@ import os
 import re
 import sys
 import threading
+import time
 from typing import Any, BinaryIO
 
 import click
@@ -27,6 +28,8 @@ from depalma.errors import DepalmaError
 
 #: How often to check whether the reader of our output is gone.
 _SLICE_S = 1.0
+#: How often to try an output that takes nothing.
+_FULL_S = 0.01
 
 
 @command(
@@ -78,7 +81,8 @@ def _is_shell_line(word: str) -> bool:
 
 def attend(session: CliSession, job: int) -> int:
     """Streams until the job is over; returns its exit code. For programs, one value at the end has it all."""
-    sinks: list[BinaryIO] = [sys.stdout.buffer, sys.stderr.buffer]
+    # Past the buffers: Python aborts at exit if a thread holds the lock of one, as it does while nobody reads.
+    sinks: list[BinaryIO] = [getattr(stream.buffer, "raw", stream.buffer) for stream in (sys.stdout, sys.stderr)]
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
     pumps = [_Pump(session, job, stream, sink) for stream, sink in zip(("stdout", "stderr"), sinks, strict=True)]
@@ -131,9 +135,15 @@ class _Pump(threading.Thread):
         note = self._session.narrate if self.stream == "stdout" else None
         try:
             for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, note=note):
-                self._sink.write(chunk.data)
-                self._sink.flush()
+                self._write(memoryview(chunk.data))
         except BrokenPipeError:
             self.reader_gone = True
         except (DepalmaError, OSError) as error:  # such as a full disk
             self.error = error
+
+    def _write(self, data: memoryview) -> None:
+        while data:
+            if written := self._sink.write(data):
+                data = data[written:]
+            else:  # it is full, and another program has made it non-blocking
+                time.sleep(_FULL_S)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import re
 import shlex
 import shutil
 import signal
+import struct
 import subprocess
 import sys
+import termios
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -132,9 +135,21 @@ def test_an_interruption_says_what_goes_on(typed, environment, line, number, goe
         if "--joblog" in line:
             assert "still runs" in typed("map --resume --joblog log true ::: 1", 125).stderr
         process.send_signal(number)
-        assert ("to get back: depalmactl wait" if goes_on else "cancelling") in process.stderr.read()
-        assert process.wait() == 128 + number
+        said = process.stderr.read()
+        assert ("to get back: depalmactl wait" if goes_on else "cancelling") in said
+        assert process.wait() == 128 + number, said
     assert (state_of_last(typed) != "cancelled") == goes_on
+    typed("cancel last")
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGINT])
+def test_an_interruption_ends_a_run_whose_output_nobody_reads(typed, environment, wait_until, number):
+    """As under a pager."""
+    with started("run 'seq 1000000; sleep 600'", environment) as process:
+        half_full = fcntl.fcntl(process.stdout, fcntl.F_GETPIPE_SZ) // 2
+        wait_until(lambda: struct.unpack("i", fcntl.ioctl(process.stdout, termios.FIONREAD, bytes(4)))[0] > half_full)
+        process.send_signal(number)
+        assert process.wait(60) == 128 + number, process.stderr.read()
     typed("cancel last")
 
 

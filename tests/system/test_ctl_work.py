@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -106,10 +107,19 @@ def test_a_reader_that_goes_away_ends_the_run(environment: dict[str, str], clien
 
 def test_output_that_found_no_room_is_a_failure(environment: dict[str, str], client: Client) -> None:
     line = f"{sys.executable} -m depalma.ctl run -q --name full -- echo here >/dev/full"
-    buffered = {**environment, "PYTHONUNBUFFERED": ""}  # what found no room stays in the buffer, and is tried again
-    done = subprocess.run(["sh", "-c", line], env=buffered, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(["sh", "-c", line], env=environment, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (125, "error: [Errno 28] No space left on device\n")
     assert [job.state for job in client.jobs(name="full")] == ["succeeded"]
+
+
+def test_all_output_reaches_a_pipe_that_does_not_block(environment: dict[str, str]) -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    with subprocess.Popen([*COMMAND, "run", "-q", "--", "seq", "100000"], env=environment, stdout=writing) as process:
+        os.close(writing)
+        with open(reading, "rb") as output:
+            assert list(map(int, output)) == list(range(1, 100_001))
+    assert process.returncode == 0
 
 
 def test_a_closed_pipe_is_no_error(environment: dict[str, str]) -> None:
