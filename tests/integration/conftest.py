@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from depalma.agent.files.agent_folder import empty_folder
 from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
@@ -51,3 +52,14 @@ async def pair(
     """One leader and one agent for all tests of a file: starting one takes longer than most of them."""
     async with FakeLeader() as fake, running(fake, tmp_path_factory.mktemp("agent"), agent_settings) as process:
         yield fake, process
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def renewed(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
+    """The leader of `pair`, whose agent has nothing of earlier tests: the same attempts come again in every one."""
+    leader, process = pair
+    await leader.renew()
+    leader.exec_frames.clear()
+    for name in ("output", "staged"):
+        empty_folder(process.root / name)
+    return leader

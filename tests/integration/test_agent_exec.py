@@ -11,9 +11,7 @@ from typing import Any
 import cloudpickle
 import psutil
 import pytest
-import pytest_asyncio
 
-from depalma.agent.files.agent_folder import empty_folder
 from depalma.model import JobSpec, Payload
 from depalma.model import exec_protocol as talk
 from depalma.model.exec_protocol import CHUNK_BYTES, PER_HOST, WINDOW_BYTES, Credit, Data, End, Exited, Signal, Size
@@ -84,12 +82,9 @@ def agent_settings() -> dict[str, Any]:
     return {"slots": 1}
 
 
-@pytest_asyncio.fixture(loop_scope="module")
-async def leader(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
-    await pair[0].renew()
-    pair[0].exec_frames.clear()
-    empty_folder(pair[1].root / "output")  # the same task numbers come again in every test
-    return pair[0]
+@pytest.fixture
+def leader(renewed: FakeLeader) -> FakeLeader:
+    return renewed
 
 
 async def run(leader: FakeLeader, *argv: str, job: int = 1, until: Path | None = None, **spec: Any) -> None:
@@ -267,7 +262,9 @@ async def test_of_a_function(
     await wait_until((tmp_path / "ready.1").exists, "start of the next task")
     (tmp_path / "end.1").touch()
 
-    results = [cloudpickle.loads((await leader.report((1, task, 1))).result.inline) for task in range(2)]  # type: ignore[union-attr]
+    reports = [await leader.report((1, task, 1)) for task in range(2)]
+    assert all(report.result for report in reports), reports
+    results = [cloudpickle.loads(report.result.inline) for report in reports]  # type: ignore[union-attr]
     folder, colour, files = user.output[1].decode().splitlines()
     assert results[0][0] == folder
     assert set(results[0][1:]) == {"x", "y", "red", "8"}

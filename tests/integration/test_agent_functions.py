@@ -11,9 +11,7 @@ from typing import Any
 
 import cloudpickle
 import pytest
-import pytest_asyncio
 
-from depalma.agent.files.agent_folder import empty_folder
 from depalma.items import pack as pack_items
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.jobs import Alternative
@@ -32,11 +30,9 @@ def agent_settings() -> dict[str, Any]:
     return {"output_limit_bytes": 100_000}
 
 
-@pytest_asyncio.fixture(loop_scope="module")
-async def leader(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
-    await pair[0].renew()
-    empty_folder(pair[1].root / "output")  # the same task numbers come again in every test
-    return pair[0]
+@pytest.fixture
+def leader(renewed: FakeLeader) -> FakeLeader:
+    return renewed
 
 
 @pytest.fixture

@@ -13,7 +13,6 @@ import cloudpickle
 import pytest
 import pytest_asyncio
 
-from depalma.agent.files.agent_folder import empty_folder
 from depalma.model import ERROR_CODES, JobSpec, Payload
 from depalma.model.protocol import Assignment
 from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
@@ -55,11 +54,9 @@ def has_groups() -> bool:
     return os.geteuid() == 0 and Path("/sys/fs/cgroup").is_dir() and os.access("/sys/fs/cgroup", os.W_OK)
 
 
-@pytest_asyncio.fixture(loop_scope="module")
-async def leader(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
-    await pair[0].renew()
-    empty_folder(pair[1].root / "output")
-    return pair[0]
+@pytest.fixture
+def leader(renewed: FakeLeader) -> FakeLeader:
+    return renewed
 
 
 def script(text: str, **fields: Any) -> JobSpec:

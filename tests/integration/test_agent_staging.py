@@ -13,10 +13,8 @@ from typing import Any
 
 import cloudpickle
 import pytest
-import pytest_asyncio
 
 from depalma import task_files
-from depalma.agent.files.agent_folder import empty_folder
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.protocol import Assignment
 from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
@@ -30,11 +28,9 @@ def agent_settings() -> dict[str, Any]:
     return {"max_blob_bytes": 2_000_000}
 
 
-@pytest_asyncio.fixture(loop_scope="module")
-async def leader(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
-    await pair[0].renew()
-    empty_folder(pair[1].root / "output")
-    return pair[0]
+@pytest.fixture
+def leader(renewed: FakeLeader) -> FakeLeader:
+    return renewed
 
 
 @pytest.fixture
