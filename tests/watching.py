@@ -35,7 +35,10 @@ class Watching:
                 self.messages.append(message)
                 kind, name = message["type"], message.get("path", "status")
                 new = message.get(kind, message)
-                self.views[name] = apply(self.views[name], new) if kind == "patch" else new
+                if kind != "patch":
+                    self.views[name] = new
+                elif name in self.views:  # or it was under way when the path was watched anew
+                    self.views[name] = apply(self.views[name], new)
         return self.views[path]
 
 
