@@ -623,6 +623,7 @@ def test_a_view_whose_file_did_not_arrive_stops_no_other_and_offers_a_way_on(own
     own_page.route("**/views/queue.js", lambda route: route.abort())
     sign_in(own_page, lab.url("m1"), lab.tokens["ada"], "/schedules")
     visit(own_page, "/queue")
+    own_page.locator(COMPLETE).wait_for()  # some browsers try a failed import again: that must fail too
     own_page.unroute_all()
 
     own_page.get_by_role("link", name="Load the page again").click()
