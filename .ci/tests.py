@@ -68,7 +68,7 @@ def run(records: Path, arguments: list[str]) -> int:
 
     sys.path[0] = os.getcwd()  # as with `python -m pytest`
     recorder = Recorder()
-    code = int(pytest.main(arguments, plugins=[recorder]))
+    code = int(pytest.main(["--tb=short", *arguments], plugins=[recorder]))  # logs of CI are cut
     failures = recorder.count("failed")
     problem = ""
     if recorder.uncollected:
