@@ -21,6 +21,7 @@ from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue
 from depalma.ctl.submit import submit
 from depalma.model.jobs import SCRIPT_START
+from tests.command_line import root_context
 
 
 def lab() -> Lab:
@@ -197,7 +198,7 @@ def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> N
     path = tmp_path / "job.sh"
     path.write_text(text)
     words = ["--resource", "tape=3", "--limit", "b=3", "--tag", "cli", "--retries", "3", str(path)]
-    context = submit.make_context("submit", words)
+    context = submit.make_context("submit", words, parent=root_context())
     options = merged(context, directives(text))
     assert options["resources"] == {"lic": 1, "tape": 3}
     assert options["limits"] == {"a": 5, "b": 3}
@@ -205,7 +206,7 @@ def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> N
     assert options["env"] == ("A=1", "A=2")
     assert (options["retries"], options["name"]) == (3, "first")
 
-    context = submit.make_context("submit", [str(path)])
+    context = submit.make_context("submit", [str(path)], parent=root_context())
     options = merged(context, directives(text))
     assert options["resources"] == {"lic": 1, "tape": 2}
     assert (options["retries"], options["tags"]) == (2, ("s", "t"))

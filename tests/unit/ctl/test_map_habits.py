@@ -16,6 +16,7 @@ from depalma.ctl.map import joblog
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.halt import parse_halt
 from depalma.ctl.map.template import Template
+from tests.command_line import root_context
 from tests.unit.test_saved_files import WAYS
 
 
@@ -115,7 +116,7 @@ def test_what_scripts_rely_on():
     ],
 )
 def test_the_two_meanings_of_tag(line, tags, tags_lines):
-    params = map_command.make_context("map", [*shlex.split(line), ":::", "a"]).params
+    params = map_command.make_context("map", [*shlex.split(line), ":::", "a"], parent=root_context()).params
     assert (params["tags"], params["tag_lines"]) == (tags, tags_lines)
 
 

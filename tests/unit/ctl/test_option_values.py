@@ -14,6 +14,7 @@ from depalma.ctl.option_values import TaskRange, parse_array, parse_env, parse_g
 from depalma.ctl.submit import submit
 from depalma.model.quantities import parse_duration, parse_size
 from depalma.model.times import parse_moment, parse_past
+from tests.command_line import root_context
 
 
 @pytest.mark.parametrize(
@@ -183,13 +184,13 @@ def test_what_is_no_time_that_was() -> None:
 )
 def test_gang(arguments: list[str], expected: int | None) -> None:
     """A number of tasks, or all of the job."""
-    context = submit.make_context("submit", [*arguments, "--", "true"])
+    context = submit.make_context("submit", [*arguments, "--", "true"], parent=root_context())
     assert context.params["gang"] == expected
     assert build_spec(["true"], context.params, default_name="x").get("gang") == expected
 
 
 def test_the_grace_time() -> None:
-    context = submit.make_context("submit", ["--grace", "1m", "--", "true"])
+    context = submit.make_context("submit", ["--grace", "1m", "--", "true"], parent=root_context())
     assert build_spec(["true"], context.params, default_name="x")["grace_s"] == 60
 
 
@@ -197,4 +198,4 @@ def test_the_grace_time() -> None:
 def test_bad_gang(text: str) -> None:
     """Named, with what is allowed."""
     with pytest.raises(click.BadParameter, match=f"'{text}' is not a number of tasks, or all"):
-        submit.make_context("submit", [f"--gang={text}", "--", "true"])
+        submit.make_context("submit", [f"--gang={text}", "--", "true"], parent=root_context())
