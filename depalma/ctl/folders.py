@@ -41,7 +41,7 @@ def notes(job: Row, folders: Row | None) -> list[str]:
         why = f"{clean(folders['submit_dir'])} is not shared, or tasks may not write to it"
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (folders["cwd"] or folders["submit_dir"])
-    if is_scratch and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
+    if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
         lines.append(f"{SCRATCH} begins empty: --cwd . runs a job in this folder, --input FILE takes a file along")
     for task, left in folders["first_tasks"].items():
         lines.append(f"task {task} left in its scratch folder: {files_text(left)}")

@@ -6,8 +6,6 @@ pays for nothing it does not use.
 
 from __future__ import annotations
 
-import atexit
-import gc
 import os
 from typing import NoReturn
 
@@ -147,7 +145,6 @@ def cli(
 
 def main() -> NoReturn:
     """Runs `depalmactl` with the arguments of this process."""
-    atexit.register(gc.freeze)  # no search for cycles at exit
     cli.main(prog_name="depalmactl")
     raise AssertionError("Root.main exits")
 

@@ -6,30 +6,22 @@ import io
 import os
 import re
 import sys
-import threading
-import time
 from typing import Any, BinaryIO
 
 import click
 
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
+from depalma.ctl.copy_output import copy_until_final
 from depalma.ctl.dependency_options import put_after
 from depalma.ctl.folders import tell_folders
-from depalma.ctl.follow_output import follow_task
 from depalma.ctl.interactive import run_interactive, wants_terminal
 from depalma.ctl.interruptions import attending
-from depalma.ctl.job_ending import FINAL, cause, exit_code
+from depalma.ctl.job_ending import cause, exit_code
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import clean
-from depalma.errors import DepalmaError
-
-#: How often to check whether the reader of our output is gone.
-_SLICE_S = 1.0
-#: How often to try an output that takes nothing.
-_FULL_S = 0.01
 
 
 @command(
@@ -85,22 +77,7 @@ def attend(session: CliSession, job: int) -> int:
     sinks: list[BinaryIO] = [getattr(stream.buffer, "raw", stream.buffer) for stream in (sys.stdout, sys.stderr)]
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
-    pumps = [_Pump(session, job, stream, sink) for stream, sink in zip(("stdout", "stderr"), sinks, strict=True)]
-    for pump in pumps:
-        pump.start()
-    while True:
-        view = _slice(session, job)
-        if any(pump.reader_gone for pump in pumps):
-            raise BrokenPipeError
-        if view["state"] in FINAL:
-            break
-    for pump in pumps:
-        while pump.is_alive():
-            pump.join(_SLICE_S)
-        if isinstance(pump.error, OSError):
-            raise pump.error
-        if pump.error is not None:
-            session.warn(f"{pump.stream} is incomplete: {clean(str(pump.error))}")
+    view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)))
     tell_folders(session, view)
     if session.structured:
         from depalma.ctl.output import show_value
@@ -112,38 +89,3 @@ def attend(session: CliSession, job: int) -> int:
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
         session.narrate(f"job {job} {view['state']}: {why}")
     return exit_code(session, view)
-
-
-def _slice(session: CliSession, job: int) -> dict[str, Any]:
-    view: dict[str, Any] = session.get(f"/v1/jobs/{job}", wait=f"{_SLICE_S:g}s", until="final")
-    return view
-
-
-class _Pump(threading.Thread):
-    """Copies one stream of the job's only task."""
-
-    def __init__(self, session: CliSession, job: int, stream: str, sink: BinaryIO) -> None:
-        super().__init__(name=f"pump-{stream}", daemon=True)
-        self.stream = stream
-        self.error: DepalmaError | OSError | None = None
-        self.reader_gone = False
-        self._session = session
-        self._task = f"{job}.0"
-        self._sink = sink
-
-    def run(self) -> None:
-        note = self._session.narrate if self.stream == "stdout" else None
-        try:
-            for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, note=note):
-                self._write(memoryview(chunk.data))
-        except BrokenPipeError:
-            self.reader_gone = True
-        except (DepalmaError, OSError) as error:  # such as a full disk
-            self.error = error
-
-    def _write(self, data: memoryview) -> None:
-        while data:
-            if written := self._sink.write(data):
-                data = data[written:]
-            else:  # it is full, and another program has made it non-blocking
-                time.sleep(_FULL_S)

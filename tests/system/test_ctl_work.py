@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from depalma import Client, LocalCluster
+from depalma.ctl.copy_output import copy_until_final
+from depalma.ctl.session import CliSession
 
 WaitUntil = Callable[..., Any]
 Done = subprocess.CompletedProcess[str]
@@ -62,6 +66,28 @@ def test_run_follows_retries(ctl: Ctl) -> None:
     done = ctl("run", "--retries", "7", "--", "sh", "-c", script)
     assert done.stdout == "".join(f"attempt {number}\n" for number in range(1, 9))
     assert "attempt 1 is over (failed on" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("script", "stdout", "stderr", "is_short"),
+    [
+        ("true", b"", b"", True),
+        ("echo out; head -c 4096 /dev/zero >&2; exit 3", b"out\n", bytes(4096), True),
+        ("echo out; head -c 4097 /dev/zero >&2", b"out\n", bytes(4097), False),
+        ("echo $DEPALMA_ATTEMPT; test $DEPALMA_ATTEMPT = 2", b"1\n2\n", b"", False),
+    ],
+    ids=["silent", "short", "long", "retried"],
+)
+def test_output_of_a_job_that_has_ended_is_copied_once(cluster, client, monkeypatch, script, stdout, stderr, is_short):
+    job = client.command(["sh", "-c", script], retries=int("ATTEMPT" in script))
+    job.wait(60)
+    sinks, requests = {"stdout": io.BytesIO(), "stderr": io.BytesIO()}, []
+    with closing(CliSession(masters=tuple(cluster.masters), token_file=cluster.token_file)) as session:
+        call = session.call
+        monkeypatch.setattr(session, "call", lambda request: requests.append(request) or call(request))
+        assert copy_until_final(session, job.id, sinks)["finished_at"]
+    assert [sink.getvalue() for sink in sinks.values()] == [stdout, stderr]
+    assert (len(requests) == 3) == is_short
 
 
 def test_run_for_programs_is_one_value(value: Callable[..., Any]) -> None:

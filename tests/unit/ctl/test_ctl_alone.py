@@ -178,6 +178,27 @@ def test_output_that_finds_no_room_is_an_error(unbuffered: str) -> None:
     assert (done.returncode, done.stderr) == (1, "error: [Errno 28] No space left on device\n")
 
 
+@pytest.mark.parametrize(
+    "pending",
+    [
+        "print('late', end='', file=sys.stderr)",
+        "atexit.register(say)",
+        "threading.Thread(target=say_after_main).start()",
+    ],
+)
+def test_the_quick_exit_leaves_nothing_undone(pending: str) -> None:
+    program = f"""
+import atexit, os, sys, threading
+from depalma.ctl.__main__ import main
+say = lambda: os.write(2, b"late")
+say_after_main = lambda: (threading.main_thread().join(), say())
+{pending}
+main()
+"""
+    done = subprocess.run([sys.executable, "-c", program, "--version"], capture_output=True, timeout=60, check=True)
+    assert done.stderr == b"late"
+
+
 def test_input_that_is_closed_is_empty(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("t" * 43)

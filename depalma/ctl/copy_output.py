@@ -1,0 +1,95 @@
+"""Copies both streams of a job's only task while it runs, as `run` and `srun` do."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, BinaryIO
+
+from depalma.ctl.follow_output import follow_task, tell_missing
+from depalma.ctl.job_ending import FINAL
+from depalma.ctl.session import CliSession
+from depalma.ctl.text_format import clean
+from depalma.errors import DepalmaError
+
+#: A job that ends within this time needs no threads and no further connections.
+_AT_ONCE_S = 0.05
+#: So much fits into any pipe: one stream does not wait for the reader of the other.
+_SHORT_BYTES = 4096
+#: How often to check whether the reader of our output is gone.
+_SLICE_S = 1.0
+#: How often to try an output that takes nothing.
+_FULL_S = 0.01
+
+
+def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO]) -> dict[str, Any]:
+    """Returns the job's last view. `sinks` are by stream, and unbuffered. Errors: OSError of a sink, DepalmaError."""
+    view = _await_end(session, job, _AT_ONCE_S)
+    if view["state"] in FINAL and _copy_if_short(session, job, sinks):
+        return view
+    pumps = [_Pump(session, job, stream, sink) for stream, sink in sinks.items()]
+    for pump in pumps:
+        pump.start()
+    while view["state"] not in FINAL:
+        view = _await_end(session, job, _SLICE_S)
+        if any(isinstance(pump.error, BrokenPipeError) for pump in pumps):
+            raise BrokenPipeError
+    for pump in pumps:
+        while pump.is_alive():
+            pump.join(_SLICE_S)
+        if isinstance(pump.error, DepalmaError):
+            session.warn(f"{pump.stream} is incomplete: {clean(str(pump.error))}")
+        elif pump.error is not None and not isinstance(pump.error, BrokenPipeError):
+            raise pump.error
+    return view
+
+
+def _await_end(session: CliSession, job: int, wait_s: float) -> dict[str, Any]:
+    view: dict[str, Any] = session.get(f"/v1/jobs/{job}", wait=f"{wait_s:g}s", until="final")
+    return view
+
+
+def _copy_if_short(session: CliSession, job: int, sinks: Mapping[str, BinaryIO]) -> bool:
+    """Copies all output of an ended job, or nothing if it is long, of several attempts, or out of reach."""
+    answers = []
+    for stream in sinks:
+        answer = session.ask(f"/v1/tasks/{job}.0/logs", raw=True, stream=stream, limit=_SHORT_BYTES)
+        if (answer.headers.get("depalma-attempt"), answer.headers.get("depalma-ended")) != ("1", "true"):
+            return False
+        answers.append(answer)
+    for answer, sink in zip(answers, sinks.values(), strict=True):
+        tell_missing(answer, session.warn)
+        with suppress(BrokenPipeError):  # the job has ended: its exit code says more
+            _write(sink, answer.body)
+    return True
+
+
+def _write(sink: BinaryIO, data: bytes) -> None:
+    rest = memoryview(data)
+    while rest:
+        if written := sink.write(rest):
+            rest = rest[written:]
+        else:  # it is full, and another program has made it non-blocking
+            time.sleep(_FULL_S)
+
+
+class _Pump(threading.Thread):
+    """Copies one stream, across retries."""
+
+    def __init__(self, session: CliSession, job: int, stream: str, sink: BinaryIO) -> None:
+        super().__init__(name=f"pump-{stream}", daemon=True)
+        self.stream = stream
+        self.error: DepalmaError | OSError | None = None
+        self._session = session
+        self._task = f"{job}.0"
+        self._sink = sink
+
+    def run(self) -> None:
+        note = self._session.narrate if self.stream == "stdout" else None
+        try:
+            for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, note=note):
+                _write(self._sink, chunk.data)
+        except (DepalmaError, OSError) as error:  # such as a full disk
+            self.error = error
