@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 from depalma import items
+from depalma.audit.archive import AuditQuery
 from depalma.client.wire import FrameReader
 from depalma.config import ClusterConfig, MasterConfig, load_secrets
 from depalma.local.folder import free_ports
@@ -124,6 +125,18 @@ async def test_a_stale_read_is_answered_by_the_one_that_was_asked(cluster: Clust
     path = f"/v1/jobs/1?consistency=stale&wait=10s&index={before}"
     status, job, headers = await cluster.ask(follower, "GET", path)
     assert (status, job["id"], headers["Depalma-Master"]) == (200, 1, follower.master_id)
+
+
+async def test_a_master_that_starts_from_a_snapshot_doubts_its_audit_record(cluster: Cluster, tmp_path: Path) -> None:
+    leader = await cluster.elected()
+    await cluster.ask(leader, "POST", "/v1/jobs", json=BODY)
+    await leader.replica.snapshot()
+    for master in list(cluster.masters.values()):
+        await cluster.stop(master)
+    alone = Master(leader.config, load_secrets(tmp_path / "secrets", leader.master_id), leader.master_id)
+    cluster.masters[alone.master_id] = alone
+    await alone.start()
+    assert "still comparing" in " ".join((await alone.audit.search(AuditQuery())).notes)
 
 
 async def test_a_blob_given_to_one_can_be_used_and_read_through_the_others(cluster: Cluster) -> None:
