@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
-import io
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -12,7 +10,7 @@ from typing import Any
 
 import click
 
-from depalma.ctl import failures
+from depalma.ctl import failures, standard_streams
 from depalma.ctl.session import FORMATS, CliSession
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
@@ -130,7 +128,7 @@ class Root(LazyGroup):
         arguments = list(sys.argv[1:] if args is None else args)
         extra["standalone_mode"] = False
         failures.passes_job_code = False
-        _open_streams()
+        standard_streams.open_streams()
         try:
             code = super().main(arguments, *main_args, **extra)
         except BrokenPipeError:
@@ -139,7 +137,7 @@ class Root(LazyGroup):
             code = 130
         except Exception as error:
             code = failures.report(error, as_json=_wants_json(arguments))
-        _give_up_what_cannot_be_written()
+        standard_streams.give_up_what_cannot_be_written()
         sys.exit(code if isinstance(code, int) else 0)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -152,32 +150,6 @@ class Root(LazyGroup):
                 "depalmactl jobs",
             ),
         )
-
-
-def _open_streams() -> None:
-    """Takes what the caller has closed (`<&- >&-`) for /dev/null, and escapes what the locale has no character for.
-
-    UTF-8 has one for everything that the cluster holds, and instead of ASCII click takes UTF-8.
-    """
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        stream = getattr(sys, name)
-        if stream is None:
-            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115, it lives as long as we do
-        elif mode == "w" and isinstance(stream, io.TextIOWrapper) and _lacks_characters(stream.encoding):
-            stream.reconfigure(errors="backslashreplace")
-
-
-def _give_up_what_cannot_be_written() -> None:
-    """Points stdout elsewhere if nobody takes what is left: the interpreter's own flush at exit would complain and make
-    the exit code 120. Commands flush what they print, so that this has been an error already."""
-    try:
-        sys.stdout.flush()
-    except OSError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-
-
-def _lacks_characters(encoding: str) -> bool:
-    return codecs.lookup(encoding).name not in ("utf-8", "ascii")
 
 
 def command(name: str, *, examples: Sequence[str], **settings: Any) -> Callable[[Callable[..., Any]], CliCommand]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, BinaryIO
@@ -20,12 +19,10 @@ _AT_ONCE_S = 0.05
 _SHORT_BYTES = 4096
 #: How often to check whether the reader of our output is gone.
 _SLICE_S = 1.0
-#: How often to try an output that takes nothing.
-_FULL_S = 0.01
 
 
 def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO]) -> dict[str, Any]:
-    """Returns the job's last view. `sinks` are by stream, and unbuffered. Errors: OSError of a sink, DepalmaError."""
+    """Returns the job's last view. `sinks` are by stream, and `unbuffered`. Errors: OSError of a sink, DepalmaError."""
     view = _await_end(session, job, _AT_ONCE_S)
     if view["state"] in FINAL and _copy_if_short(session, job, sinks):
         return view
@@ -62,17 +59,8 @@ def _copy_if_short(session: CliSession, job: int, sinks: Mapping[str, BinaryIO])
     for answer, sink in zip(answers, sinks.values(), strict=True):
         tell_missing(answer, session.warn)
         with suppress(BrokenPipeError):  # the job has ended: its exit code says more
-            _write(sink, answer.body)
+            sink.write(answer.body)
     return True
-
-
-def _write(sink: BinaryIO, data: bytes) -> None:
-    rest = memoryview(data)
-    while rest:
-        if written := sink.write(rest):
-            rest = rest[written:]
-        else:  # it is full, and another program has made it non-blocking
-            time.sleep(_FULL_S)
 
 
 class _Pump(threading.Thread):
@@ -90,6 +78,6 @@ class _Pump(threading.Thread):
         note = self._session.narrate if self.stream == "stdout" else None
         try:
             for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, note=note):
-                _write(self._sink, chunk.data)
+                self._sink.write(chunk.data)
         except (DepalmaError, OSError) as error:  # such as a full disk
             self.error = error

@@ -20,6 +20,7 @@ from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.failures import Failure
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
+from depalma.ctl.standard_streams import unbuffered
 from depalma.ctl.text_format import clean
 
 if TYPE_CHECKING:
@@ -162,13 +163,14 @@ class _ExecTerminal:
         session, loop = self._session, asyncio.get_running_loop()
         messages: asyncio.Queue[FromUser | UserLeft] = asyncio.Queue()
         pool = ThreadPoolExecutor(1, "stdout")
+        outputs = {1: unbuffered(sys.stdout), 2: unbuffered(sys.stderr)}
         self._catch_signals(loop, messages)
 
         async def sink(stream: int, data: bytes) -> None:
             if self._collected is not None:
                 self._collected[stream] += data
             else:
-                await loop.run_in_executor(pool, _write, stream, data)
+                await loop.run_in_executor(pool, outputs[stream].write, data)
 
         try:
             return await converse(session.connections, granted, self._source(loop, messages), sink)
@@ -221,12 +223,13 @@ class _ExecTerminal:
         """Reads stdin to its end, in a thread: no loop can wait for a file."""
         from depalma.model.exec_protocol import CHUNK_BYTES, Data, End
 
+        stdin = unbuffered(sys.stdin)
         escape = Escape() if self._raw else None
         with contextlib.suppress(RuntimeError):  # the loop is closed: the session is over
             while True:
                 free_blocks.acquire()
                 try:
-                    data = os.read(_STDIN, CHUNK_BYTES)
+                    data = stdin.read(CHUNK_BYTES)
                 except OSError:  # stdin is closed
                     data = b""
                 if not data:
@@ -267,11 +270,6 @@ class Escape:
 
 
 _NAMES = {1: "stdout", 2: "stderr"}
-
-
-def _write(stream: int, data: bytes) -> None:
-    while data:
-        data = data[os.write(stream, data) :]
 
 
 def _size() -> tuple[int, int]:

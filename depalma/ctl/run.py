@@ -6,7 +6,7 @@ import io
 import os
 import re
 import sys
-from typing import Any, BinaryIO
+from typing import Any
 
 import click
 
@@ -21,6 +21,7 @@ from depalma.ctl.job_ending import cause, exit_code
 from depalma.ctl.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.post_job import post_job
 from depalma.ctl.session import CliSession
+from depalma.ctl.standard_streams import unbuffered
 from depalma.ctl.text_format import clean
 
 
@@ -73,8 +74,7 @@ def _is_shell_line(word: str) -> bool:
 
 def attend(session: CliSession, job: int) -> int:
     """Streams until the job is over; returns its exit code. For programs, one value at the end has it all."""
-    # Past the buffers: Python aborts at exit if a thread holds the lock of one, as it does while nobody reads.
-    sinks: list[BinaryIO] = [getattr(stream.buffer, "raw", stream.buffer) for stream in (sys.stdout, sys.stderr)]
+    sinks = [unbuffered(sys.stdout), unbuffered(sys.stderr)]
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
     view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)))

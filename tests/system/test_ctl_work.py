@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ import pytest
 from depalma import Client, LocalCluster
 from depalma.ctl.copy_output import copy_until_final
 from depalma.ctl.session import CliSession
+from tests.system.nonblocking_pipes import through_nonblocking_pipes
 
 WaitUntil = Callable[..., Any]
 Done = subprocess.CompletedProcess[str]
@@ -138,14 +138,15 @@ def test_output_that_found_no_room_is_a_failure(environment: dict[str, str], cli
     assert [job.state for job in client.jobs(name="full")] == ["succeeded"]
 
 
+def test_all_input_comes_from_a_pipe_that_does_not_block(environment: dict[str, str]) -> None:
+    words = "run", "-q", "--stdin", "-", "--", "wc", "-c"
+    assert through_nonblocking_pipes(environment, *words, data=bytes(500_000)) == b"500000\n"
+
+
 def test_all_output_reaches_a_pipe_that_does_not_block(environment: dict[str, str]) -> None:
-    reading, writing = os.pipe()
-    os.set_blocking(writing, False)
-    with subprocess.Popen([*COMMAND, "run", "-q", "--", "seq", "100000"], env=environment, stdout=writing) as process:
-        os.close(writing)
-        with open(reading, "rb") as output:
-            assert list(map(int, output)) == list(range(1, 100_001))
-    assert process.returncode == 0
+    lines = b"".join(b"%d\n" % number for number in range(1, 100_001))
+    assert through_nonblocking_pipes(environment, "run", "-q", "--", "seq", "100000") == lines
+    assert through_nonblocking_pipes(environment, "logs", "last") == lines
 
 
 def test_a_closed_pipe_is_no_error(environment: dict[str, str]) -> None:

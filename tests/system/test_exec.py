@@ -25,6 +25,7 @@ from depalma.client.exec import ExecResult
 from depalma.client.job import JobHandle
 from depalma.model.exec_protocol import WINDOW_BYTES, Data, from_task
 from tests.system.calm import START_S, STEADY
+from tests.system.nonblocking_pipes import through_nonblocking_pipes
 
 WaitUntil = Callable[..., Any]
 Ctl = Callable[..., subprocess.CompletedProcess[str]]
@@ -123,6 +124,11 @@ def test_it_feels_like_a_local_command(
     kinds = {event.kind: event for event in client.events() if event.job == job.id}
     assert kinds["task.visited"].detail["command"] == "cat"
     assert kinds["task.visited"].detail["by"]
+
+
+def test_pipes_that_do_not_block_lose_nothing(job: JobHandle, environment: dict[str, str]) -> None:
+    data = os.urandom(500_000)
+    assert through_nonblocking_pipes(environment, "exec", str(job.id), "cat", data=data) == data
 
 
 def test_what_it_finds_there_is_what_the_task_has(client: Client, job: JobHandle) -> None:

@@ -1,0 +1,100 @@
+"""Makes stdin, stdout and stderr usable, in whatever state the caller has left them."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import os
+import select
+import sys
+from typing import Any, BinaryIO, TextIO, cast
+
+
+class _WaitingStream(io.RawIOBase):
+    """Waits for input and for room, also where a program that shares the pipe or terminal has made it non-blocking.
+
+    Python takes "nothing yet" for the end of such input. The mode stays: the other program relies on it.
+    """
+
+    def __init__(self, raw: io.FileIO) -> None:
+        self._raw = raw
+        self.name = raw.name
+
+    def fileno(self) -> int:
+        return self._raw.fileno()
+
+    def isatty(self) -> bool:
+        return self._raw.isatty()
+
+    def readable(self) -> bool:
+        return self._raw.readable()
+
+    def writable(self) -> bool:
+        return self._raw.writable()
+
+    def readinto(self, buffer: Any) -> int:
+        while (count := self._raw.readinto(buffer)) is None:
+            select.select([self], [], [])
+        return count
+
+    def write(self, data: Any) -> int:
+        rest = memoryview(data)
+        while rest:
+            if (count := self._raw.write(rest)) is None:
+                select.select([], [self], [])
+            else:
+                rest = rest[count:]
+        return len(data)
+
+
+def unbuffered(stream: TextIO) -> BinaryIO:
+    """Returns the bytes of a stream for a thread: Python aborts at exit if a thread holds the lock of a buffer.
+
+    `read` returns what is there, nothing only at the end; `write` takes all.
+    """
+    raw = getattr(stream.buffer, "raw", stream.buffer)
+    return cast(BinaryIO, _WaitingStream(cast(io.FileIO, raw)))
+
+
+def open_streams() -> None:
+    """Takes what the caller has closed (`<&- >&-`) for /dev/null, waits on what is non-blocking, and escapes what the
+    locale has no character for.
+
+    UTF-8 has one for everything that the cluster holds, and instead of ASCII click takes UTF-8.
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        stream = getattr(sys, name)
+        if stream is None:
+            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115, it lives as long as we do
+        elif isinstance(stream, io.TextIOWrapper):
+            if mode == "w" and _lacks_characters(stream.encoding):
+                stream.reconfigure(errors="backslashreplace")
+            if _is_nonblocking(stream):
+                setattr(sys, name, _waiting(stream))
+
+
+def give_up_what_cannot_be_written() -> None:
+    """Points stdout elsewhere if nobody takes what is left: the interpreter's own flush at exit would complain and make
+    the exit code 120. Commands flush what they print, so that this has been an error already."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _lacks_characters(encoding: str) -> bool:
+    return codecs.lookup(encoding).name not in ("utf-8", "ascii")
+
+
+def _is_nonblocking(stream: TextIO) -> bool:
+    try:
+        return os.name == "posix" and not os.get_blocking(stream.fileno())
+    except OSError:  # it is no file
+        return False
+
+
+def _waiting(stream: io.TextIOWrapper) -> TextIO:
+    raw = cast(io.RawIOBase, unbuffered(stream))
+    buffer = io.BufferedWriter(raw) if stream.writable() else io.BufferedReader(raw)
+    by_line = stream.line_buffering or stream.write_through
+    return io.TextIOWrapper(cast(BinaryIO, buffer), stream.encoding, stream.errors, "\n", by_line)
