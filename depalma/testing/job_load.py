@@ -75,6 +75,13 @@ class JobLoad:
         """The number of answered reads."""
         return sum(one.known and one.kind == "read" for one in self.history.operations)
 
+    @property
+    def jobs_left(self) -> int:
+        """The number of jobs that can end and have not, as the leader knows them; 0 without a leader."""
+        leader = self.cluster.leader()
+        machine = self.cluster.nodes[leader].machine if leader else None
+        return sum(not (job.is_final or job.spec.hold) for job in machine.state.jobs.values()) if machine else 0
+
     def begin(self) -> None:
         """Start."""
         self.hosts.begin()
@@ -88,11 +95,9 @@ class JobLoad:
 
     def finished(self) -> bool:
         """Whether no client waits, and every job that can end has ended (I9)."""
-        leader = self.cluster.leader()
-        machine = self.cluster.nodes[leader].machine if leader else None
-        if machine is None or any(client.is_waiting for client in self.clients) or not self.hosts.idle:
+        if self.cluster.leader() is None or any(client.is_waiting for client in self.clients):
             return False
-        return all(job.is_final or job.spec.hold for job in machine.state.jobs.values())
+        return self.hosts.idle and not self.jobs_left
 
     def probe(self, leader: str) -> Answer:
         """Propose a command that changes nothing."""

@@ -16,6 +16,7 @@ class LedgerLoad:
         self.cluster = cluster
         self.random = random
         self.reads = 0
+        self.jobs_left = 0
         self._padding = bytes(random.choice([0, 0, 300, 3_000]))
         self._asked = 0
         #: command → its number, as the cluster answered

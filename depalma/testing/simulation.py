@@ -24,6 +24,8 @@ FAULTS_S = 20.0
 RUN_S = 30.0
 #: after the repair, a command must be acknowledged and applied everywhere within this time
 CONVERGE_S = 5.0
+#: a run lasts longer if the jobs left at the repair need it, at this much each; the hosts take 0.09 s on average
+JOB_S = 0.15
 
 
 @dataclass(slots=True)
@@ -52,6 +54,8 @@ class SimLoad(Protocol):
     def unknown(self) -> int: ...
     @property
     def reads(self) -> int: ...
+    @property
+    def jobs_left(self) -> int: ...
 
     def begin(self) -> None:
         """Start."""
@@ -184,7 +188,7 @@ class Simulation:
         cluster.wait_until(acknowledged, within_s=CONVERGE_S, what="a command is acknowledged after all is repaired")
         left_s = healed_s + CONVERGE_S - cluster.clock.monotonic()
         cluster.wait_until(equal, within_s=left_s, what="all replicas have applied the same")
-        left_s = healed_s + RUN_S - FAULTS_S - cluster.clock.monotonic()
+        left_s = healed_s + max(RUN_S - FAULTS_S, JOB_S * self.load.jobs_left) - cluster.clock.monotonic()
         cluster.wait_until(
             lambda: self.load.finished() and self.fault_injector.repaired and equal(),
             within_s=left_s,

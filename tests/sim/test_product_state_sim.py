@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.model import JobSpec
+from depalma.state.commands import SubmitJob
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.request_dedup import RequestDedup
 from depalma.testing import Violation
 from depalma.testing.job_load import JobLoad
-from depalma.testing.simulation import Simulation
+from depalma.testing.simulation import FAULTS_S, RUN_S, Simulation
 
 #: runs of a second or two each, on machines that do other things too
 pytestmark = pytest.mark.timeout(600)
@@ -46,6 +48,36 @@ def test_runs_are_judged_by_enough_evidence() -> None:
     assert unknown > 10
     assert asked_again > 100
     assert begun > 200
+
+
+def with_jobs_at_the_repair(*specs: JobSpec) -> Simulation:
+    """Returns a run without other clients or faults of masters, in which these jobs come just before the repair."""
+    simulation = Simulation(0, jobs=True)
+    cluster, load = simulation.cluster, simulation.load
+    load.clients.clear()
+    simulation.fault_injector._inject_next = lambda: None
+
+    def submit() -> None:
+        leader = cluster.leader()
+        for number, spec in enumerate(specs):
+            load.hosts.masters.propose(leader, SubmitJob(f"late-{number}", spec, cluster.nodes[leader].clock.time()))
+
+    cluster.timeline.after(FAULTS_S - 0.1 - cluster.clock.monotonic(), submit)
+    return simulation
+
+
+def test_a_long_queue_is_not_taken_for_a_stuck_one() -> None:
+    simulation = with_jobs_at_the_repair(*[JobSpec(kind="command", argv=("/bin/true",), count=6)] * 125)
+    assert simulation.go().virtual_s > RUN_S + 1
+
+
+def test_a_job_that_does_not_end_is_found_out() -> None:
+    simulation = with_jobs_at_the_repair(JobSpec(kind="command", argv=("/bin/true",), open=True))
+    with pytest.raises(Violation, match="everything that was begun has ended"):
+        simulation.go()
+    assert simulation.cluster.clock.monotonic() < RUN_S + 0.1
+    assert simulation.load.jobs_left == 1
+    assert simulation.fault_injector.repaired
 
 
 def test_a_machine_that_forgets_its_answers_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
