@@ -18,7 +18,6 @@ class _WaitingStream(io.RawIOBase):
 
     def __init__(self, raw: io.FileIO) -> None:
         self._raw = raw
-        self.name = raw.name
 
     def fileno(self) -> int:
         return self._raw.fileno()
