@@ -132,6 +132,11 @@ class SimProcesses:
         if not self.frozen and self._lease_until and self.clock.monotonic() >= self._lease_until:
             self._expire()
 
+    def _may_start(self) -> bool:
+        """If not, the agent is told that the lease is over, before a renewal can hide that."""
+        self._look()
+        return self._lease_until > self.clock.monotonic()
+
     def _expire(self) -> None:
         self.kill_everything()
         self._tell(ev.LeaseLost("the monitor saw the lease end"))
@@ -140,8 +145,8 @@ class SimProcesses:
 
     def launch(self, order: ev.Launch) -> None:
         """See the action."""
-        if self._lease_until <= self.clock.monotonic():
-            return  # the agent was told that the lease is over, or will be at once
+        if not self._may_start():
+            return
         self._slots[order.executor] = order.slot
         queue = self._queues.setdefault(order.slot, deque())
         idle = not queue
@@ -173,7 +178,7 @@ class SimProcesses:
             return  # killed with all others
         queue.popleft()
         self._tell(ev.AttemptsEnded((self._report(attempt, outcome),)))
-        if queue and self._lease_until > self.clock.monotonic():
+        if queue and self._may_start():
             self._start(queue[0], partial(self._command_ended, slot))
 
     # ------------------------------------------------------------ workers

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import errno
+from functools import partial
 from random import Random
 
 import pytest
 
+from depalma.agent.core import events
 from depalma.consensus import DiskFailed, OutcomeUnknown
 from depalma.consensus.messages import Append, encode
 from depalma.testing import Ledger, ManualClock, PowerCut, SimCluster, SimDisk, SimNetwork, Timeline, Violation, Weather
 from depalma.testing.catch_up import CatchUp
 from depalma.testing.clock import SkewedClock
 from depalma.testing.damage import Operator, flip_bit
+from depalma.testing.sim_processes import ExecutionChecker, SimProcesses
 
 
 def test_a_manual_clock_moves_only_when_told_and_never_back() -> None:
@@ -406,3 +409,17 @@ def test_waiting_in_vain_says_what_was_last_seen() -> None:
     cluster.start("m1")
     with pytest.raises(Violation, match=r"not within 1\.0 s: a leader; at .* m2: down"):
         cluster.wait_for_leader(within_s=1.0)
+
+
+def test_a_monitor_that_refuses_a_start_tells_that_the_lease_is_over() -> None:
+    """As the real one does. A renewal that waits behind the start would else leave the agent waiting for ever."""
+    clock, told = ManualClock(), []
+    timeline = Timeline(clock)
+    processes = SimProcesses(timeline, Random(0), SkewedClock(clock), ExecutionChecker(), told.append)
+    processes.renew(1.0)
+    processes.frozen = True
+    processes.monitor(partial(processes.launch, events.Launch(executor=1, slot=0, attempts=())))
+    processes.monitor(partial(processes.renew, 2.0))
+    timeline.run_for(1.5)
+    processes.thaw()
+    assert [type(event) for event in told] == [events.LeaseLost]
