@@ -169,12 +169,13 @@ class Executor(StandardExecutor):
                     job.close()
             if wait and not in_background():
                 self._wait(jobs)
-        except KeyboardInterrupt:
-            self._interrupt()
+        except BaseException as error:
+            if lifetime.is_ctrl_c(error):
+                self._interrupt()
             raise
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not None and issubclass(kind, KeyboardInterrupt):
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if lifetime.is_ctrl_c(error):
             self._interrupt()
         else:
             self.shutdown(wait=True)

@@ -71,17 +71,24 @@ def cluster_stopped(masters: Collection[str]) -> None:
             client._given_up = True
 
 
+def is_ctrl_c(error: BaseException | None) -> bool:
+    """Returns whether Ctrl-C has raised it. Within a wait of `threading` that may become an error about the lock."""
+    return isinstance(error.__context__ if type(error) is RuntimeError else error, KeyboardInterrupt)
+
+
 def _at_end() -> None:
     global ending
     ending = True
     awaited = [client for client in open_clients() if not client._given_up]
     # A notebook that is restarted is killed if it lingers, and at a prompt the last error may be long ago.
     interactive = hasattr(sys, "ps1")
-    interrupted = not interactive and isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+    interrupted = not interactive and is_ctrl_c(getattr(sys, "last_value", None))
     try:
         if not interrupted:
             _wait(awaited, for_results=not is_notebook())
-    except KeyboardInterrupt:
+    except BaseException as error:
+        if not is_ctrl_c(error):
+            raise
         interrupted = True
     with contextlib.suppress(KeyboardInterrupt):
         for client in awaited:

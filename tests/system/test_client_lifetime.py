@@ -71,6 +71,25 @@ def test_ctrl_c_ends_the_program_and_its_calls(start: Start, client: Client, wai
     assert job.wait(60).view().tasks.cancelled == 200
 
 
+@pytest.mark.parametrize("waiting", ["with ex: future.result()", "ex.shutdown()", "future.result()", ""])
+def test_ctrl_c_also_in_the_moment_in_which_a_wait_lets_its_lock_go(start: Start, client: Client, waiting: str) -> None:
+    program = start(f"""
+        import sys, depalma
+        ex = depalma.Executor(hold=True)
+        future = ex.submit(abs, 1)
+        ex.flush()
+        print(ex.job_id)
+        def ctrl_c(frame, event, function):
+            if event == "c_return" and "_release_save" in (frame.f_code.co_name, function.__name__):
+                raise KeyboardInterrupt
+        sys.setprofile(ctrl_c)
+        {waiting}
+    """)
+    job = client.job(int(program.stdout.readline()))
+    assert not any("waiting for" in line for line in program.stderr)
+    assert job.wait(60).state == "cancelled"
+
+
 def test_the_first_calls_come_from_many_threads_and_forks_meanwhile_work(start: Start) -> None:
     program = start("""
         import multiprocessing, sys, threading, time
