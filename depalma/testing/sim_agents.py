@@ -169,8 +169,9 @@ class SimAgent:
             if self._generation == generation:
                 self.kill("stopped")
 
-        # The agent continues until the monitor has handled the order.
-        self.hosts.timeline.after(0.2, lambda: self.processes.monitor(leave))
+        # The agent continues until the monitor has handled the order, and those that waited with it.
+        timeline = self.hosts.timeline
+        timeline.after(0.2, lambda: self.processes.monitor(partial(timeline.after, 0.0, leave)))
 
     def thaw(self) -> None:
         """Let a frozen agent continue."""

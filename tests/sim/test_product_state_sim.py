@@ -80,6 +80,22 @@ def test_a_job_that_does_not_end_is_found_out() -> None:
     assert simulation.fault_injector.repaired
 
 
+def test_a_monitor_that_thaws_follows_no_order_of_an_agent_that_it_has_reported_dead() -> None:
+    simulation = Simulation(0, jobs=True)
+    cluster, (agent, *_) = simulation.cluster, simulation.load.hosts.agents
+    agent.start()
+    cluster.wait_until(agent.holds_lease, within_s=5.0, what="it has a lease")
+    cluster.run_for(0.2)
+    agent.processes.frozen = True
+    agent.stop()
+    cluster.run_for(0.5)  # renewals queue up behind the order to stop
+    agent.processes.thaw()
+    cluster.run_for(0.01)
+    simulation.load.hosts.masters.close()
+    assert agent.core is None
+    assert not agent.processes._may_start()
+
+
 def test_a_machine_that_forgets_its_answers_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Retries would then make second jobs (I10), or be answered differently (I7)."""
     monkeypatch.setattr(RequestDedup, "find", lambda self, kind, request: None)
