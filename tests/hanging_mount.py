@@ -47,7 +47,6 @@ def main() -> None:
     if libc.mount(b"hanging", folder, b"fuse", 0, options) != 0:
         sys.exit(os.strerror(ctypes.get_errno()))
     try:
-        print("mounted", flush=True)  # noqa: T201
         poller = select.poll()
         poller.register(device, select.POLLIN)
         poller.register(0, select.POLLIN)
@@ -63,6 +62,8 @@ def main() -> None:
                 if opcode not in _SILENT:
                     error, body = answer(opcode, request[_IN.size :])
                     os.write(device, _OUT.pack(_OUT.size + len(body), error, unique) + body)
+                if opcode == _INIT:  # not earlier: until now the kernel lets only one look for a name
+                    print("mounted", flush=True)  # noqa: T201
     finally:
         libc.umount2(folder, _MNT_DETACH)
 
