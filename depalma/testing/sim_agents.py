@@ -166,12 +166,14 @@ class SimAgent:
         self._deliver(ev.Stopping())
 
         def leave() -> None:
-            if self._generation == generation:
+            if self._generation != generation:
+                return
+            if self.processes.frozen:  # the agent waits for its monitor to end
+                self.hosts.timeline.after(_LOOK_S, leave)
+            else:
                 self.kill("stopped")
 
-        # The agent continues until the monitor has handled the order, and those that waited with it.
-        timeline = self.hosts.timeline
-        timeline.after(0.2, lambda: self.processes.monitor(partial(timeline.after, 0.0, leave)))
+        self.hosts.timeline.after(0.2, leave)
 
     def thaw(self) -> None:
         """Let a frozen agent continue."""

@@ -80,7 +80,8 @@ def test_a_job_that_does_not_end_is_found_out() -> None:
     assert simulation.fault_injector.repaired
 
 
-def test_a_monitor_that_thaws_follows_no_order_of_an_agent_that_it_has_reported_dead() -> None:
+@pytest.mark.parametrize("frozen_s", [0.5, 3.0], ids=["within its lease", "beyond it"])
+def test_an_agent_that_is_stopped_while_its_monitor_is_frozen_ends_and_no_order_of_it_is_followed(frozen_s) -> None:
     simulation = Simulation(0, jobs=True)
     cluster, (agent, *_) = simulation.cluster, simulation.load.hosts.agents
     agent.start()
@@ -88,11 +89,11 @@ def test_a_monitor_that_thaws_follows_no_order_of_an_agent_that_it_has_reported_
     cluster.run_for(0.2)
     agent.processes.frozen = True
     agent.stop()
-    cluster.run_for(0.5)  # renewals queue up behind the order to stop
+    simulation.load.hosts.cuts.blocked |= {(agent.name, name) for name in cluster.names if frozen_s > 1}
+    cluster.run_for(frozen_s)  # renewals queue up; at the end of the lease the agent kills all, and they are void
     agent.processes.thaw()
-    cluster.run_for(0.01)
+    cluster.wait_until(lambda: agent.core is None, within_s=0.1, what="it has ended")
     simulation.load.hosts.masters.close()
-    assert agent.core is None
     assert not agent.processes._may_start()
 
 
