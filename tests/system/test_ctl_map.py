@@ -95,7 +95,8 @@ def test_each_resumes_the_log_of_the_other(typed):
     work = "-k --joblog log 'echo {#}; test -e {}' ::: . missing"
     assert parallel(work).stdout == b"1\n2\n"
     assert typed(f"map --cwd . --resume {work} / missing", 1).stdout == "3\n4\n"
-    assert parallel(f"--resume-failed {work} / missing").stdout == b"2\n4\n"
+    # One at a time: if 4 ends before 2, with 3 skipped between them, parallel 20221122 -k never prints 4.
+    assert parallel(f"-j1 --resume-failed {work} / missing").stdout == b"2\n4\n"
     Path("missing").touch()
     assert typed(f"map --cwd . --resume-failed {work} / missing").stdout == "2\n4\n"
     assert typed(f"map --cwd . --resume-failed {work} / missing").stdout == ""
