@@ -27,19 +27,24 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def master_views(api: Api) -> list[MasterView]:
     """Returns the status of all masters; one that does not answer in time is unreachable."""
-    masters = known_masters(api.state, api.services.config)
+    masters, applied = known_masters(api.state, api.services.config), api.services.replica.applied_index
     answers = await asyncio.gather(*(ask_status(api, master) for master in masters))
-    contacts: dict[str, float | None] = {}
-    term = -1
-    for answer in answers:
-        if answer is not None and answer.view.role == "leader" and answer.view.term > term:
-            term, contacts = answer.view.term, answer.contacts
+    leader = _of_leader(answers)
+    if leader and leader.view.applied_index > applied and leader.masters not in ((), masters):
+        masters = leader.masters  # they have just been changed, and a follower applies that a moment later
+        answers = await asyncio.gather(*(ask_status(api, master) for master in masters))
+    contacts = leader.contacts if leader else {}
     return [
         _unreachable(master, api.services.config.url(master), contacts.get(master.id))
         if answer is None
         else msgspec.structs.replace(answer.view, last_contact_s=contacts.get(master.id, answer.view.last_contact_s))
         for master, answer in zip(masters, answers, strict=True)
     ]
+
+
+def _of_leader(answers: list[MasterStatus | None]) -> MasterStatus | None:
+    leaders = (answer for answer in answers if answer is not None and answer.view.role == "leader")
+    return max(leaders, key=lambda answer: answer.view.term, default=None)
 
 
 def _unreachable(master: MasterAddress, url: str, last_contact_s: float | None) -> MasterView:

@@ -46,7 +46,8 @@ def own_view(api: Api) -> MasterView:
 
 def own_status(api: Api) -> MasterStatus:
     """Returns what this master reports to the others."""
-    return MasterStatus(own_view(api), dict(api.services.replica.contacts()), _COMMANDS, api.authentication.used_at)
+    contacts, masters = dict(api.services.replica.contacts()), known_masters(api.state, api.services.config)
+    return MasterStatus(own_view(api), contacts, _COMMANDS, api.authentication.used_at, masters)
 
 
 async def master_statuses(api: Api) -> list[MasterStatus]:

@@ -10,6 +10,7 @@ from depalma.model import (
     HostState,
     HostView,
     JobView,
+    MasterAddress,
     MasterView,
     Payload,
     TaskView,
@@ -260,6 +261,7 @@ class MasterStatus(Struct, frozen=True):
     contacts: dict[str, float | None]
     commands: tuple[str, ...] = ()  #: the kinds that it knows; the first release does not say
     token_uses: dict[str, float] = {}  #: when it last saw personal tokens, by id
+    masters: tuple[MasterAddress, ...] = ()  #: as its state has them; older releases do not say
 
 
 class WebhookList(Struct, frozen=True):

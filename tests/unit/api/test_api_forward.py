@@ -9,11 +9,15 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 import pytest
 from aiohttp import web
 
 from depalma.api.app import API
+from depalma.api.master_status import own_view
+from depalma.api.schemas import MasterStatus
 from depalma.config import MasterConfig
+from depalma.model import MasterAddress
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -77,6 +81,20 @@ def answering(status: int = 200, body: bytes = b"{}", headers: dict[str, str] | 
         return web.Response(status=status, body=body, headers=headers)
 
     return answer
+
+
+@pytest.mark.parametrize(("applied", "listed"), [(6, ["m2", "m4"]), (5, ["m1", "m2"])], ids=["ahead", "not ahead"])
+async def test_the_masters_are_those_of_a_leader_that_is_ahead(follower: Bench, leader: Leader, applied, listed):
+    follower.master.replica.applied_index = 5
+    masters = tuple(MasterAddress(name, "127.0.0.1", leader.port, 1) for name in ("m2", "m4"))
+
+    async def answer(request: web.Request) -> web.StreamResponse:
+        name, role = ("m4", "follower") if len(leader.requests) > 2 else ("m2", "leader")
+        view = msgspec.structs.replace(own_view(follower.app[API]), id=name, role=role, applied_index=applied)
+        return web.Response(body=msgspec.json.encode(MasterStatus(view, {}, masters=masters)))
+
+    leader.answer = answer
+    assert sorted(master["id"] for master in (await follower.get("/v1/masters"))["masters"]) == listed
 
 
 async def test_a_write_arrives_with_what_matters_and_nothing_else(follower: Bench, leader: Leader) -> None:
