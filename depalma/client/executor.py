@@ -24,6 +24,7 @@ from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference
 from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.specs import JobOptions, PreparedJob
+from depalma.ctrl_c import is_ctrl_c
 from depalma.shipping import definitions
 
 if TYPE_CHECKING:
@@ -170,12 +171,12 @@ class Executor(StandardExecutor):
             if wait and not in_background():
                 self._wait(jobs)
         except BaseException as error:
-            if lifetime.is_ctrl_c(error):
+            if is_ctrl_c(error):
                 self._interrupt()
             raise
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if lifetime.is_ctrl_c(error):
+        if is_ctrl_c(error):
             self._interrupt()
         else:
             self.shutdown(wait=True)

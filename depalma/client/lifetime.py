@@ -17,6 +17,8 @@ import weakref
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from depalma.ctrl_c import is_ctrl_c
+
 if TYPE_CHECKING:
     from depalma.client.client import Client
 
@@ -71,11 +73,6 @@ def cluster_stopped(masters: Collection[str]) -> None:
             client._given_up = True
 
 
-def is_ctrl_c(error: BaseException | None) -> bool:
-    """Returns whether Ctrl-C has raised it. Within a wait of `threading` that may become an error about the lock."""
-    return isinstance(error.__context__ if type(error) is RuntimeError else error, KeyboardInterrupt)
-
-
 def _at_end() -> None:
     global ending
     ending = True
@@ -90,12 +87,15 @@ def _at_end() -> None:
         if not is_ctrl_c(error):
             raise
         interrupted = True
-    with contextlib.suppress(KeyboardInterrupt):
+    try:
         for client in awaited:
             if interrupted:
                 _interrupt(client)
             if not client._flush(LAST_WORDS_S, close_jobs=True) or not client._cancellations.wait(LAST_WORDS_S):
                 client._given_up = True
+    except BaseException as error:
+        if not is_ctrl_c(error):
+            raise
 
 
 def _wait(awaited: list[Client], *, for_results: bool) -> None:
