@@ -46,8 +46,8 @@ def own_view(api: Api) -> MasterView:
 
 def own_status(api: Api) -> MasterStatus:
     """Returns what this master reports to the others."""
-    contacts, masters = dict(api.services.replica.contacts()), known_masters(api.state, api.services.config)
-    return MasterStatus(own_view(api), contacts, _COMMANDS, api.authentication.used_at, masters)
+    replica, masters = api.services.replica, known_masters(api.state, api.services.config)
+    return MasterStatus(own_view(api), dict(replica.contacts()), _COMMANDS, api.authentication.used_at, masters)
 
 
 async def master_statuses(api: Api) -> list[MasterStatus]:
