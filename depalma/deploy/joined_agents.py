@@ -9,12 +9,12 @@ import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-import psutil
-
-from depalma import config as cluster_file
 from depalma.errors import ConfigError
+
+if TYPE_CHECKING:
+    import psutil
 
 
 class JoinedAgent(NamedTuple):
@@ -27,6 +27,8 @@ class JoinedAgent(NamedTuple):
 
     def stop(self, patience_s: float) -> None:
         """Stops it, by force after the time; its monitor ends the tasks."""
+        import psutil
+
         with contextlib.suppress(psutil.NoSuchProcess):
             self.process.terminate()
             deadline = time.monotonic() + patience_s
@@ -44,6 +46,11 @@ def running(cluster: str) -> Iterator[JoinedAgent]:
     """Yields the agents of a cluster that run here."""
     state = Path.home() / ".local/state/depalma"
     for file in sorted((state / "joined" / folder_name(cluster)).glob("*/cluster.yaml")):
+        # Most machines have none, and these imports would be a quarter of each order that they get.
+        import psutil
+
+        from depalma import config as cluster_file
+
         host = file.parent.name
         try:
             config = cluster_file.load(file)

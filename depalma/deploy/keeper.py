@@ -22,7 +22,6 @@ import msgspec
 from msgspec import Struct
 
 from depalma import __version__
-from depalma import config as cluster_file
 from depalma.client.connections import FAILURES, HttpConnection
 from depalma.deploy import launch
 from depalma.deploy.messages import (
@@ -188,6 +187,8 @@ class RecordedDaemon:
         )
 
     def _data_folder(self, spec: DaemonSpec) -> str:
+        from depalma import config as cluster_file  # slow to import, and needed only for a start
+
         try:
             config = cluster_file.load(self._config(spec))
             return config.master(spec.id).dir if spec.role == "master" else config.host(spec.id).dir

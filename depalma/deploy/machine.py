@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from depalma import __version__
 from depalma.client.connections import FAILURES, HttpConnection
-from depalma.deploy import joined_agents, keeper, launch, old_releases, wheels
+from depalma.deploy import joined_agents, keeper, launch, old_releases
 from depalma.deploy.joined_agents import JoinedAgent
 from depalma.deploy.keeper import RecordedDaemon
 from depalma.deploy.messages import (
@@ -124,7 +124,9 @@ def _is_this_release(python: str) -> bool:
         done = subprocess.run([python, "-P", "-c", _PRINT_DIGEST], capture_output=True, text=True, check=False)
     except OSError:
         return False
-    return done.stdout.strip() == wheels.own_digest()
+    from depalma.deploy.wheels import own_digest  # seldom needed, and slow to import
+
+    return done.stdout.strip() == own_digest()
 
 
 def _verified(request: KeeperRequest, master: DaemonSpec) -> DaemonReport:
