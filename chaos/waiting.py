@@ -6,6 +6,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from depalma.polling import pause_s
+
 T = TypeVar("T")
 
 
@@ -17,11 +19,11 @@ def wait_until(
     look: Callable[[], T], until: Callable[[T], object] = bool, *, within_s: float, what: str, every_s: float = 0.01
 ) -> T:
     """Calls `look` until `until` accepts its value, and returns that. Errors: TooLate, which shows the last value."""
-    deadline = time.monotonic() + within_s
+    began_s = time.monotonic()
     while True:
         seen = look()
         if until(seen):
             return seen
-        if time.monotonic() > deadline:
+        if time.monotonic() > began_s + within_s:
             raise TooLate(f"{what}: not within {within_s:g} s; last seen: {seen!r}")
-        time.sleep(every_s)
+        time.sleep(pause_s(began_s, every_s, 0.05))

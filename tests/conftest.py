@@ -18,6 +18,8 @@ from uuid import uuid4
 import psutil
 import pytest
 
+from depalma.local.forked_daemons import DaemonForkServer
+
 #: Inherited by every process that a test starts, so that those that left our process tree are found too.
 MARK = "DEPALMA_TEST_RUN"
 #: Under this name a worker of pytest-xdist tells what its tests have left behind.
@@ -116,6 +118,19 @@ def _no_leaked_thread() -> Iterator[None]:
 
     leaked = _wait_until_empty(left)
     assert not leaked, f"threads left behind: {leaked}"
+
+
+class _SharedForkServer(DaemonForkServer):
+    def close(self) -> None:
+        """Stays for the next cluster."""
+
+
+@pytest.fixture(scope="session")
+def fork_server() -> Iterator[DaemonForkServer]:
+    """One process from which tests fork masters and agents: imports are most of a daemon's start."""
+    server = _SharedForkServer(os.environ)
+    yield server
+    DaemonForkServer.close(server)
 
 
 @pytest.fixture

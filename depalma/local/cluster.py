@@ -42,6 +42,7 @@ from depalma.local.processes import (
     stop_all,
 )
 from depalma.model import HostView
+from depalma.polling import pause_s
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.trust import Trust
 
@@ -172,20 +173,20 @@ class LocalCluster:
 
     def wait_ready(self, timeout_s: float = START_S) -> None:
         """Returns when every running master is ready and every running agent is up. Errors: DepalmaError."""
-        deadline = time.monotonic() + timeout_s
+        began_s = time.monotonic()
         with self.client(deadline_s=0.5) as client:
             while True:
                 missing = self._not_ready(client)
                 if not missing:
                     return
                 self._check_alive()
-                if time.monotonic() > deadline:
+                if time.monotonic() > began_s + timeout_s:
                     worst = self._daemons[missing[0]]
                     raise DepalmaError(
                         f"the local cluster is not ready after {timeout_s:g} s; missing: {', '.join(missing)}. "
                         f"End of {worst.log.name}:\n{worst.last_lines()}"
                     )
-                time.sleep(0.02)
+                time.sleep(pause_s(began_s, 0.02, 0.25))
 
     def _not_ready(self, client: Client) -> list[str]:
         """Returns the ids of the daemons that are not ready."""
@@ -260,15 +261,15 @@ class LocalCluster:
 
     def leader(self, timeout_s: float = 10.0) -> str:
         """Returns the id of the master that leads. Errors: NoLeader."""
-        deadline = time.monotonic() + timeout_s
+        began_s = time.monotonic()
         with self.client(deadline_s=timeout_s) as client:
             while True:
                 leaders = [master for master in client.masters() if master.role == "leader"]
                 if leaders:
                     return max(leaders, key=lambda master: master.term).id
-                if time.monotonic() > deadline:
+                if time.monotonic() > began_s + timeout_s:
                     raise NoLeader(f"no master leads after {timeout_s:g} s")
-                time.sleep(0.02)
+                time.sleep(pause_s(began_s, 0.02))
 
     def kill(self, name: str, number: int = 9, *, timeout_s: float = STOP_S) -> None:
         """Sends a master or an agent a signal that ends it (SIGKILL), and waits for its end. Errors: DepalmaError."""

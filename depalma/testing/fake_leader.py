@@ -23,9 +23,11 @@ from aiohttp import WSMsgType, web
 
 from depalma.agent.core.agent_core import NO_SLOT
 from depalma.agent.supervisor import process_tree
+from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
 from depalma.model import AttemptRef, JobSpec, LoadHistory, Report
 from depalma.model import protocol as wire
 from depalma.model.owner_policy import OwnerPolicy
+from depalma.polling import pause_s
 
 TOKEN = "t" * 40
 _WAIT_S = 30.0
@@ -33,14 +35,14 @@ _WAIT_S = 30.0
 
 async def wait_until(look: Callable[[], Any], what: str, *, for_s: float = _WAIT_S) -> Any:
     """Returns the first true value of `look`. Errors: AssertionError, which shows the last value."""
-    end = time.monotonic() + for_s
+    began_s = time.monotonic()
     while True:
         seen = look()
         if seen:
             return seen
-        if time.monotonic() > end:
+        if time.monotonic() > began_s + for_s:
             raise AssertionError(f"after {for_s} s there is no {what}; last seen: {seen!r}")
-        await asyncio.sleep(0.005)
+        await asyncio.sleep(pause_s(began_s, longest_s=0.05))
 
 
 def ref_of(report: Report) -> AttemptRef:
@@ -343,11 +345,14 @@ class AgentProcess:
         lines += ["settings:", *[f"  {name}: {value}" for name, value in {"heartbeat_s": 0.1, **settings}.items()]]
         self.config = folder / "cluster.yaml"
         self.config.write_text("\n".join(lines))
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | ForkedDaemon | None = None
 
-    def start(self) -> None:
-        """Starts the agent."""
+    def start(self, fork_server: DaemonForkServer | None = None) -> None:
+        """Starts the agent: by a fork if a server is given, which spares it the imports."""
         argv = [sys.executable, "-m", "depalma.remote", "--config", str(self.config), "--name", "h1"]
+        self.process = fork_server.start(argv, Path.cwd(), os.environ, self.log) if fork_server else None
+        if self.process is not None:
+            return
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(argv, stdout=log, stderr=log, start_new_session=True)
 
@@ -380,7 +385,8 @@ class AgentProcess:
         process = self.process
         assert process is not None
         await wait_until(lambda: process.poll() is not None, "end of the agent", for_s=for_s)
-        return int(process.returncode)
+        assert process.returncode is not None
+        return process.returncode
 
     async def stop(self) -> None:
         """Stops the agent and its monitor, by force if necessary."""
@@ -392,6 +398,6 @@ class AgentProcess:
             try:
                 await self.exit_code()
             except AssertionError:
-                self.process.kill()
-                self.process.wait()
+                self.signal(signal.SIGKILL)
+                await self.exit_code()
         self.process = None

@@ -11,13 +11,16 @@ import pytest
 import pytest_asyncio
 
 from depalma.agent.files.agent_folder import empty_folder
+from depalma.local.forked_daemons import DaemonForkServer
 from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 @asynccontextmanager
-async def running(leader: FakeLeader, folder: Path, settings: dict[str, Any]) -> AsyncIterator[AgentProcess]:
+async def running(
+    leader: FakeLeader, folder: Path, settings: dict[str, Any], fork_server: DaemonForkServer | None = None
+) -> AsyncIterator[AgentProcess]:
     process = AgentProcess(folder, [leader.url], **settings)
-    process.start()
+    process.start(fork_server)
     try:
         await wait_until(lambda: leader.connected, "connection")
         yield process
@@ -39,9 +42,11 @@ async def leader() -> AsyncIterator[FakeLeader]:
 
 
 @pytest.fixture
-async def agent(leader: FakeLeader, tmp_path: Path, agent_settings: dict[str, Any]) -> AsyncIterator[AgentProcess]:
-    """An agent process that is connected to the leader. Its folder is `tmp_path`."""
-    async with running(leader, tmp_path, agent_settings) as process:
+async def agent(
+    leader: FakeLeader, tmp_path: Path, agent_settings: dict[str, Any], fork_server: DaemonForkServer
+) -> AsyncIterator[AgentProcess]:
+    """An agent process that is connected to the leader, forked as those of a local cluster. Its folder: `tmp_path`."""
+    async with running(leader, tmp_path, agent_settings, fork_server) as process:
         yield process
 
 

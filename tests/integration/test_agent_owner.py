@@ -224,8 +224,7 @@ async def test_what_stands_still_dies_with_its_agent(leader: FakeLeader, agent: 
     agent.signal(signal.SIGKILL)
     await wait_until(lambda: leader.gone, "word from the monitor")
     assert not any(is_alive(process) for process in doomed)
-    assert agent.process is not None
-    agent.process.wait()
+    await agent.exit_code()
     # The switch holds over the restart, and is told by the first word.
     leader.owner.clear()
     agent.start()

@@ -19,6 +19,7 @@ import pytest
 
 from depalma import Client, LocalCluster
 from depalma.local.forked_daemons import DaemonForkServer
+from depalma.polling import pause_s
 from tests.system.calm import CALM, START_S, STEADY
 
 T = TypeVar("T")
@@ -35,7 +36,7 @@ def _wait_until(look: Callable[[], T], until: Callable[[T], object] = bool, time
         if until(seen):
             return seen
         assert time.monotonic() < deadline, f"after {timeout_s:g} s still: {seen!r}"
-        time.sleep(min(0.25, 0.01 + (time.monotonic() - began) / 10))  # each look costs the masters a request
+        time.sleep(pause_s(began, 0.01, 0.25))  # each look costs the masters a request
 
 
 @pytest.fixture(scope="session")
@@ -44,23 +45,16 @@ def wait_until() -> Callable[..., Any]:
     return _wait_until
 
 
-class _SharedForkServer(DaemonForkServer):
-    def close(self) -> None:
-        """Stays for the next cluster."""
-
-
 @pytest.fixture(scope="session")
-def start_cluster() -> Iterator[Callable[..., LocalCluster]]:
-    """Is called like `LocalCluster`. All fork their daemons from one process: its imports are a third of a start."""
-    server = _SharedForkServer(os.environ)
+def start_cluster(fork_server: DaemonForkServer) -> Callable[..., LocalCluster]:
+    """Is called like `LocalCluster`; all fork their daemons from one process."""
 
     def start(**options: Any) -> LocalCluster:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("depalma.local.cluster.DaemonForkServer", lambda _: server)
+            patch.setattr("depalma.local.cluster.DaemonForkServer", lambda _: fork_server)
             return LocalCluster(**options)
 
-    yield start
-    DaemonForkServer.close(server)
+    return start
 
 
 @pytest.fixture(scope="module")
