@@ -165,7 +165,7 @@ class MembershipChanges:
         self._learners_changed(now)
 
     def _drive_transfer(self, transfer: _Transfer, now: float) -> None:
-        if now > transfer.until:
+        if now > transfer.until or not self._engine.connected_peers:  # alone, as when a whole cluster is stopped
             self._transfer = None
             failed = TransferFailed(f"{transfer.target} did not take over in time; {self._me} goes on leading")
             self._callbacks.answer(transfer.callback, None, failed)

@@ -262,6 +262,17 @@ def test_a_hand_over_to_one_that_cannot_ends_and_the_leader_goes_on() -> None:
     assert isinstance(ended(cluster, cluster.hand_over(other, one)).error, NotLeader)
 
 
+def test_a_hand_over_ends_at_once_when_all_others_have_gone() -> None:
+    cluster = started(size=3)
+    leader = cluster.wait_for_leader()
+    answer = cluster.hand_over(leader)
+    for name in set(cluster.names) - {leader}:
+        cluster.crash(name, power=False)
+
+    cluster.wait_until(lambda: answer.done, within_s=0.1, what="it gives up")
+    assert isinstance(answer.error, TransferFailed)
+
+
 @pytest.mark.parametrize("term_offset", [-1, 1])
 def test_who_is_told_to_stand_by_another_than_its_leader_does_not(term_offset: int) -> None:
     cluster = started(size=3)
