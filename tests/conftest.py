@@ -25,13 +25,15 @@ MARK = "DEPALMA_TEST_RUN"
 #: Under this name a worker of pytest-xdist tells what its tests have left behind.
 LEFT = "depalma_left_behind"
 GRACE_S = 20.0
-#: Files that take longest on their own, so they begin first: one that begins last would run alone in the end.
+#: Files that take longest or wait most. They begin first, while other work fills the cores that they leave idle.
 LONGEST = (
     "test_page",
     "test_jobs_by_schedule", "test_code_log", "test_ctl_faults", "test_agent_code_entries", "test_hosts_run_time",
     "test_example_runs", "test_client_faults", "test_order", "test_masters_change", "test_jobs_in_order",
     "test_webhooks", "test_replica_processes", "test_joining", "test_deploy_keeper", "test_cluster_certificates",
-    "test_agent_forks", "test_owners",
+    "test_agent_forks", "test_owners", "test_bad_hosts", "test_libraries", "test_local_cluster", "test_revocation",
+    "test_selftest", "test_jobs_in_time", "test_exec", "test_leader_sessions", "test_replica_tls", "test_agent_mounts",
+    "test_load_and_ps", "test_people",
 )  # fmt: skip
 
 # Whoever starts the tests in the background may have these ignored, which every process started here would inherit.

@@ -9,7 +9,7 @@ LIVES = """
 say() { echo "$1 $DEPALMA_TASK_INDEX $DEPALMA_ATTEMPT $DEPALMA_HOST $(date +%s.%N)" >>lives; }
 trap 'say warned; say ended; exit 0' TERM
 say began
-while ! test -e release; do sleep 0.05; done
+while ! test -e release; do sleep 0.2; done
 say ended
 """
 

@@ -28,7 +28,7 @@ def test_limits_hold_over_a_fail_over(cluster: LocalCluster, ctl: Ctl, wait_unti
     ctl("order", "share", "ann", "2")
     ctl("order", "quota", "user", "eve", "slots=2", "memory=1G")
     ctl("order", "set", "--half-life", "6h", "--age", "2h")
-    hold = ["sh", "-c", "while ! test -e release; do sleep 0.05; done"]
+    hold = ["sh", "-c", "while ! test -e release; do sleep 0.2; done"]
 
     def tasks(job: int) -> dict[str, int]:
         found: dict[str, int] = json.loads(ctl("show", str(job), "-o", "json").stdout)["tasks"]
@@ -80,7 +80,7 @@ def test_a_job_that_preempts_is_made_room_for(
     work = [
         "sh", "-c",
         f"trap 'echo warned; while ! test -e {tmp_path}/go; do sleep 0.05; done; exit 1' TERM; echo began;"
-        " while ! test -e release; do sleep 0.05; done",
+        " while ! test -e release; do sleep 0.2; done",
     ]  # fmt: skip
 
     def tasks(job: int) -> dict[str, int]:
