@@ -77,6 +77,10 @@ class Admission:
         if host.removing:
             raise NotAdmitted(Refused(f"host {name} is being removed from the cluster", stop=True))
         self._refuse_another(hello, host)
+        if self._leases.is_given_up(name, hello.incarnation):
+            raise NotAdmitted(Refused(f"host {name} was silent for longer than its lease", restart_incarnation=True))
+        # Before anything is awaited: the lease that its welcome begins runs from this hello.
+        self._leases.heard(name, self._context.clock())
         self._recording[name] = hello.incarnation
         self._clones.pop(name, None)
         try:
@@ -135,7 +139,6 @@ class Admission:
         changed_at = known.key_changed_at if known.key_hash in ("", said.key_hash) else context.wall()
         facts = replace(hello.facts, lease_s=lease_s, identity=replace(said, key_changed_at=changed_at))
         if anew or host.facts != facts:  # the same agent may have another address, for example
-            self._leases.heard(hello.host, context.clock())  # or the host would be lost again at once
             up = HostUp(hello.host, hello.incarnation, facts, context.wall(), hello.code_index, hello.unreported)
             await context.execute(up)
         elif host.is_silent:

@@ -184,6 +184,7 @@ class LeaderDuties:
         found: list[HostLost | HostSuspect] = []
         for name in sorted(over):
             reason = f"silent for {self._leases.silent_s(name, now):.1f} s, longer than lease and margin"
+            self._leases.give_up(name, hosts[name].incarnation)
             found.append(HostLost(name, hosts[name].incarnation, reason, wall))
         for name in self._leases.suspects(set(counted) - over, now):
             if hosts[name].state == "up":

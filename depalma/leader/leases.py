@@ -28,6 +28,7 @@ class Leases:
         self.suspect_after_s = times.suspect_s
         self._heard: dict[str, float] = {}
         self._expected: dict[str, float] = {}  #: until when
+        self._given_up: dict[str, str] = {}  #: host → incarnation
         self._begun = 0.0
 
     def begin(self, now: float) -> None:
@@ -36,17 +37,20 @@ class Leases:
         self._begun = now
 
     def heard(self, host: str, now: float) -> None:
-        """Records a heartbeat that was received at `now`."""
+        """Records a heartbeat or a hello that was received at `now`."""
         self._heard[host] = now
 
     def expect(self, host: str, now: float) -> None:
         """Notes that the host's next agent waits with reports, which would be void once the host is lost."""
         self._expected[host] = now + _AGAIN_S
 
-    def forget(self, host: str) -> None:
-        """Forgets a host that is lost or removed."""
-        self._heard.pop(host, None)
-        self._expected.pop(host, None)
+    def give_up(self, host: str, incarnation: str) -> None:
+        """Notes that this incarnation is proposed as lost. That may commit at any moment, so it gets no lease again."""
+        self._given_up[host] = incarnation
+
+    def is_given_up(self, host: str, incarnation: str) -> bool:
+        """See `give_up`."""
+        return self._given_up.get(host) == incarnation
 
     def last_seen_s(self, host: str, now: float) -> float | None:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""

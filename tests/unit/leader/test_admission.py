@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from depalma.config import ClusterConfig, Settings
 from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.agent_sessions import AgentSessions
+from depalma.leader.leader_duties import LeaderDuties
 from depalma.leader.leases import Leases
 from depalma.leader.rates import Rates
 from depalma.model import protocol
@@ -119,3 +120,42 @@ async def test_a_host_is_not_lost_just_before_its_next_agent_can_bring_reports(u
 
     assert sessions._leases.over(hosts, 125.5) == ([] if unreported else ["h1"])
     assert sessions._leases.over(hosts, 135.0) == ["h1"]
+
+
+async def silent_until_its_lease_nearly_ends(now_s: list[float], *, suspect: bool) -> tuple[StubLeader, LeaderDuties]:
+    """Agent i1 was recorded, but its welcome never came: so it has no lease that could end, and comes back as i1."""
+    leader, _ = await one_is_up(now_s, connected=False)
+    leader.barrier = lambda: asyncio.sleep(0)
+    duties = LeaderDuties(leader)
+    duties._leases.begin(now_s[0])
+    if suspect:
+        await leader.execute(c.HostSuspect("h1", "i1", "silent", 1.0))
+    now_s[0] += 24.9
+    return leader, duties
+
+
+@pytest.mark.parametrize("suspect", [True, False], ids=["suspect", "up, as the leader stood still"])
+async def test_a_host_is_not_called_lost_while_its_hello_is_being_answered(suspect: bool) -> None:
+    now_s = [100.0]
+    leader, duties = await silent_until_its_lease_nearly_ends(now_s, suspect=suspect)
+    hello = replace(HELLO, incarnation="i1", facts=leader.state.hosts["h1"].facts)
+    admitting = asyncio.create_task(duties.sessions._admission.admit(hello))
+    await asyncio.sleep(0)
+    now_s[0] += 0.2
+
+    assert duties._silent_hosts() == []
+    await admitting
+
+
+async def test_an_agent_gets_no_lease_while_its_loss_is_on_the_way_into_the_log() -> None:
+    now_s = [100.0]
+    leader, duties = await silent_until_its_lease_nearly_ends(now_s, suspect=False)
+    hello = replace(HELLO, incarnation="i1", facts=leader.state.hosts["h1"].facts)
+    now_s[0] += 0.2
+    assert [type(command) for command in duties._silent_hosts()] == [c.HostLost]
+
+    with pytest.raises(NotAdmitted) as refused:
+        await duties.sessions._admission.admit(hello)
+    assert refused.value.refusal.restart_incarnation
+    await duties.sessions._admission.admit(replace(HELLO, over=("i1",)))
+    assert leader.state.hosts["h1"].incarnation == "i2"
