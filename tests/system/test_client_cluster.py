@@ -70,7 +70,8 @@ def test_tasks_come_as_they_are_completed_failed_ones_too(client: Client) -> Non
     assert tasks[4].error is None
     assert tasks[4].host in ("h1", "h2")
     assert isinstance(tasks[5].error, JobFailed)
-    with pytest.raises(JobFailed, match=rf"task {job.id}.5 on h\d failed: ValueError: 5 is odd"):
+    # A busy host gives back what waits there, and that comes again as another attempt.
+    with pytest.raises(JobFailed, match=rf"task {job.id}.5 on h\d(, attempt \d+)? failed: ValueError: 5 is odd"):
         tasks[5].result()
     assert job.wait(60).state == "failed"
 
