@@ -14,11 +14,12 @@ from typing import Any
 import msgspec
 
 from chaos.network import Network
-from chaos.small_master import FIELDS
+from chaos.small_master import FIELDS, NAMESPACE
 from chaos.waiting import wait_until
 from depalma.api.schemas import MasterStatus
 from depalma.blobs.service import master_token
 from depalma.client.client import Client
+from depalma.local.forked_daemons import DaemonForkServer
 from depalma.local.processes import Daemon, stop_all
 from depalma.model import MasterView
 from depalma.model.hosts import host_and_port
@@ -30,10 +31,14 @@ SETTINGS: dict[str, Any] = {"lease_s": 3.0, "heartbeat_s": 0.5, "snapshot_every_
 #: small journal segments, so that a short run has many of them
 SIZES = {"segment_bytes": 256 * 1024, "keep_entries": 50}
 START_S = 90.0
+_MASTER = "chaos.small_master"
 
 
 class ChaosCluster:
-    """Masters m1, m2, … and agents h1, h2, …, with their folders in `directory`."""
+    """Masters m1, m2, … and agents h1, h2, …, with their folders in `directory`.
+
+    `forks`: masters start without their imports. That saves much work, but no time of a restart is true then.
+    """
 
     def __init__(
         self,
@@ -44,6 +49,7 @@ class ChaosCluster:
         agents: int = 2,
         settings: dict[str, Any] | None = None,
         sizes: dict[str, int] | None = None,
+        forks: bool = False,
     ) -> None:
         self.network = network
         self.directory = directory
@@ -57,6 +63,8 @@ class ChaosCluster:
         self.configs: dict[str, Path] = {}
         #: a prefix for the command of a daemon, by name
         self.wrappers: dict[str, list[str]] = {}
+        self._forks = forks
+        self._fork_server: DaemonForkServer | None = None
         self._sizes = {FIELDS[name]: str(value) for name, value in {**SIZES, **(sizes or {})}.items()}
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         (directory / "log").mkdir(exist_ok=True)
@@ -107,7 +115,12 @@ class ChaosCluster:
         for name in names or (*self.masters, *self.agents):
             daemon = self.daemons.setdefault(name, Daemon(name, self.directory / "log" / f"{name}.log"))
             environ = {**os.environ, **self._sizes, **self.environ.get(name, {})}
-            daemon.start(self.network.inside(name, *self.command(name)), self.folder(name), environ)
+            if self._forks and name in self.masters and name not in self.wrappers:
+                self._fork_server = self._fork_server or DaemonForkServer(os.environ, (_MASTER,))
+                environ[NAMESPACE] = str(self.network.path(name))
+                daemon.start(self.command(name), self.folder(name), environ, self._fork_server)
+            else:
+                daemon.start(self.network.inside(name, *self.command(name)), self.folder(name), environ)
 
     @contextmanager
     def started(self) -> Iterator[Client]:
@@ -123,7 +136,7 @@ class ChaosCluster:
     def command(self, name: str) -> list[str]:
         """Returns the command line of a process."""
         if name in self.masters:
-            argv = [sys.executable, "-m", "chaos.small_master", "--id", name]
+            argv = [sys.executable, "-m", _MASTER, "--id", name]
         else:
             argv = [sys.executable, "-m", "depalma.remote", "--name", name]
         return [*self.wrappers.get(name, ()), *argv, "--config", str(self.configs.get(name, self.config))]
@@ -158,6 +171,9 @@ class ChaosCluster:
         forced: list[str] = []
         for names in (self.agents, self.masters):
             forced += stop_all([self.daemons[name] for name in names if name in self.daemons], 5.0)
+        if self._fork_server is not None:
+            self._fork_server.close()
+            self._fork_server = None
         return forced
 
     # ------------------------------------------------------------ state

@@ -55,7 +55,7 @@ class Scenario:
         """
         folder = directory / f"{mark()}{self.id}-{seed}"
         sizes = {**(self.whole if whole else self.short), **size}
-        make = partial(self.trial, sizes) if self.trial else Trial if self.cluster else Judge
+        make = partial(self.trial, sizes) if self.trial else partial(Trial, forks=not whole) if self.cluster else Judge
         judge = make(self.id, self.title, folder, seed=seed, slack=slack, **self.options)
         with judge:
             self.run(judge, **sizes)

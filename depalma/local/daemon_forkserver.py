@@ -1,7 +1,7 @@
 """Starts the masters and agents of one local cluster by forks: what they all import is imported once.
 
-Started by file name as `daemon_forkserver.py PADDING`, with its socket to the cluster's program as descriptor 0. The
-padding makes room for the command line of a daemon. A message is one marshalled tuple: `("start", argv, folder,
+Started by file name as `daemon_forkserver.py PADDING MODULE…`, with its socket to the cluster's program as descriptor
+0. The padding makes room for the command line of a daemon. A message is one marshalled tuple: `("start", argv, folder,
 environment, log file)` is answered by the pid, `("ended", pid)` by the exit code, None while the process runs. The
 daemons outlive this process.
 """
@@ -18,7 +18,6 @@ import socket
 import sys
 from typing import NoReturn
 
-MODULES = ("depalma.master", "depalma.remote")
 _MESSAGE_BYTES = 1024 * 1024
 
 
@@ -75,7 +74,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     sock = socket.socket(fileno=os.dup(0))
     gc.disable()  # imports make hardly any garbage
-    for name in MODULES:
+    for name in sys.argv[2:]:
         importlib.import_module(name)
     gc.freeze()  # the daemons share this memory as long as they do not write to it
     gc.enable()

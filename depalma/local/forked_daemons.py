@@ -14,6 +14,7 @@ from pathlib import Path
 
 from depalma.local import daemon_forkserver
 
+_DAEMONS = ("depalma.master", "depalma.remote")
 _ANSWER_BYTES = 64
 _COMMAND_LINE_BYTES = 1000  #: room for the command line of a daemon
 
@@ -36,13 +37,14 @@ class ForkedDaemon:
 class DaemonForkServer:
     """Starts masters and agents in milliseconds. It has to be closed; the daemons go on without it."""
 
-    def __init__(self, environ: Mapping[str, str]) -> None:
+    def __init__(self, environ: Mapping[str, str], modules: tuple[str, ...] = _DAEMONS) -> None:
+        self._modules = modules
         self._near, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._lock = threading.Lock()
         self._inherited = _read_at_start(environ)
         with far:
             self._popen = subprocess.Popen(
-                [sys.executable, "-P", daemon_forkserver.__file__, "." * _COMMAND_LINE_BYTES],
+                [sys.executable, "-P", daemon_forkserver.__file__, "." * _COMMAND_LINE_BYTES, *modules],
                 stdin=far.fileno(),
                 cwd="/",
                 env=dict(environ),
@@ -51,7 +53,7 @@ class DaemonForkServer:
 
     def start(self, argv: list[str], folder: Path, environ: Mapping[str, str], log: Path) -> ForkedDaemon | None:
         """Starts a daemon; returns None if this program, or its environment, needs an interpreter of its own."""
-        known = argv[:2] == [sys.executable, "-m"] and argv[2] in daemon_forkserver.MODULES
+        known = argv[:2] == [sys.executable, "-m"] and argv[2] in self._modules
         if not known or _read_at_start(environ) != self._inherited:
             return None
         pid = self._ask("start", argv, str(folder), dict(environ), str(log))
