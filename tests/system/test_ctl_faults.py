@@ -227,7 +227,7 @@ class Screen:
         """Returns the exit code."""
         try:
             deadline = time.monotonic() + 60
-            while self.process.poll() is None and time.monotonic() < deadline:
+            while time.monotonic() < deadline:  # also after its end: the last output may be unread
                 if select.select([self._terminal], [], [], 0.05)[0]:
                     try:
                         self.text += os.read(self._terminal, 65536).decode("utf-8", "replace")
