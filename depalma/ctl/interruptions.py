@@ -13,6 +13,7 @@ from types import FrameType
 import click
 
 from depalma.ctl.session import CliSession
+from depalma.ctrl_c import plain_ctrl_c
 from depalma.errors import DepalmaError, NoLeader
 
 #: By number, as Windows has no names for them.
@@ -28,7 +29,8 @@ def watching(jobs: Sequence[int]) -> Iterator[None]:
     """For a command that only looks on: if it is interrupted, it says that the jobs go on, and exits."""
     with signals_raise():
         try:
-            yield
+            with plain_ctrl_c():
+                yield
         except KeyboardInterrupt as interruption:
             _say(_goes_on(jobs))
             sys.exit(128 + _signal_of(interruption))
@@ -45,7 +47,8 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Itera
             # Said now, as nobody reads a terminal that is closed.
             then = "so does closing the terminal" if needs_us else f"after a closed terminal: depalmactl logs -f {job}"
             session.narrate(f"job {job} (Ctrl-C cancels it; {then})" if sys.stderr.isatty() else f"job {job}")
-            yield
+            with plain_ctrl_c():
+                yield
         except (KeyboardInterrupt, BrokenPipeError) as interruption:
             number = _signal_of(interruption)
             if number == _SIGHUP and not needs_us:
@@ -76,9 +79,10 @@ def _cancel(session: CliSession, job: int) -> None:
     try:
         if not session.quiet:
             _say(f"cancelling job {job} (Ctrl-C again: do not wait for its end)")
-        session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})
-        taken = True
-        wait_for(session, job)
+        with plain_ctrl_c():
+            session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})
+            taken = True
+            wait_for(session, job)
     except KeyboardInterrupt:
         how = "is being cancelled" if taken else "may go on: no master has said that it is cancelled"
         _say(f"job {job} {how}; see: depalmactl show {job}")

@@ -7,7 +7,9 @@ import threading
 import pytest
 from click.testing import CliRunner
 
+from depalma.ctl import interruptions
 from depalma.ctl.command import Root
+from depalma.ctl.session import CliSession
 
 
 @pytest.mark.parametrize(("cause", "code"), [(KeyboardInterrupt, 130), (ValueError, 1)])
@@ -22,3 +24,23 @@ def test_an_error_about_a_lock_is_taken_for_what_caused_it(cause, code):
 
     root.get_command = lambda _context, _name: wait
     assert CliRunner().invoke(root, ["wait"]).exit_code == code
+
+
+def interrupt_a_lock():
+    with threading.Condition(lock := threading.Lock()):
+        lock.release()
+        raise KeyboardInterrupt
+
+
+def test_a_command_that_stands_for_its_job_cancels_it(monkeypatch):
+    cancelled = []
+    monkeypatch.setattr(interruptions, "_cancel", lambda _session, job: cancelled.append(job))
+    with pytest.raises(SystemExit, match="130"), interruptions.attending(CliSession(), 7):
+        interrupt_a_lock()
+    assert cancelled == [7]
+
+
+def test_a_command_that_looks_on_says_that_the_job_goes_on(capsys):
+    with pytest.raises(SystemExit, match="130"), interruptions.watching([7]):
+        interrupt_a_lock()
+    assert "job 7 goes on" in capsys.readouterr().err
