@@ -165,10 +165,11 @@ class MembershipChanges:
         self._learners_changed(now)
 
     def _drive_transfer(self, transfer: _Transfer, now: float) -> None:
-        if now > transfer.until or not self._engine.connected_peers:  # alone, as when a whole cluster is stopped
+        is_alone = not self._engine.connected_peers  # as when a whole cluster is stopped
+        if is_alone or now > transfer.until:
             self._transfer = None
-            failed = TransferFailed(f"{transfer.target} did not take over in time; {self._me} goes on leading")
-            self._callbacks.answer(transfer.callback, None, failed)
+            why = "no other master is connected" if is_alone else f"{transfer.target} did not take over in time"
+            self._callbacks.answer(transfer.callback, None, TransferFailed(f"{why}; {self._me} goes on leading"))
         elif now - transfer.asked_at >= ASK_AGAIN_S and self._can_take_over(transfer.target):
             transfer.asked_at = now
             self._engine.send_timeout_now(transfer.target)

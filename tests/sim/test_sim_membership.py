@@ -271,6 +271,7 @@ def test_a_hand_over_ends_at_once_when_all_others_have_gone() -> None:
 
     cluster.wait_until(lambda: answer.done, within_s=0.1, what="it gives up")
     assert isinstance(answer.error, TransferFailed)
+    assert "no other master is connected" in str(answer.error)
 
 
 @pytest.mark.parametrize("term_offset", [-1, 1])
