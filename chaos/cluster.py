@@ -115,9 +115,10 @@ class ChaosCluster:
         for name in names or (*self.masters, *self.agents):
             daemon = self.daemons.setdefault(name, Daemon(name, self.directory / "log" / f"{name}.log"))
             environ = {**os.environ, **self._sizes, **self.environ.get(name, {})}
-            if self._forks and name in self.masters and name not in self.wrappers:
-                self._fork_server = self._fork_server or DaemonForkServer(os.environ, (_MASTER,))
-                environ[NAMESPACE] = str(self.network.path(name))
+            if name in self.masters:
+                if self._forks and self._fork_server is None:
+                    self._fork_server = DaemonForkServer(os.environ, (_MASTER,))
+                environ[NAMESPACE] = str(self.network.path(name))  # it enters by itself: a fork has no `nsenter`
                 daemon.start(self.command(name), self.folder(name), environ, self._fork_server)
             else:
                 daemon.start(self.network.inside(name, *self.command(name)), self.folder(name), environ)

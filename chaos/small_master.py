@@ -23,8 +23,7 @@ NAMESPACE = "DEPALMA_CHAOS_NAMESPACE"
 
 def main() -> int:
     """Runs depalma-master as the environment says."""
-    if NAMESPACE in os.environ:
-        network.enter(os.environ[NAMESPACE])
+    network.enter(os.environ[NAMESPACE])
     sizes: dict[str, Any] = {field: int(os.environ[name]) for field, name in FIELDS.items() if name in os.environ}
     vars(master)["ReplicaSettings"] = partial(ReplicaSettings, **sizes)  # where the master creates its settings
     vars(replica)["FileDisk"] = DyingDisk

@@ -7,33 +7,22 @@ import json
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 
+from chaos import waiting
 from depalma import Client
 from tests.compat.releases import Release
 
-T = TypeVar("T")
 MASTERS, AGENTS = ("m1", "m2", "m3"), ("h1", "h2", "h3")
 #: On a busy machine any process may stand still for a second or two: no host is lost, and no leader replaced, for that.
 SETTINGS = {"lease_s": 10.0, "heartbeat_s": 0.5, "election_s": [2.0, 3.0]}
 ALONE = {**SETTINGS, "election_s": [0.1, 0.2]}  # a single master has nobody to wait for
-
-
-def wait_until(look: Callable[[], T], until: Callable[[T], object] = bool, *, what: str, timeout_s: float = 60.0) -> T:
-    """Returns what `look` sees once `until` accepts it; fails with what was last seen."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        seen = look()
-        if until(seen):
-            return seen
-        assert time.monotonic() < deadline, f"{what}: not within {timeout_s:g} s; last seen: {seen!r}"
-        time.sleep(0.05)
+wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
 
 
 class MixedCluster:

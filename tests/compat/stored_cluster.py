@@ -31,7 +31,10 @@ START_S = 60.0
 
 
 def wait_until(look: Callable[[], Any], within_s: float = START_S) -> Any:
-    """Returns what `look` returns once that is true; fails with what it returned last."""
+    """Returns what `look` returns once that is true; fails with what it returned last.
+
+    Not that of `chaos.waiting`, which needs today's package.
+    """
     deadline = time.monotonic() + within_s
     while not (seen := look()):
         assert time.monotonic() < deadline, f"not within {within_s:g} s: {look.__doc__ or look}: {seen!r}"

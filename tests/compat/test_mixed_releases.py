@@ -290,7 +290,7 @@ def test_the_webhook_was_told_everything_in_order(exchange: Exchange) -> None:
 def test_a_schedule_goes_on(exchange: Exchange) -> None:
     """One job for each minute that has begun since it was made, by whichever release led then."""
     with exchange.cluster.client() as client:
-        (schedule,) = wait_until(client.schedules, lambda found: found[0].runs > 0, what="a tick", timeout_s=90)
+        (schedule,) = wait_until(client.schedules, lambda found: found[0].runs > 0, what="a tick", within_s=90)
         ticks = [event for event in client.events(0) if event.kind == "schedule.ticked"]
         first = schedule.created_at // 60 * 60 + 60
         assert [event.detail["tick_at"] for event in ticks] == [first + 60 * number for number in range(schedule.runs)]

@@ -8,7 +8,6 @@ import os
 import pickle
 import runpy
 import signal
-import subprocess
 import sys
 import tarfile
 from collections.abc import AsyncIterator
@@ -62,10 +61,7 @@ class Host:
         folder.chmod(0o755)
 
     async def start(self) -> None:
-        argv = [sys.executable, "-m", "depalma.remote", "--config", str(self.agent.config), "--name", "h1"]
-        with self.agent.log.open("ab") as log:
-            words = [sys.executable, WORKSTATION, self.kind, str(self.folder), *argv]
-            self.agent.process = subprocess.Popen(words, stdout=log, stderr=log)  # noqa: ASYNC220
+        self.agent.start(wrapper=[sys.executable, WORKSTATION, self.kind, str(self.folder)])
         await wait_until(lambda: self.leader.connected, "connection")
 
     def define(self, person: str, spec: JobSpec) -> int:
