@@ -190,12 +190,18 @@ def nothing_of(agent: AgentProcess, number: str) -> Callable[[], bool]:
     return lambda: not any(number in line for line in agent.below())
 
 
+def descriptors(agent: AgentProcess) -> int:
+    """Counts them without the table of mounts, which the agent opens when it first needs it, and keeps."""
+    process = psutil.Process(agent.pid)
+    return process.num_fds() - sum(file.path.endswith("/mountinfo") for file in process.open_files())
+
+
 async def test_who_goes_away_leaves_nothing_behind(
     leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess], tmp_path: Path
 ) -> None:
     agent = pair[1]
     await run(leader, "sleep", "3020")
-    handles = psutil.Process(agent.pid).num_fds()
+    handles = descriptors(agent)
     hides = "trap '' HUP TERM INT; setsid sleep 3022 & (setsid sleep 3022 &); echo ready; while :; do sleep 0.05; done"
     for tty in (False, True):
         user = await User(leader).enter("sh", "-c", hides, tty=tty)
@@ -204,7 +210,7 @@ async def test_who_goes_away_leaves_nothing_behind(
         await wait_until(nothing_of(agent, "3022"), "end")
         await wait_until(nothing_of(agent, "sleep 0.05"), "end")
     assert (1, 0, 1) not in leader.reports
-    await wait_until(lambda: psutil.Process(agent.pid).num_fds() <= handles, "descriptors that are closed")
+    await wait_until(lambda: descriptors(agent) <= handles, "descriptors that are closed")
 
 
 async def test_it_ends_with_the_attempt_and_says_so(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]) -> None:
