@@ -16,6 +16,7 @@ import json
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -82,6 +83,7 @@ def run(records: Path, arguments: list[str]) -> int:
         return code or 1
     record = {
         "python": sys.executable,
+        "temporary": tempfile.gettempdir(),
         "passed": recorder.count("passed"),
         "skipped": recorder.count("skipped"),
         "again": recorder.again(),
@@ -90,12 +92,13 @@ def run(records: Path, arguments: list[str]) -> int:
     return 0
 
 
-def passes_alone(python: str, what: str, tests: list[str], records: Path) -> bool:
-    """Returns whether all of a file, or one test, passes now."""
+def passes_alone(first_run: dict[str, Any], what: str, tests: list[str], records: Path) -> bool:
+    """Returns whether all of a file, or one test, passes now: with the same Python, on the same file system."""
     folder = records / uuid4().hex
     folder.mkdir()
     print(f"\n== once more, alone: {what}", flush=True)
-    done = subprocess.run([python, __file__, "run", str(folder), "-q", what], check=False)
+    argv = [first_run["python"], __file__, "run", str(folder), "-q", what]
+    done = subprocess.run(argv, env={**os.environ, "TMPDIR": first_run["temporary"]}, check=False)
     if done.returncode:
         return False
     (record,) = (json.loads(path.read_text(encoding="utf-8")) for path in folder.glob("*.json"))
@@ -107,9 +110,9 @@ def judge(records: Path) -> int:
     runs = [json.loads(path.read_text(encoding="utf-8")) for path in sorted(records.glob("*.json"))]
     passed, failed = sum(run["passed"] for run in runs), 0
     flaky, lines = 0, []
-    for python, what, tests in ((run["python"], *pair) for run in runs for pair in run["again"].items()):
+    for first_run, what, tests in ((run, *pair) for run in runs for pair in run["again"].items()):
         lost = failed or flaky > MOST_FLAKY
-        good = not lost and passes_alone(python, what, tests, records)
+        good = not lost and passes_alone(first_run, what, tests, records)
         flaky += good
         if good and flaky <= MOST_FLAKY:
             passed += len(tests)

@@ -63,6 +63,15 @@ def test_what_fails_again_fails(tmp_path: Path) -> None:
     assert judge(tmp_path) == (1, ["FAILED test_one.py::test_bad", "1 passed, 1 failed, 0 skipped"])
 
 
+def test_it_is_tried_again_on_the_file_system_where_it_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "disk").mkdir()
+    with monkeypatch.context() as patch:
+        patch.setenv("TMPDIR", str(tmp_path / "disk"))
+        assert run(tmp_path, "def test_bad(): assert not os.environ.get('TMPDIR', '').endswith('/disk')\n") == 0
+
+    assert judge(tmp_path) == (1, ["FAILED test_one.py::test_bad", "0 passed, 1 failed, 0 skipped"])
+
+
 def test_a_fourth_flake_fails(tmp_path: Path) -> None:
     assert run(tmp_path, "".join(map(FLAKY.format, "abcd"))) == 0
 
