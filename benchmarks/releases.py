@@ -5,7 +5,7 @@
     benchmarks/releases.py 3de037e --rounds 40 --only functions,failover
 
 Each side has a cluster of its own source: three masters, two agents with a slot each. After a round that warms them,
-they take turns of less than a second, first one ahead and then the other. Prints one JSON line a figure: both medians,
+they take turns of a second or less, first one ahead and then the other. Prints one JSON line a figure: both medians,
 and `ratio`, the median of the rounds' ratios, with its quartiles: above 1, today is better.
 """
 
@@ -73,6 +73,18 @@ def memory(cluster: Any, client: Any) -> float:
     return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
+def idle(cluster: Any, client: Any) -> float:
+    """The processor time that masters and agents use together in a second without work."""
+
+    def used_ns() -> int:
+        threads = (thread for process in cluster.processes for thread in Path(f"/proc/{process.pid}/task").iterdir())
+        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads)
+
+    before_ns = used_ns()
+    time.sleep(1.0)
+    return (used_ns() - before_ns) / 1e6
+
+
 def failover(cluster: Any, client: Any) -> float:
     """From SIGKILL of the leader to the result of the next call."""
     from run import wait_until_equal
@@ -96,6 +108,7 @@ FIGURES: dict[str, tuple[Callable[[Any, Any], float], str]] = {
     "ctl_jobs": (partial(ctl, "jobs -q --limit 20"), "ms"),
     "ctl_run": (partial(ctl, "run -q -- true"), "ms"),
     "memory": (memory, "MiB"),
+    "idle": (idle, "ms"),
     "failover": (failover, "ms"),
 }
 

@@ -1,4 +1,4 @@
-"""Lets an agent rest while nothing is due. Waking a process costs more than all that its timers then do."""
+"""Lets an agent rest while nothing is due."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import random
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.monitor import boottime
+from depalma.rounds import until_multiple_s
 
 _TICK_S = 0.1
 _LONGEST_ROUND_S = 5
@@ -15,8 +16,7 @@ _LONGEST_ROUND_S = 5
 
 def until_round_s(every_s: float = 1.0) -> float:
     """Returns the time until the next multiple of whole seconds: timers that use it wake the process together."""
-    early_s = 0.002  # a timer may fire this much too early, and must not run twice then
-    return every_s + early_s - (asyncio.get_running_loop().time() + early_s + _phase_s()) % every_s
+    return until_multiple_s(every_s, _phase_s())
 
 
 @functools.cache

@@ -7,9 +7,11 @@ import time
 from bisect import bisect_left
 from collections import deque
 
+from depalma.rounds import ROUND_S, until_multiple_s
+
 PERIOD_S = 0.02
 #: The period once the loop has used less than IDLE_SHARE of a core for IDLE_AFTER_S: else this timer is half its work.
-IDLE_PERIOD_S = 0.2
+IDLE_PERIOD_S = ROUND_S
 IDLE_SHARE = 0.1
 IDLE_AFTER_S = 1.0
 #: Upper bounds of the histogram; delays below the first are noise on any machine.
@@ -54,11 +56,11 @@ class EventLoopLag:
 
     def _period_s(self, now: float) -> float:
         looked_s, spent_s = self._looked
-        if now - looked_s >= IDLE_PERIOD_S:
+        if now - looked_s >= IDLE_PERIOD_S - PERIOD_S:
             self._looked = now, time.thread_time()
             if self._looked[1] - spent_s > IDLE_SHARE * (now - looked_s) or now - self._due_s > PERIOD_S:
                 self._busy_s = now
-        return PERIOD_S if now - self._busy_s < IDLE_AFTER_S else IDLE_PERIOD_S
+        return PERIOD_S if now - self._busy_s < IDLE_AFTER_S else until_multiple_s(IDLE_PERIOD_S)
 
     def _note(self, now: float, stall: float) -> None:
         self.counts[bisect_left(BOUNDS_S, stall)] += 1

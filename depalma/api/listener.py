@@ -19,6 +19,7 @@ from typing import Any
 from depalma.api.connection import HttpServerConnections, disconnect
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
+from depalma.rounds import next_round
 from depalma.security import endorsements
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint
@@ -72,7 +73,7 @@ class ServerKeys:
     async def watch(self) -> None:
         """Reloads the files whenever they change, until cancelled. Files that cannot be used are logged and ignored."""
         while True:
-            await asyncio.sleep(LOOK_S)
+            await next_round(LOOK_S)
             try:
                 await asyncio.get_running_loop().run_in_executor(None, self.reload)
             except ConfigError as error:

@@ -21,6 +21,7 @@ from msgspec import Struct
 from depalma.audit.files import BLOCK_VERSIONS, AuditFiles, BlockFile, merged
 from depalma.jobarchive.peers import Peers
 from depalma.model.people import AuditPage, AuditView
+from depalma.rounds import next_round
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.printable_text import moment
 
@@ -36,7 +37,6 @@ _WRITE_S, _WRITE_ENTRIES = 30.0, KEEP_ENTRIES // 5
 _MAX_UNWRITTEN = 200_000
 #: Files are compared with those of the other masters this often; sooner, and ever later, while one does not answer.
 _COMPARE_S = 3600.0
-_TICK_S = 0.25
 #: One page of a search reads no more files than this, however little it finds.
 _BLOCKS_A_PAGE = 32
 
@@ -168,7 +168,7 @@ class AuditArchive:
     async def _keep_writing(self) -> None:
         written_at = time.monotonic()
         while True:
-            await asyncio.sleep(_TICK_S)
+            await next_round()
             many = len(self._unwritten) >= _WRITE_ENTRIES and not self._problem
             if many or time.monotonic() - written_at >= _WRITE_S:
                 await self.write()
@@ -177,7 +177,7 @@ class AuditArchive:
     async def _keep_comparing(self) -> None:
         retry_s = 1.0
         while True:
-            await asyncio.sleep(1.0)
+            await next_round(1.0)
             if time.monotonic() < self._compare_at:
                 continue
             self._compare_at = time.monotonic() + _COMPARE_S

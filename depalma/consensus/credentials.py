@@ -10,6 +10,7 @@ from pathlib import Path
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials
 from depalma.errors import ConfigError
+from depalma.rounds import next_round
 from depalma.security.certificates import CertificateFiles
 from depalma.security.secret_files import keep_renewed
 
@@ -55,7 +56,7 @@ class CredentialStore:
         """
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(CHECK_S)
+            await next_round(CHECK_S)
             try:
                 found = await loop.run_in_executor(None, self._read_if_changed)
             except ConfigError as error:

@@ -18,6 +18,7 @@ from depalma.consensus.credentials import CredentialStore
 from depalma.consensus.messages import MAX_FRAME_BYTES
 from depalma.consensus.settings import Member, ReplicaSettings
 from depalma.consensus.tls import Reason, Refusal, TlsChannel
+from depalma.rounds import next_round
 
 logger = logging.getLogger(__name__)
 
@@ -372,7 +373,7 @@ class PeerConnections:
         loop = asyncio.get_running_loop()
         last = loop.time()
         while True:
-            await asyncio.sleep(PING_S / 2)
+            await next_round()
             now = loop.time()
             we_slept = now - last > 2 * PING_S  # then data may be waiting to be read
             last = now

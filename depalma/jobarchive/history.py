@@ -19,6 +19,7 @@ from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.history_database import DAY_S, HistoryDatabase, HistoryRows
 from depalma.jobarchive.history_recorder import HistoryRecorder
 from depalma.jobarchive.peers import Peers, ask
+from depalma.rounds import next_round
 from depalma.slices import in_slices
 from depalma.state.cluster_state import ClusterState
 
@@ -26,7 +27,6 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 ROWS_PATH = "/internal/history"
-LOOK_S = 0.2
 WRITE_S = 2.0
 #: The other masters are asked for their rows this often, after each election, and sooner if one did not answer.
 FETCH_S = 600.0
@@ -122,7 +122,7 @@ class ClusterHistory:
             group.create_task(self._keep_fetching())
             while True:
                 await self.look()
-                await asyncio.sleep(LOOK_S)
+                await next_round()
 
     async def close(self) -> None:
         """Writes what is left and closes the file."""
@@ -179,7 +179,7 @@ class ClusterHistory:
 
     async def _keep_writing(self) -> None:
         while True:
-            await asyncio.sleep(WRITE_S)
+            await next_round(WRITE_S)
             await self._write()
 
     async def _keep_fetching(self) -> None:

@@ -27,6 +27,7 @@ from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries
 from depalma.model import AttemptRef
 from depalma.model.owner_policy import OwnerPolicy
+from depalma.rounds import next_round
 from depalma.state.cluster_state import Changes
 from depalma.state.commands import (
     AddHost,
@@ -45,7 +46,6 @@ from depalma.state.queue.gangs import rest_of_gangs
 
 log = logging.getLogger(__name__)
 
-WATCH_S = 0.2  #: how often leases and lagging hosts are checked
 IDLE_S = 60.0  #: how often idle jobs are searched
 
 
@@ -168,7 +168,7 @@ class LeaderDuties:
         """Proposes to mark silent hosts. Each command names the incarnation that was silent, and is checked when
         applied."""
         while True:
-            await asyncio.sleep(WATCH_S)
+            await next_round()
             # All hosts are judged at one moment, before any command commits: meanwhile a host may return as a new
             # incarnation with a lease of its own.
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
@@ -195,7 +195,7 @@ class LeaderDuties:
     async def _watch_code(self) -> None:
         """Marks hosts that make no progress along the code log, and kicks them out after a longer time."""
         while True:
-            await asyncio.sleep(WATCH_S)
+            await next_round()
             state = self._context.state
             newest, connected = state.code_index, self.sessions.by_host
             hosts = {name: host for name, host in state.hosts.items() if host.code_index < newest and name in connected}

@@ -15,6 +15,7 @@ from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.jobarchive.record import parts
 from depalma.leader.context import LeaderContext
+from depalma.rounds import next_round
 from depalma.state.commands import ForgetJobs
 from depalma.state.jobs import Job
 
@@ -50,7 +51,7 @@ class JobRetention:
         most, clock = self._context.config.settings.history_jobs, self._context.clock
         trimmed_s = clock()
         while True:
-            await asyncio.sleep(LOOK_S)
+            await next_round(LOOK_S)
             too_many = self._ended > most // _GROWN and self._kept + self._ended > most
             if too_many or clock() - trimmed_s >= TRIM_S:
                 await self.trim()

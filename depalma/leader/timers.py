@@ -11,22 +11,23 @@ from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.context import LeaderContext
 from depalma.model.cron import BadCron, parse
+from depalma.rounds import ROUND_S, until_multiple_s
 from depalma.state.commands import AnyCommand, PassTime, TickSchedule
 from depalma.state.schedule import Schedule
 
 log = logging.getLogger(__name__)
 
-#: How often the clock is read. This bounds how late a timer is, and notices a clock that was set.
-LOOK_S = 0.1
 #: A tick that is at most this late is run whatever the schedule's policy, so that a fail-over skips none.
 PUNCTUAL_S = 60.0
+#: Timers that follow each other more closely share a command.
+_SHORTEST_PAUSE_S = 0.05
 
 
 async def keep_time(context: LeaderContext) -> None:
     """Runs until cancelled. The next leader may propose the same again: applying it twice changes nothing."""
     failed: dict[str, float] = {}  #: schedules whose next tick cannot be computed here, with that tick
     while True:
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(_pause_s(context.state.timers.next_at(), context.wall()))
         wall = context.wall()
         due = context.state.timers.next_at()
         if due is not None and due <= wall:
@@ -41,6 +42,12 @@ async def keep_time(context: LeaderContext) -> None:
                 log.error("schedule %s stands still while this master leads: %s", schedule.name, error)
                 continue
             await _propose(context, tick)
+
+
+def _pause_s(due: float | None, wall: float) -> float:
+    """Returns the time until the next timer, or the next round: that one finds new timers, and a clock that was set."""
+    round_s = until_multiple_s(ROUND_S)
+    return round_s if due is None or due <= wall else min(round_s, max(due - wall, _SHORTEST_PAUSE_S))
 
 
 def tick_of(schedule: Schedule, wall: float) -> TickSchedule:

@@ -82,7 +82,7 @@ def test_a_seed_that_fails_fails_the_same_way_ten_times_out_of_ten() -> None:
 
 #: Where the search for a bug begins, so that it is short: when the simulation changes, it only takes longer again.
 NEAR = {
-    "any-twin-taken": 60, "joined-ignored": 6, "lease-from-answer": 4, "lease-read": 2, "moved-at-lease": 162,
+    "any-twin-taken": 73, "joined-ignored": 6, "lease-from-answer": 4, "lease-read": 2, "moved-at-lease": 162,
     "new-leader-impatient": 4, "no-sync": 1, "sent-before-commit": 76, "vote-not-stored": 13,
 }  # fmt: skip
 
