@@ -19,6 +19,8 @@ _MONITOR = b"/depalma/monitor.py"
 #: How often new ones are looked for; that takes at most this share of one CPU.
 _SCAN_S = 2.0
 _SHARE = 0.005
+#: Most scans read only the command lines of young processes. An old one may still execute another program.
+_ALL_EVERY_SCANS = 10
 
 
 class _Process(NamedTuple):
@@ -40,6 +42,9 @@ class ClusterDaemons:
         self._found: dict[_Process, bool] = {}  #: whether it is an agent
         self._used: dict[_Process, tuple[int, int]] = {}
         self._scan_s = 0.0
+        self._scans = 0
+        self._seen: set[str] = set()  #: the names in /proc at the last scan
+        self._old: set[str] = set()  #: those that the scan before it has seen too
 
     def used(self, *, without: int = 0) -> CpuTicks:
         """Returns what they have used since the last call. The agent `without`, and what is below it, do not count."""
@@ -64,11 +69,14 @@ class ClusterDaemons:
         if time.monotonic() < self._scan_s:
             return
         began_cpu_s = time.thread_time()  # CPU time: waiting for a processor costs nothing
-        for name in os.listdir("/proc"):
+        names = set(os.listdir("/proc"))
+        for name in names - self._old if self._scans % _ALL_EVERY_SCANS else names:
             if name.isdigit() and (kind := _kind(read(f"/proc/{name}/cmdline").split(b"\0"))):
                 words = stat_fields(f"/proc/{name}/stat")
                 if words:
                     self._found.setdefault(_Process(int(name), words[19]), kind == "agent")
+        self._scans += 1
+        self._seen, self._old = names, names & self._seen
         self._scan_s = time.monotonic() + max(_SCAN_S, (time.thread_time() - began_cpu_s) / _SHARE)
 
 
