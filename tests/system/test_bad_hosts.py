@@ -185,6 +185,8 @@ def test_a_wrong_clock_and_a_lost_gpu(h1: BadHost, client: Client) -> None:
     h1.start(LD_PRELOAD=str(faketime_library()), FAKETIME="-3600", FAKETIME_DONT_FAKE_MONOTONIC="1")
     h1.becomes("suspect", "(clock)", "behind")
     h1.agent.kill()  # `time.sleep` of an orderly stop fails under libfaketime
+    for left in Path("/dev/shm").glob(f"*faketime_*_{h1.agent.pid}"):
+        left.unlink()
     h1.stop()
     client.set_host("h1", gpus=1)
     h1.put("nvidia-smi", "#!/bin/sh\necho 'Unable to determine the device handle for GPU 0: Unknown Error'; exit 15")
