@@ -112,6 +112,7 @@ async def test_faulty_jobs_take_no_host_down(fate: Fate, hosts: int) -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 @virtual
+@pytest.mark.one_python
 async def test_faulty_and_flaky_work_among_good_work_takes_no_host_down(seed: int) -> None:
     chance = random.Random(seed)
     fates: dict[tuple[int, int], Fate] = {}

@@ -43,6 +43,7 @@ def some_command(bench: Bench, random: Random) -> c.SubmitJob | c.AddTasks:
 
 
 @pytest.mark.parametrize("seed", range(15))
+@pytest.mark.one_python
 def test_the_plan_is_the_dispatcher_s(bench: Bench, seed: int) -> None:
     random, first_tasks, assigned = Random(seed), FirstTasks(), 0
     for name in ("h1", "h2", "h3"):
@@ -65,6 +66,7 @@ def test_the_plan_is_the_dispatcher_s(bench: Bench, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.one_python
 def test_a_lone_task_goes_where_the_last_did_only_while_the_grounds_are_the_same(bench: Bench, seed: int) -> None:
     random, first_tasks = Random(seed), FirstTasks()
     for name in ("h1", "h2", "h3"):

@@ -287,6 +287,7 @@ def _judge(bench, jobs, never):
 
 @settings(max_examples=40)
 @given(seed=st.integers(0, 10**6))
+@pytest.mark.one_python
 def test_backfill_never_moves_the_start_of_the_first_gang_back(make_bench, seed):
     """All tasks run exactly as long as their time limits allow; the gang starts when it was said that it would."""
     rng = Random(seed)

@@ -48,6 +48,7 @@ def test_what_somebody_cancelled_stays_so_and_a_start_time_holds(bench):
 
 
 @pytest.mark.parametrize("seed", range(25))
+@pytest.mark.one_python
 def test_any_graph_succeeds_in_order_if_its_failures_are_retried(bench, seed):
     rng = random.Random(seed)
     bench.host("h1")

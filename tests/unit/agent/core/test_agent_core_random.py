@@ -340,6 +340,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(150))
+@pytest.mark.one_python
 def test_every_attempt_ends_once_whatever_happens(seed: int) -> None:
     world = World(seed)
     for _ in range(300):
