@@ -193,7 +193,8 @@ def nothing_of(agent: AgentProcess, number: str) -> Callable[[], bool]:
 def descriptors(agent: AgentProcess) -> int:
     """Counts them without the table of mounts, which the agent opens when it first needs it, and keeps."""
     process = psutil.Process(agent.pid)
-    return process.num_fds() - sum(file.path.endswith("/mountinfo") for file in process.open_files())
+    tables = sum(file.path.endswith("/mountinfo") for file in process.open_files())
+    return process.num_fds() - tables
 
 
 async def test_who_goes_away_leaves_nothing_behind(
