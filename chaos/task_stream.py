@@ -45,12 +45,13 @@ while :; do sleep 0.1; say alive; done
 
 
 class TaskStream:
-    """Submits jobs in a thread, as fast as they finish, until the number of tasks is reached."""
+    """Submits jobs in a thread, as fast as they finish, until there are `tasks` and `may_end` is set."""
 
     def __init__(self, client: Client, history: History, directory: Path, tasks: int, *, ahead: int) -> None:
         self.log = directory / "stream-log"
         self.once: set[int] = set()  #: jobs that are not restartable
         self.error: BaseException | None = None
+        self.may_end = threading.Event()
         self._locks = directory / "locks"
         self._locks.mkdir()
         self._client = client
@@ -95,9 +96,12 @@ class TaskStream:
         """Returns the number of the tasks' live processes on all hosts."""
         return len(hiding_tasks.living(self.log))
 
+    def _has_enough(self) -> bool:
+        return self.may_end.is_set() and BATCH * len(self._jobs) >= self._wanted
+
     def _guarded(self) -> None:
         try:
-            while not self._abandoned.is_set() and BATCH * len(self._jobs) < self._wanted:
+            while not self._abandoned.is_set() and not self._has_enough():
                 if self.live() < self._ahead:
                     self._submit()
                 else:

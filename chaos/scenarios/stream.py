@@ -23,6 +23,8 @@ from depalma.agent.supervisor import process_tree
 AHEAD = 120
 #: most agents with a fault at a time; the others run the tasks
 AT_ONCE = 2
+#: fewest kinds of faults in a run
+KINDS = 6
 LEADER = "the leader"
 
 
@@ -40,8 +42,11 @@ def everything_at_agents(trial: Trial, tasks: int, faults: int) -> None:
         TaskStream(client, trial.history, trial.directory, tasks, ahead=AHEAD) as stream,
     ):
         trial.foreign = stream.once
-        while stream.submitting or (sum(nemesis.struck.values()) < faults) or stream.live():
+        while stream.submitting or stream.live():
             nemesis.turn()
+            # Not before: chance may repeat a fault, and one that meets no task proves nothing.
+            if nemesis.struck.total() >= faults and len(nemesis.struck) >= KINDS:
+                stream.may_end.set()
             time.sleep(0.05)
         nemesis.end()
         wait_until(stream.live, lambda left: not left, within_s=60, what="all tasks of the stream ended", every_s=0.1)
@@ -50,7 +55,7 @@ def everything_at_agents(trial: Trial, tasks: int, faults: int) -> None:
     trial.note(", ".join(f"{what} {count}" for what, count in sorted(nemesis.struck.items())))
     trial.note(f"agents that ended by themselves after a cut: {nemesis.ended}")
     trial.expect_many("faults", sum(nemesis.struck.values()), faults)
-    trial.expect_many("kinds of faults", len(nemesis.struck), 6)
+    trial.expect_many("kinds of faults", len(nemesis.struck), KINDS)
 
 
 def _judge(trial: Trial, stream: TaskStream, wanted: int) -> None:
