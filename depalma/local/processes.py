@@ -142,6 +142,24 @@ def listening(port: int) -> ProcessIdentity | None:
     return None
 
 
+def launch(
+    argv: list[str], directory: Path, environ: Mapping[str, str], log: Path, fork_server: DaemonForkServer | None
+) -> subprocess.Popen[bytes] | ForkedDaemon:
+    """Starts a daemon in its own session, so that Ctrl-C in our terminal does not reach it; by a fork if that works."""
+    if fork_server is not None and (forked := fork_server.start(argv, directory, environ, log)):
+        return forked
+    with log.open("ab") as output:
+        return subprocess.Popen(
+            argv,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            cwd=directory,
+            env=dict(environ),
+            start_new_session=True,
+        )
+
+
 class Daemon:
     """One daemon of the cluster, started here or found by its entry in `cluster.json`."""
 
@@ -154,23 +172,9 @@ class Daemon:
     def start(
         self, argv: list[str], directory: Path, environ: Mapping[str, str], fork_server: DaemonForkServer | None = None
     ) -> None:
-        """Starts it in its own session, so that Ctrl-C in our terminal does not reach it."""
+        """Starts it in that folder, which is made if necessary."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if fork_server is not None:
-            self._popen = fork_server.start(argv, directory, environ, self.log)
-            if self._popen is not None:
-                self.identity = identify(self._popen.pid)
-                return
-        with self.log.open("ab") as log:
-            self._popen = subprocess.Popen(
-                argv,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                cwd=directory,
-                env=dict(environ),
-                start_new_session=True,
-            )
+        self._popen = launch(argv, directory, environ, self.log, fork_server)
         self.identity = identify(self._popen.pid)
 
     def adopt(self, identity: ProcessIdentity) -> None:

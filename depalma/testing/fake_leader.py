@@ -12,6 +12,7 @@ import hashlib
 import itertools
 import os
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable
@@ -22,8 +23,8 @@ from aiohttp import WSMsgType, web
 
 from depalma.agent.core.agent_core import NO_SLOT
 from depalma.agent.supervisor import process_tree
-from depalma.local.forked_daemons import DaemonForkServer
-from depalma.local.processes import Daemon
+from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
+from depalma.local.processes import launch
 from depalma.model import AttemptRef, JobSpec, LoadHistory, Report
 from depalma.model import protocol as wire
 from depalma.model.owner_policy import OwnerPolicy
@@ -345,18 +346,18 @@ class AgentProcess:
         lines += ["settings:", *[f"  {name}: {value}" for name, value in {"heartbeat_s": 0.1, **settings}.items()]]
         self.config = folder / "cluster.yaml"
         self.config.write_text("\n".join(lines))
-        self._daemon = Daemon("h1", self.log)
+        self.process: subprocess.Popen[bytes] | ForkedDaemon | None = None
 
     def start(self, fork_server: DaemonForkServer | None = None, *, wrapper: Iterable[str] = ()) -> None:
         """Starts the agent: by a fork if a server is given, which spares it the imports; or through a wrapper."""
         argv = [*wrapper, sys.executable, "-m", "depalma.remote", "--config", str(self.config), "--name", "h1"]
-        self._daemon.start(argv, Path.cwd(), os.environ, fork_server)
+        self.process = launch(argv, Path.cwd(), os.environ, self.log, fork_server)
 
     @property
     def pid(self) -> int:
         """Returns the agent's process id."""
-        assert self._daemon.pid is not None
-        return self._daemon.pid
+        assert self.process is not None
+        return self.process.pid
 
     def signal(self, number: int) -> None:
         """Signals the agent, but not its monitor."""
@@ -378,14 +379,15 @@ class AgentProcess:
 
     async def exit_code(self, *, for_s: float = _WAIT_S) -> int:
         """Waits for the agent to end and returns its exit code."""
-        await wait_until(lambda: not self._daemon.running(), "end of the agent", for_s=for_s)
-        code = self._daemon.exit_code
-        assert code is not None
-        return code
+        process = self.process
+        assert process is not None
+        await wait_until(lambda: process.poll() is not None, "end of the agent", for_s=for_s)
+        assert process.returncode is not None
+        return process.returncode
 
     async def stop(self) -> None:
         """Stops the agent and its monitor, by force if necessary."""
-        if self._daemon.running():
+        if self.process is not None and self.process.poll() is None:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGTERM)
             try:
@@ -393,3 +395,4 @@ class AgentProcess:
             except AssertionError:
                 self.signal(signal.SIGKILL)
                 await self.exit_code()
+        self.process = None

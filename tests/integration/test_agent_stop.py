@@ -74,3 +74,16 @@ def handles(pid: int, number: int) -> bool:
     """Returns whether a process has a handler for a signal."""
     (line,) = [line for line in Path(f"/proc/{pid}/status").read_text().splitlines() if line.startswith("SigCgt:")]
     return bool(int(line.split()[1], 16) >> (number - 1) & 1)
+
+
+async def test_programs_reach_the_process_of_an_agent_that_they_start(leader: FakeLeader, tmp_path: Path) -> None:
+    """As in the first release, which installed `AgentProcess`."""
+    agent = AgentProcess(tmp_path, [leader.url])
+    assert agent.process is None
+    agent.start()
+    try:
+        agent.process.kill()
+        assert agent.process.wait() == await agent.exit_code() == -signal.SIGKILL
+    finally:
+        await agent.stop()
+    assert agent.process is None
