@@ -12,7 +12,7 @@ import click
 
 from depalma.ctl import failures, standard_streams
 from depalma.ctl.session import FORMATS, CliSession
-from depalma.ctrl_c import is_ctrl_c
+from depalma.ctrl_c import plain_ctrl_c
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 #: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
@@ -131,13 +131,14 @@ class Root(LazyGroup):
         failures.passes_job_code = False
         standard_streams.open_streams()
         try:
-            code = super().main(arguments, *main_args, **extra)
+            with plain_ctrl_c():
+                code = super().main(arguments, *main_args, **extra)
         except BrokenPipeError:
             code = 0  # the reader of our output went away (`| head`)
         except (KeyboardInterrupt, click.Abort):
             code = 130
         except Exception as error:
-            code = 130 if is_ctrl_c(error) else failures.report(error, as_json=_wants_json(arguments))
+            code = failures.report(error, as_json=_wants_json(arguments))
         standard_streams.give_up_what_cannot_be_written()
         sys.exit(code if isinstance(code, int) else 0)
 

@@ -19,6 +19,7 @@ from depalma.ctl.option_values import Whole
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.text_format import count, listed
+from depalma.ctrl_c import plain_ctrl_c
 from depalma.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -116,7 +117,7 @@ def _stop(session: CliSession, folder: Path) -> None:
 def _attend(session: CliSession, cluster: LocalCluster) -> None:
     """Stays until somebody ends it."""
     if session.structured or not sys.stdout.isatty():
-        with suppress(KeyboardInterrupt):
+        with suppress(KeyboardInterrupt), plain_ctrl_c():
             threading.Event().wait()
         return
     from depalma.client.contexts import resolve

@@ -13,6 +13,7 @@ from depalma.ctl.command import command
 from depalma.ctl.output import show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.top_view import ClusterPicture, render
+from depalma.ctrl_c import plain_ctrl_c
 from depalma.errors import DepalmaError
 
 #: Three updates a second; a leader that does not answer within a second is not waited for.
@@ -110,7 +111,7 @@ def show(session: CliSession, *, until: Callable[[], bool] = lambda: False) -> N
     view = poller.picture()
     helping = paused = False
     try:
-        with KeyPresses() as keys, Live(console=console, screen=True, auto_refresh=False) as live:
+        with plain_ctrl_c(), KeyPresses() as keys, Live(console=console, screen=True, auto_refresh=False) as live:
             while not until():
                 view = (view if paused else poller.picture())._replace(paused=paused, help=helping)
                 live.update(render(view, *console.size), refresh=True)

@@ -12,24 +12,22 @@ from depalma.ctl.command import Root
 from depalma.ctl.session import CliSession
 
 
+def interrupt_a_lock(cause=KeyboardInterrupt):
+    with threading.Condition(lock := threading.Lock()):
+        lock.release()  # as its `wait` does
+        raise cause
+
+
 @pytest.mark.parametrize(("cause", "code"), [(KeyboardInterrupt, 130), (ValueError, 1)])
 def test_an_error_about_a_lock_is_taken_for_what_caused_it(cause, code):
     root = Root(sections={})
 
     @root.command()
     def wait():
-        with threading.Condition(lock := threading.Lock()):
-            lock.release()  # as its `wait` does
-            raise cause
+        interrupt_a_lock(cause)
 
     root.get_command = lambda _context, _name: wait
     assert CliRunner().invoke(root, ["wait"]).exit_code == code
-
-
-def interrupt_a_lock():
-    with threading.Condition(lock := threading.Lock()):
-        lock.release()
-        raise KeyboardInterrupt
 
 
 def test_a_command_that_stands_for_its_job_cancels_it(monkeypatch):
