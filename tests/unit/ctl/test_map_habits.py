@@ -47,7 +47,6 @@ def dry_run(line, stdin=None):
         "-0 e :::: null",
     ],
 )
-@pytest.mark.one_python
 def test_the_commands_are_those_of_parallel(line):
     theirs = subprocess.check_output(["parallel", "-k", "--dry-run", *shlex.split(line)], text=True)
     assert shlex.split(dry_run(line).stdout) == shlex.split(theirs) != []

@@ -48,7 +48,6 @@ async def test_a_search_stays_right_while_jobs_change_and_move_to_the_archive(be
     assert any(job["archived"] for job in matching)
 
 
-@pytest.mark.one_python
 async def test_a_bulk_action_takes_what_was_found_once_and_leaves_the_rest(bench: Bench) -> None:
     for number in range(2_100):
         bench.submit(user="ann" if number % 100 else "bob", tags=("sweep",))
