@@ -54,7 +54,7 @@ def everything_at_agents(trial: Trial, tasks: int, faults: int) -> None:
         _judge(trial, stream, tasks)
     trial.note(", ".join(f"{what} {count}" for what, count in sorted(nemesis.struck.items())))
     trial.note(f"agents that ended by themselves after a cut: {nemesis.ended}")
-    trial.expect_many("faults", sum(nemesis.struck.values()), faults)
+    trial.expect_many("faults", nemesis.struck.total(), faults)
     trial.expect_many("kinds of faults", len(nemesis.struck), KINDS)
 
 
