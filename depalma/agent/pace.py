@@ -7,8 +7,8 @@ import functools
 import random
 
 from depalma.agent.core.agent_core import AgentCore
+from depalma.aligned_sleep import until_multiple_s
 from depalma.monitor import boottime
-from depalma.rounds import until_multiple_s
 
 _TICK_S = 0.1
 _LONGEST_ROUND_S = 5

@@ -7,7 +7,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 
-from depalma.rounds import ROUND_S, until_multiple_s
+from depalma.aligned_sleep import ROUND_S, until_multiple_s
 
 PERIOD_S = 0.02
 #: The period once the loop has used less than IDLE_SHARE of a core for IDLE_AFTER_S: else this timer is half its work.

@@ -16,10 +16,10 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
+from depalma.aligned_sleep import next_round
 from depalma.api.connection import HttpServerConnections, disconnect
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
-from depalma.rounds import next_round
 from depalma.security import endorsements
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint

@@ -18,10 +18,10 @@ from typing import TypeVar
 import msgspec
 from msgspec import Struct
 
+from depalma.aligned_sleep import next_round
 from depalma.audit.files import BLOCK_VERSIONS, AuditFiles, BlockFile, merged
 from depalma.jobarchive.peers import Peers
 from depalma.model.people import AuditPage, AuditView
-from depalma.rounds import next_round
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.printable_text import moment
 

@@ -7,10 +7,10 @@ import logging
 import time
 from pathlib import Path
 
+from depalma.aligned_sleep import next_round
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials
 from depalma.errors import ConfigError
-from depalma.rounds import next_round
 from depalma.security.certificates import CertificateFiles
 from depalma.security.secret_files import keep_renewed
 

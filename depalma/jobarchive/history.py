@@ -15,11 +15,11 @@ from typing import Protocol, TypeVar
 import msgspec
 from msgspec import Struct
 
+from depalma.aligned_sleep import next_round
 from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.history_database import DAY_S, HistoryDatabase, HistoryRows
 from depalma.jobarchive.history_recorder import HistoryRecorder
 from depalma.jobarchive.peers import Peers, ask
-from depalma.rounds import next_round
 from depalma.slices import in_slices
 from depalma.state.cluster_state import ClusterState
 

@@ -10,6 +10,7 @@ import logging
 
 import msgspec
 
+from depalma.aligned_sleep import next_round
 from depalma.config import HostConfig
 from depalma.consensus import MembershipRefused, NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
@@ -27,7 +28,6 @@ from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries
 from depalma.model import AttemptRef
 from depalma.model.owner_policy import OwnerPolicy
-from depalma.rounds import next_round
 from depalma.state.cluster_state import Changes
 from depalma.state.commands import (
     AddHost,

@@ -11,11 +11,11 @@ import asyncio
 import logging
 from bisect import bisect_left
 
+from depalma.aligned_sleep import next_round
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.jobarchive.record import parts
 from depalma.leader.context import LeaderContext
-from depalma.rounds import next_round
 from depalma.state.commands import ForgetJobs
 from depalma.state.jobs import Job
 

@@ -7,11 +7,11 @@ import logging
 from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo
 
+from depalma.aligned_sleep import ROUND_S, until_multiple_s
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.context import LeaderContext
 from depalma.model.cron import BadCron, parse
-from depalma.rounds import ROUND_S, until_multiple_s
 from depalma.state.commands import AnyCommand, PassTime, TickSchedule
 from depalma.state.schedule import Schedule
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from depalma.aligned_sleep import ROUND_S, next_round
 from depalma.leader.timers import keep_time
-from depalma.rounds import ROUND_S, next_round
 from depalma.testing.clock import ManualClock, Timeline
 from depalma.testing.sim_loop import SimLoop
 
