@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-#: The shortest period of a master at rest. The others are multiples of it.
-ROUND_S = 0.2
+#: The shortest period of the loops of a master that sleep here. Longer ones are multiples of it.
+IDLE_PERIOD_S = 0.2
 
 
 def until_multiple_s(every_s: float, phase_s: float = 0.0) -> float:
@@ -14,6 +14,6 @@ def until_multiple_s(every_s: float, phase_s: float = 0.0) -> float:
     return every_s + early_s - (asyncio.get_running_loop().time() + early_s + phase_s) % every_s
 
 
-async def next_round(every_s: float = ROUND_S) -> None:
+async def sleep_aligned(every_s: float = IDLE_PERIOD_S) -> None:
     """Sleeps until the next multiple of the period, so the first time for less than a period."""
     await asyncio.sleep(until_multiple_s(every_s))

@@ -44,7 +44,7 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
-from depalma.agent.pace import TickPace, round_s, until_round_s
+from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
 from depalma.agent.people.account_risks import keys_in_reach
 from depalma.agent.people.monitor_router import MonitorRouter
 from depalma.agent.people.sandboxes import Sandboxes
@@ -521,7 +521,7 @@ class Agent:
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
-                self._meter.period_s = round_s(frame.heartbeat_s)
+                self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 self._tell_identity()
 
     # ------------------------------------------------------------ time
@@ -554,7 +554,7 @@ class Agent:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""
         told_pem = ""
         while True:
-            await asyncio.sleep(until_round_s(self._meter.period_s))
+            await asyncio.sleep(until_wakeup_s(self._meter.period_s))
             self._runner.folders.sweep(self._core.attempts.values(), self._link.has_sandbox)
             await asyncio.to_thread(self._clean_up)
             if self._trust is not None and self._trust.pem != told_pem:

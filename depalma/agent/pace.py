@@ -11,10 +11,10 @@ from depalma.aligned_sleep import until_multiple_s
 from depalma.monitor import boottime
 
 _TICK_S = 0.1
-_LONGEST_ROUND_S = 5
+_LONGEST_METER_PERIOD_S = 5
 
 
-def until_round_s(every_s: float = 1.0) -> float:
+def until_wakeup_s(every_s: float = 1.0) -> float:
     """Returns the time until the next multiple of whole seconds: timers that use it wake the process together."""
     return until_multiple_s(every_s, _phase_s())
 
@@ -34,9 +34,9 @@ async def rest(event: asyncio.Event, most_s: float) -> None:
         timer.cancel()
 
 
-def round_s(heartbeat_s: float) -> int:
+def meter_period_s(heartbeat_s: float) -> int:
     """Returns how often to measure the load and to clean up: a leader learns of it only with heartbeats."""
-    return min(max(1, int(heartbeat_s)), _LONGEST_ROUND_S)
+    return min(max(1, int(heartbeat_s)), _LONGEST_METER_PERIOD_S)
 
 
 class TickPace:
@@ -50,7 +50,7 @@ class TickPace:
         """Returns when the next tick is due."""
         if self._is_calm():
             self._stirred.clear()
-            await rest(self._stirred, until_round_s())
+            await rest(self._stirred, until_wakeup_s())
             if self._is_calm():
                 return
         await asyncio.sleep(_TICK_S)

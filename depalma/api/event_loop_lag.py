@@ -7,11 +7,10 @@ import time
 from bisect import bisect_left
 from collections import deque
 
-from depalma.aligned_sleep import ROUND_S, until_multiple_s
+from depalma.aligned_sleep import IDLE_PERIOD_S, until_multiple_s
 
 PERIOD_S = 0.02
-#: The period once the loop has used less than IDLE_SHARE of a core for IDLE_AFTER_S: else this timer is half its work.
-IDLE_PERIOD_S = ROUND_S
+#: Once the loop has used less of a core for IDLE_AFTER_S, the period is IDLE_PERIOD_S: or this timer is half its work.
 IDLE_SHARE = 0.1
 IDLE_AFTER_S = 1.0
 #: Upper bounds of the histogram; delays below the first are noise on any machine.

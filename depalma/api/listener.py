@@ -16,7 +16,7 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.api.connection import HttpServerConnections, disconnect
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
@@ -73,7 +73,7 @@ class ServerKeys:
     async def watch(self) -> None:
         """Reloads the files whenever they change, until cancelled. Files that cannot be used are logged and ignored."""
         while True:
-            await next_round(LOOK_S)
+            await sleep_aligned(LOOK_S)
             try:
                 await asyncio.get_running_loop().run_in_executor(None, self.reload)
             except ConfigError as error:

@@ -18,7 +18,7 @@ from typing import TypeVar
 import msgspec
 from msgspec import Struct
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.audit.files import BLOCK_VERSIONS, AuditFiles, BlockFile, merged
 from depalma.jobarchive.peers import Peers
 from depalma.model.people import AuditPage, AuditView
@@ -168,7 +168,7 @@ class AuditArchive:
     async def _keep_writing(self) -> None:
         written_at = time.monotonic()
         while True:
-            await next_round()
+            await sleep_aligned()
             many = len(self._unwritten) >= _WRITE_ENTRIES and not self._problem
             if many or time.monotonic() - written_at >= _WRITE_S:
                 await self.write()
@@ -177,7 +177,7 @@ class AuditArchive:
     async def _keep_comparing(self) -> None:
         retry_s = 1.0
         while True:
-            await next_round(1.0)
+            await sleep_aligned(1.0)
             if time.monotonic() < self._compare_at:
                 continue
             self._compare_at = time.monotonic() + _COMPARE_S

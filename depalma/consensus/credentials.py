@@ -7,7 +7,7 @@ import logging
 import time
 from pathlib import Path
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials
 from depalma.errors import ConfigError
@@ -56,7 +56,7 @@ class CredentialStore:
         """
         loop = asyncio.get_running_loop()
         while True:
-            await next_round(CHECK_S)
+            await sleep_aligned(CHECK_S)
             try:
                 found = await loop.run_in_executor(None, self._read_if_changed)
             except ConfigError as error:

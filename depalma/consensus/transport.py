@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import cast
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.consensus.addresses import address_to_dial, own_addresses
 from depalma.consensus.credentials import CredentialStore
 from depalma.consensus.messages import MAX_FRAME_BYTES
@@ -26,6 +26,7 @@ _LENGTH = struct.Struct("<I")
 HANDSHAKE_S = 3.0
 DIAL_S = 1.0
 RETRY_S = (0.05, 0.5)
+#: a connection on which nothing was sent for this long gets a keep-alive at the next wake-up
 PING_S = 0.5
 #: limit of accepted connections that are not authenticated yet; one more replaces the oldest
 MAX_UNAUTHENTICATED = 32
@@ -373,7 +374,7 @@ class PeerConnections:
         loop = asyncio.get_running_loop()
         last = loop.time()
         while True:
-            await next_round()
+            await sleep_aligned()
             now = loop.time()
             we_slept = now - last > 2 * PING_S  # then data may be waiting to be read
             last = now

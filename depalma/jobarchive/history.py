@@ -15,7 +15,7 @@ from typing import Protocol, TypeVar
 import msgspec
 from msgspec import Struct
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.history_database import DAY_S, HistoryDatabase, HistoryRows
 from depalma.jobarchive.history_recorder import HistoryRecorder
@@ -122,7 +122,7 @@ class ClusterHistory:
             group.create_task(self._keep_fetching())
             while True:
                 await self.look()
-                await next_round()
+                await sleep_aligned()
 
     async def close(self) -> None:
         """Writes what is left and closes the file."""
@@ -179,7 +179,7 @@ class ClusterHistory:
 
     async def _keep_writing(self) -> None:
         while True:
-            await next_round(WRITE_S)
+            await sleep_aligned(WRITE_S)
             await self._write()
 
     async def _keep_fetching(self) -> None:

@@ -10,7 +10,7 @@ import logging
 
 import msgspec
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.config import HostConfig
 from depalma.consensus import MembershipRefused, NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
@@ -168,7 +168,7 @@ class LeaderDuties:
         """Proposes to mark silent hosts. Each command names the incarnation that was silent, and is checked when
         applied."""
         while True:
-            await next_round()
+            await sleep_aligned()
             # All hosts are judged at one moment, before any command commits: meanwhile a host may return as a new
             # incarnation with a lease of its own.
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
@@ -195,7 +195,7 @@ class LeaderDuties:
     async def _watch_code(self) -> None:
         """Marks hosts that make no progress along the code log, and kicks them out after a longer time."""
         while True:
-            await next_round()
+            await sleep_aligned()
             state = self._context.state
             newest, connected = state.code_index, self.sessions.by_host
             hosts = {name: host for name, host in state.hosts.items() if host.code_index < newest and name in connected}

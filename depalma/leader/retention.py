@@ -11,7 +11,7 @@ import asyncio
 import logging
 from bisect import bisect_left
 
-from depalma.aligned_sleep import next_round
+from depalma.aligned_sleep import sleep_aligned
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.jobarchive.record import parts
@@ -51,7 +51,7 @@ class JobRetention:
         most, clock = self._context.config.settings.history_jobs, self._context.clock
         trimmed_s = clock()
         while True:
-            await next_round(LOOK_S)
+            await sleep_aligned(LOOK_S)
             too_many = self._ended > most // _GROWN and self._kept + self._ended > most
             if too_many or clock() - trimmed_s >= TRIM_S:
                 await self.trim()

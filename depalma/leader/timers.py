@@ -7,7 +7,7 @@ import logging
 from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo
 
-from depalma.aligned_sleep import ROUND_S, until_multiple_s
+from depalma.aligned_sleep import IDLE_PERIOD_S, until_multiple_s
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.context import LeaderContext
@@ -45,9 +45,9 @@ async def keep_time(context: LeaderContext) -> None:
 
 
 def _pause_s(due: float | None, wall: float) -> float:
-    """Returns the time until the next timer, or the next round: that one finds new timers, and a clock that was set."""
-    round_s = until_multiple_s(ROUND_S)
-    return round_s if due is None or due <= wall else min(round_s, max(due - wall, _SHORTEST_PAUSE_S))
+    """Returns the time until the next timer, or the next wake-up, which finds new timers, and a clock that was set."""
+    wakeup_s = until_multiple_s(IDLE_PERIOD_S)
+    return wakeup_s if due is None or due <= wall else min(wakeup_s, max(due - wall, _SHORTEST_PAUSE_S))
 
 
 def tick_of(schedule: Schedule, wall: float) -> TickSchedule:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from depalma.aligned_sleep import ROUND_S, next_round
+from depalma.aligned_sleep import IDLE_PERIOD_S, sleep_aligned
 from depalma.leader.timers import keep_time
 from depalma.testing.clock import ManualClock, Timeline
 from depalma.testing.sim_loop import SimLoop
@@ -27,21 +27,21 @@ def test_loops_that_began_apart_wake_together_and_once_a_period(timeline, loop):
 
     async def repeat(name, every_s):
         for _ in range(5):
-            await next_round(every_s)
+            await sleep_aligned(every_s)
             woken.setdefault(name, []).append(round(loop.time(), 6))
 
     loop.create_task(repeat("slow", 1.0))
     timeline.run_for(0.53)
-    loop.create_task(repeat("fast", ROUND_S))
+    loop.create_task(repeat("fast", IDLE_PERIOD_S))
     timeline.run_for(5.0)
 
     first = woken["fast"][0]
-    assert woken["fast"] == pytest.approx([first + ROUND_S * number for number in range(5)])
+    assert woken["fast"] == pytest.approx([first + IDLE_PERIOD_S * number for number in range(5)])
     assert len(set(woken["fast"]) & set(woken["slow"])) == 1
 
 
 @pytest.mark.parametrize("taken", [True, False])
-def test_a_timer_between_rounds_is_punctual_and_one_that_stays_due_waits_for_rounds(timeline, loop, taken):
+def test_a_timer_between_wakeups_is_punctual_and_one_that_stays_due_waits_for_them(timeline, loop, taken):
     due, proposed = [loop.time() + 1.1], []
 
     async def execute(command):

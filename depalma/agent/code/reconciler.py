@@ -14,7 +14,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files.agent_folder import cut
 from depalma.agent.host.host_facts import printable
-from depalma.agent.pace import until_round_s
+from depalma.agent.pace import until_wakeup_s
 from depalma.errors import DepalmaError
 from depalma.model.code_tree import CodeEntry, sign
 from depalma.model.protocol import CodeAcknowledged, CodeProblem, FromAgent
@@ -132,7 +132,7 @@ class CodeReconciler:
         """Repairs the code files that tasks use when they were changed, for ever."""
         pause_s, before_s = _LOOK_S, 0.0
         while True:
-            await asyncio.sleep(pause_s - _LOOK_S + until_round_s(_LOOK_S))
+            await asyncio.sleep(pause_s - _LOOK_S + until_wakeup_s(_LOOK_S))
             loop = asyncio.get_running_loop()
             begin_s = loop.time()
             try:

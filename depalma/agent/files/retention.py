@@ -23,7 +23,7 @@ import msgspec
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files import left_files
 from depalma.agent.files.agent_folder import OutputFiles, remove_tree
-from depalma.agent.pace import until_round_s
+from depalma.agent.pace import until_wakeup_s
 from depalma.agent.supervisor.task_limits import human
 
 log = logging.getLogger(__name__)
@@ -79,7 +79,7 @@ class OutputRetention:
                 log.warning("old output cannot be removed: %s", error)
             due_s = begin_s + max(_SWEEP_S, (time.monotonic() - begin_s) / _SWEEP_SHARE)
             while True:
-                await asyncio.sleep(until_round_s())
+                await asyncio.sleep(until_wakeup_s())
                 if time.monotonic() >= due_s or kept_bytes() > due_bytes:
                     break
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 
 from depalma.agent.files.left_files import disk_bytes_of
-from depalma.agent.pace import until_round_s
+from depalma.agent.pace import until_wakeup_s
 from depalma.model import AttemptRef
 from depalma.model.work_folder import FolderReport
 
@@ -30,7 +30,7 @@ class ScratchMeter:
         took_s = 0.0
         while True:
             before = self._running()
-            await asyncio.sleep(max(until_round_s(_LOOK_S), took_s / _SHARE))
+            await asyncio.sleep(max(until_wakeup_s(_LOOK_S), took_s / _SHARE))
             lasting = {ref: paths for ref, paths in self._running().items() if ref in before}
             sizes, took_s = await asyncio.to_thread(_measure, lasting) if lasting else ({}, 0.0)
             peaks = {ref: max(sizes.get(ref, 0), self.peaks.get(ref, 0)) for ref in self._running()}

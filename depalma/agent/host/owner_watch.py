@@ -21,7 +21,7 @@ from depalma.agent.core.agent_core import OWNER
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
 from depalma.agent.host import file_watch, owner_activity
-from depalma.agent.pace import rest, until_round_s
+from depalma.agent.pace import rest, until_wakeup_s
 from depalma.host_pause import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import OwnerReport, Welcome
@@ -84,7 +84,7 @@ class OwnerWatch:
                     self._wake.clear()
                     await self.look()
                     is_calm = is_told and not self._state.reason and not self._policy.watches
-                    await rest(self._wake, until_round_s() if is_calm else _PAUSE_S)
+                    await rest(self._wake, until_wakeup_s() if is_calm else _PAUSE_S)
 
     async def look(self) -> None:
         """Takes those readings that are due, and applies the rules."""

@@ -21,7 +21,7 @@ from depalma.monitor import boottime
 
 
 async def test_a_calm_agent_ticks_when_its_lease_is_about_to_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pace, "until_round_s", lambda: 3600.0)
+    monkeypatch.setattr(pace, "until_wakeup_s", lambda: 3600.0)
     monkeypatch.setattr(pace, "_TICK_S", 0.0)
     core = AgentCore(slots=1, python="3.11", incarnation="a")
     ticks = pace.TickPace(core)
@@ -38,7 +38,7 @@ async def test_a_calm_agent_ticks_when_its_lease_is_about_to_end(monkeypatch: py
 
 
 async def test_a_pause_wakes_a_calm_agent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(owner_watch, "until_round_s", lambda: 3600.0)
+    monkeypatch.setattr(owner_watch, "until_wakeup_s", lambda: 3600.0)
     changes: asyncio.Queue[OwnerChanged] = asyncio.Queue()
     watch = asyncio.create_task(owner_watch.OwnerWatch(tmp_path, changes.put_nowait, print).watch())
     await asyncio.sleep(0)
