@@ -129,10 +129,10 @@ class ArchiveFile(Generic[C]):
     # Set in the threads themselves: the waiting task may have been cancelled, and `close` needs the connections.
 
     def _open_writer(self) -> None:
-        self._writer = self._kind(self.path)
+        self._writer = self._writer or self._kind(self.path)
 
     def _open_reader(self) -> None:
-        self._reader = self._kind(self.path, read_only=True)
+        self._reader = self._reader or self._kind(self.path, read_only=True)
 
     async def _failed(self, error: sqlite3.Error | OSError) -> ArchivePaused:
         """Handles an error of the file; returns the exception to raise."""

@@ -372,9 +372,8 @@ def test_a_file_that_was_being_made_is_made_again(tmp_path: Path) -> None:
     database.close()
 
 
-async def test_what_was_being_opened_for_somebody_who_is_gone_is_closed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("used_again", [False, True])
+async def test_what_was_being_opened_for_somebody_who_is_gone_is_closed(tmp_path: Path, used_again: bool) -> None:
     begun, goes_on = threading.Event(), threading.Event()
     opened: list[Database] = []
     closed: list[Database] = []
@@ -396,7 +395,9 @@ async def test_what_was_being_opened_for_somebody_who_is_gone_is_closed(
     using.cancel()
     await asyncio.gather(using, return_exceptions=True)
     goes_on.set()
+    if used_again:
+        await file.write(lambda database: None)
     await file.close()
 
     assert opened
-    assert closed == opened
+    assert set(closed) == set(opened)
