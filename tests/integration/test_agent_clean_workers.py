@@ -184,6 +184,15 @@ async def test_ordinary_work_keeps_the_worker(slot: Slot) -> None:
     assert len(set(await slot.run(work, work, work))) == 1, slot.agent.log.read_text()[-300:]
 
 
+async def test_a_lazy_import_is_no_change_but_something_in_its_place_is(slot: Slot) -> None:
+    """Imports are lazy from Python 3.15 on."""
+    slot.module("defers", "__lazy_modules__ = ['colorsys', 'wave']\nimport colorsys, wave")
+    uses = "import defers; defers.colorsys.ONE_THIRD; it = os.getpid()"
+    assert len(set(await slot.run(uses, uses, uses))) == 1, slot.agent.log.read_text()[-300:]
+    _, found = await slot.run("import defers; defers.wave = 1", "import defers; it = defers.wave.__name__")
+    assert found == "wave"
+
+
 async def test_a_function_that_came_by_value_has_its_globals_as_they_were_sent(slot: Slot) -> None:
     script: dict[str, Any] = {"__name__": "__main__"}
     exec("n, seen = 0, []\ndef f():\n global n\n n += 1\n seen.append(n)\n return seen", script)

@@ -27,6 +27,8 @@ class Environment:
         self.changed: dict[bytes, bytes | None] = {}
         # `os.environ` goes through these two, so a task that sets nothing costs nothing.
         vars(os).update(putenv=self._putenv, unsetenv=self._unsetenv)
+        if hasattr(os, "_clearenv"):  # but for `clear`, from Python 3.15 on
+            vars(os).update(_clearenv=self._clearenv)
 
     def _putenv(self, name: str | bytes, value: str | bytes, /) -> None:
         putenv(name, value)
@@ -35,6 +37,10 @@ class Environment:
     def _unsetenv(self, name: str | bytes, /) -> None:
         unsetenv(name)
         self._note(os.fsencode(name))
+
+    def _clearenv(self) -> None:
+        for name in self._data:
+            self._unsetenv(name)
 
     def _note(self, name: bytes) -> None:
         self.changed.setdefault(name, self._data.get(name))

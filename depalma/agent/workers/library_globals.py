@@ -5,18 +5,21 @@ What a library does to its own globals (a cache, a lazy start) is its business: 
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 import sys
+import types
 from functools import cache
-from types import ModuleType
 from typing import Any
+
+from depalma.agent.workers.dict_changes import dict_changes
 
 Namespace = dict[str, Any]
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + "/"
 _MISSING = object()
+#: From Python 3.15 on: what a name stands for until its `lazy import` is carried out.
+_LazyImport: Any = getattr(types, "LazyImportType", None)
 #: Their globals change by what the worker itself does.
 _UNWATCHED = ("depalma.", "importlib._bootstrap.", "_frozen_importlib.")
 
@@ -32,23 +35,13 @@ def is_own(namespace: Namespace) -> bool:
 def changed_names(namespace: dict[Any, Any], copy: dict[Any, Any]) -> list[Any]:
     """Returns the names that were added, removed or bound anew, but for notes that the interpreter keeps there."""
     names = (namespace.keys() | copy.keys()) - {"__warningregistry__", "__slotnames__", "__annotations__"}
-    return [name for name in names if namespace.get(name, _MISSING) is not copy.get(name, _MISSING)]
+    rebound = [name for name in names if namespace.get(name, _MISSING) is not copy.get(name, _MISSING)]
+    return [name for name in rebound if not _is_imported_by(copy.get(name), namespace.get(name, _MISSING))]
 
 
-def _version(namespace: Namespace) -> ctypes.c_uint64:
-    """Returns a view of the number that CPython changes with each change of a dict (PEP 509)."""
-    return ctypes.c_uint64.from_address(id(namespace) + object.__basicsize__ + ctypes.sizeof(ctypes.c_ssize_t))
-
-
-def _has_versions() -> bool:
-    probe: Namespace = {"name": 1}
-    before = _version(probe).value
-    probe["name"] = 2
-    return _version(probe).value != before
-
-
-#: Without them all globals are compared after each task, which takes a hundred times as long.
-_HAS_VERSIONS = sys.implementation.name == "cpython" and _has_versions()
+def _is_imported_by(before: Any, now: object) -> bool:
+    """Returns whether a name is bound anew only because its lazy import was carried out."""
+    return type(before) is _LazyImport and before.resolve() is now
 
 
 class LibraryGlobals:
@@ -58,34 +51,21 @@ class LibraryGlobals:
         self.own: list[Namespace] = []  #: the globals of all other modules
         self._namespaces: list[Namespace] = [sys.modules]
         self._copies: list[Namespace] = [{}]
-        self._versions = [_version(sys.modules)] if _HAS_VERSIONS else []
-        self._seen = bytes(8)
-        self._public_versions = self._versions[:]  #: of `json` and `numpy.linalg`: a fifth of scikit-learn's modules
-        self._public_seen = b""
+        self._changes = dict_changes()
+        self._changes.add(sys.modules, often=True)
 
     def public_ones_are_untouched(self) -> bool:
         """Returns whether the modules that people import themselves are as at the last call."""
-        before, self._public_seen = self._public_seen, b"".join(self._public_versions)
-        return _HAS_VERSIONS and before == self._public_seen
-
-    def _touched(self) -> list[int]:
-        """Returns the positions of the namespaces that may have changed since the last call."""
-        if not _HAS_VERSIONS:
-            return list(range(len(self._namespaces)))
-        before, self._seen = self._seen, b"".join(self._versions)
-        if before == self._seen:
-            return []
-        pairs = zip(memoryview(before).cast("Q"), memoryview(self._seen).cast("Q"), strict=True)
-        return [at for at, (old, new) in enumerate(pairs) if old != new]
+        return not self._changes.any_often_changed()
 
     def accept(self) -> list[str]:
         """Takes everything as it is now as clean. Returns the names of the user's own modules that are new."""
-        touched = self._touched()
+        touched = self._changes.take()
         own = []
         for name in changed_names(sys.modules, self._copies[0]) if 0 in touched else ():
             module = sys.modules.get(name)
             # A module of another class may load itself when it is looked at.
-            if type(module) is not ModuleType or f"{name}.".startswith(_UNWATCHED):
+            if type(module) is not types.ModuleType or f"{name}.".startswith(_UNWATCHED):
                 continue
             namespace = vars(module)
             if is_own(namespace):
@@ -94,18 +74,17 @@ class LibraryGlobals:
                 continue
             self._namespaces.append(namespace)
             self._copies.append(namespace.copy())
-            if _HAS_VERSIONS:
-                self._versions.append(_version(namespace))
-                if name == "__main__" or (name.count(".") < 2 and "._" not in f".{name}"):
-                    self._public_versions.append(self._versions[-1])
+            # As `json` and `numpy.linalg`: a fifth of scikit-learn's modules.
+            is_public = name == "__main__" or (name.count(".") < 2 and "._" not in f".{name}")
+            self._changes.add(namespace, often=is_public)
         for at in touched:
             self._copies[at] = self._namespaces[at].copy()
-        self._seen = b"".join(self._versions)
+        self._changes.take()
         return own
 
     def patched(self) -> str:
         """Returns a name that was changed from outside its module since the last look; empty if there is none."""
-        for at in self._touched():
+        for at in self._changes.take():
             namespace, copy = self._namespaces[at], self._copies[at]
             self._copies[at] = namespace.copy()
             for name in changed_names(namespace, copy):
