@@ -92,5 +92,5 @@ async def test_checks_of_a_mount_that_hangs_do_not_pile_up(hanging: Path) -> Non
         answers.append(await program.run())
     assert set(answers) == {"no answer within 0.2 s"}
     assert len(waiting.read_text().split()) == 1
-    os.spawnlp(os.P_WAIT, "umount", "umount", "-f", str(hanging))  # noqa: ASYNC221 - lets go whoever waits
+    subprocess.run(["umount", "-f", hanging], check=False)  # noqa: ASYNC221 - lets go whoever waits
     await wait_until(program._reap, "the end of the check")

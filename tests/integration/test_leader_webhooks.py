@@ -8,6 +8,7 @@ import hmac
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from http import HTTPStatus
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -351,7 +352,7 @@ async def test_replay_sends_again_and_skip_leaves_out(tmp_path: Path) -> None:
         receiver.answer = lambda request: web.Response(status=413 if request.headers["Depalma-Id"] == "5" else 200)
         await submit(master)
         await submit(master)
-        await eventually(lambda: of(master).error == "answered 413 Request Entity Too Large")
+        await eventually(lambda: of(master).error == f"answered 413 {HTTPStatus(413).phrase}")
         await master.execute(ReplayWebhook("", "w", 6, True, master.wall()))
         await eventually(lambda: of(master).delivered == 6)
         assert receiver.taken == [1, 2, 3, 4, 3, 4, 6]

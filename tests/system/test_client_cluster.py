@@ -355,6 +355,7 @@ def test_a_program_that_ends_without_shutdown_leaves_no_open_job(cluster: LocalC
     assert client.job(view.id).wait(60).view().tasks.succeeded == 2
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_a_forked_child_uses_the_client_on_its_own(client: Client) -> None:
     assert client.submit(square, 3).result(60) == 9
     child = os.fork()

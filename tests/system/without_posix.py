@@ -8,9 +8,10 @@ import json
 import os
 import pkgutil
 import pydoc
+import shutil
 import signal
 import sys
-from importlib import import_module
+from importlib import import_module, reload
 
 import aiohttp  # noqa: F401
 import click._termui_impl  # noqa: F401
@@ -29,6 +30,8 @@ def main() -> None:
     sys.modules.update(dict.fromkeys(MODULES.split()))  # None: importing it fails
     for name in FUNCTIONS.split():
         delattr(os, name)
+    os.supports_dir_fd.clear()
+    reload(shutil)  # it chooses its way by that
     for name in (*signal.Signals.__members__.keys() - SIGNALS_OF_WINDOWS, "alarm", "setitimer", "pthread_sigmask"):
         delattr(signal, name)
 

@@ -206,6 +206,7 @@ def test_a_silent_stream_times_out(play: Any, connect: Connect) -> None:
     stream.close()
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_a_forked_child_does_not_use_its_parents_connection(play: Any, connect: Connect) -> None:
     master = play.master(lambda seen: play.answer({}))
     connections = connect(master)

@@ -60,7 +60,8 @@ def test_a_run_by_a_saved_context_imports_no_more_than_it_uses(tmp_path: Path) -
         imported("context", "add", "lab", masters, "--token-file", str(token), tmp_path=tmp_path)
         found = imported("--timeout", "0.05", "run", "--", "true", tmp_path=tmp_path)
     assert {"depalma.client.connections", "depalma.model.saved_text"} <= found
-    assert not found & {"yaml", "msgspec", "inspect", "ipaddress", "locale", "depalma.model.times"}
+    assert not found & {"yaml", "msgspec", "ipaddress", "locale", "depalma.model.times"}
+    assert "inspect" not in found or sys.version_info >= (3, 15)  # there `contextlib.ExitStack` needs it
 
 
 WITH_STAND_INS = """
