@@ -13,13 +13,13 @@ die() { say "error: $*"; exit 1; }
 # Prints the first interpreter that runs and is new enough. A name on PATH may be a shim that does not run, so each is tried.
 find_python() {
   local name
-  for name in python3 python3.13 python3.12 python3.11 python3.14; do
+  for name in python3 python3.13 python3.12 python3.11 python3.14 python3.15; do
     if "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1 </dev/null; then
       command -v "$name"
       return
     fi
   done
-  die "Python 3.11 or newer is needed; tried python3, python3.11 to python3.14 (python3 is: $(python3 -V 2>&1 || true))"
+  die "Python 3.11 or newer is needed; tried python3, python3.11 to python3.15 (python3 is: $(python3 -V 2>&1 || true))"
 }
 
 # make_venv PYTHON FOLDER: a virtual environment with pip, or one clear line.

@@ -23,7 +23,8 @@ NOT_INSTALLED, NO_PYTHON, ORPHANED = 90, 91, 92
 #: Where Pythons are looked for. That of earlier releases comes first, then one like ours: functions run only on hosts
 #: with the minor version of their client.
 _PYTHONS = (
-    f'"$D"/*/bin/python python3.{sys.version_info.minor} python3 python3.14 python3.13 python3.12 python3.11 '
+    f'"$D"/*/bin/python python3.{sys.version_info.minor} python3 '
+    "python3.15 python3.14 python3.13 python3.12 python3.11 "
     '"$HOME"/.local/bin/python3.1[1-9] "$HOME"/.pyenv/versions/3.1[1-9]*/bin/python '
     '"$HOME"/.local/share/uv/python/cpython-3.1[1-9]*/bin/python3 '
     '"$HOME"/*conda*/bin/python3 "$HOME"/miniforge3/bin/python3 /opt/*conda*/bin/python3'
