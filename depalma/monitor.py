@@ -134,8 +134,8 @@ class Monitor:
         """
         end = next((place for place, message in enumerate(messages) if message[0] == "kill_all"), len(messages))
         for message in sorted(messages[:end], key=lambda message: message[0] != "lease") + messages[end:]:
-            if message[0] != "lease" and 0 < self.lease_until <= boottime():
-                self._expire()
+            if message[0] != "lease":
+                self._expire_if_due()
             self.handle(message)
 
     def flush(self) -> None:
@@ -144,6 +144,7 @@ class Monitor:
         Errors: OSError when the agent is gone.
         """
         if self._exits and (self._tell_now or time.monotonic() - self._exits_since_s >= _COALESCE_S):
+            self._expire_if_due()  # after a stall, a start may have been refused since the last look
             self._queue_exits()
         self.channel.flush()
 
@@ -174,9 +175,8 @@ class Monitor:
 
     def tick(self) -> None:
         """Looks at the deadlines: the lease first, then grace times, limits, and what does not die."""
+        self._expire_if_due()
         now = boottime()
-        if self.lease_until and now >= self.lease_until:
-            self._expire()
         if self._lifelines_due:
             self._lifelines_due = False
             for process in self.by_key.values():
@@ -513,7 +513,9 @@ class Monitor:
         if process.limit_watch is not None:
             self.groups.discard(process.limit_watch.group)
 
-    def _expire(self) -> None:
+    def _expire_if_due(self) -> None:
+        if not 0 < self.lease_until <= boottime():
+            return
         late_s, count = boottime() - self.lease_until, len(self.by_key)
         self.lease_until = 0.0
         self.channel.queue(("expired", late_s))

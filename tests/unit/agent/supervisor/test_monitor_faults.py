@@ -134,6 +134,29 @@ def test_the_end_of_a_task_of_another_user_is_told_as_any_other(tmp_path: Path) 
     assert (done.returncode, done.stdout, done.stderr[-300:]) == (0, "(1, 0)\n", "")
 
 
+STALLS = """
+import os, socket
+from depalma.agent.supervisor.cgroups import ControlGroups
+from depalma.agent.supervisor.channel import MonitorChannel
+from depalma.agent.supervisor.messages import SpawnRequest
+from depalma.monitor import Monitor, boottime
+
+os.environ["DEPALMA_NO_CGROUPS"] = "1"
+near, far = socket.socketpair()
+monitor = Monitor(MonitorChannel(near), ".", 1000, ControlGroups())
+monitor.handle(("lease", boottime() - 1))  # it was valid when the monitor last looked
+monitor.handle(("spawn", *SpawnRequest(1, [b"true"], 1, {}, "", ("", ""), 0)))
+monitor.flush()
+print(MonitorChannel(far).receive()[0][0])
+"""
+
+
+def test_a_start_that_is_refused_after_a_stall_is_not_told_before_the_end_of_the_lease(tmp_path: Path) -> None:
+    """It would count as a failure of the task."""
+    done = subprocess.run([sys.executable, "-c", STALLS], capture_output=True, text=True, check=False, cwd=tmp_path)
+    assert (done.stdout, done.stderr) == ("expired\n", "")
+
+
 # ---------------------------------------------------------------- folders of slots
 
 
