@@ -116,4 +116,7 @@ def _add_methods(cls: type, method_of: Callable[[Callable[..., Any]], Callable[.
     attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
     for name, value in attributes.items():
         if isinstance(value, api_method):
-            setattr(cls, name, method_of(value.generator))
+            method = method_of(value.generator)
+            # From Python 3.14 on, `wraps` takes them as they were written, not as `api_method` has changed them.
+            method.__annotations__ = value.generator.__annotations__
+            setattr(cls, name, method)
