@@ -81,7 +81,7 @@ class _Walk:
             yield from _parameters("", kind)
         fields = tuple(getattr(kind, "__struct_fields__", ())) or tuple(getattr(kind, "_fields", ()))
         for name in fields:
-            home = next(base for base in ours if name in vars(base).get("__annotations__", {}))
+            home = next(base for base in ours if name in inspect.get_annotations(base))
             yield f".{name}", {"gives": self._kinds(_evaluated(home.__annotations__[name], home), f"{label}.{name}")}
         for name in sorted({name for base in ours for name in vars(base)} - set(fields)):
             if (name.startswith("_") and name not in PROTOCOLS) or f"{label}.{name}" in INNER:

@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import hmac
 import json
+import os
 import re
 import subprocess
 import sys
@@ -49,6 +50,11 @@ pytestmark = pytest.mark.timeout(400)  # it takes less than a minute, but for a 
 def old(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """A released version."""
     return released(request.param, tmp_path_factory)
+
+
+def _need_agents_of(release: Release) -> None:
+    if release.name == RELEASES[0] and not hasattr(os, "pidfd_open"):
+        pytest.skip("agents of the first release need os.pidfd_open, which the Pythons of conda lack")
 
 
 class Receiver:
@@ -145,6 +151,7 @@ def exchange(old: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     First the masters that follow, then the agents, the leader last: so the old leader has led all kinds of the new.
     Then one master and one agent go back: so the new leader leads both of the old.
     """
+    _need_agents_of(old)
     folder = tmp_path_factory.mktemp("exchange")
     with contextlib.ExitStack() as running:
         receiver = Receiver()
@@ -304,7 +311,10 @@ def test_a_schedule_goes_on(exchange: Exchange) -> None:
 @pytest.fixture(params=["a released client", "today's client"])
 def client_and_cluster(request: pytest.FixtureRequest, old: Release) -> tuple[Release, Release]:
     """Who asks, and who answers."""
-    return (old, today()) if request.param == "a released client" else (today(), old)
+    if request.param == "a released client":
+        return old, today()
+    _need_agents_of(old)
+    return today(), old
 
 
 def test_the_released_page_on_python_still_runs(

@@ -20,6 +20,7 @@ from typing import Any
 import pytest
 
 from depalma import Client
+from depalma.errors import HostMismatch
 from tests.compat.answers import FINAL, answer, differences
 from tests.compat.packing import AGENTS, unpack
 from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS, StoredCluster, alone, wait_until
@@ -59,7 +60,7 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     wait_until(lambda: [host["state"] for host in cluster.get("/v1/hosts")["hosts"]][:2] == ["up", "up"])
     all_is_there(cluster, expected["output"])
     what_ran_ends_honestly(cluster, ids)
-    what_waited_runs(cluster, ids)
+    what_waited_runs(cluster, ids, reads["/v1/hosts"]["body"]["hosts"][0]["python"])
     the_outbox_is_delivered(cluster, secrets["webhook"])
     schedules_can_be_changed(cluster)
     an_invitation_is_known(cluster, secrets["join"])
@@ -121,7 +122,7 @@ def what_ran_ends_honestly(cluster: StoredCluster, ids: dict[str, int]) -> None:
     assert until_final(cluster, ids["suspended"])["state"] == "succeeded"
 
 
-def what_waited_runs(cluster: StoredCluster, ids: dict[str, int]) -> None:
+def what_waited_runs(cluster: StoredCluster, ids: dict[str, int], python: str) -> None:
     """Queued, held and open jobs go on, with the code that they were submitted with; so does a new one."""
     with Client(cluster.urls, token_file=cluster.folder / "secrets" / "token") as client:
         assert list(client.job(ids["queued-call"]).results()) == [3]
@@ -131,7 +132,13 @@ def what_waited_runs(cluster: StoredCluster, ids: dict[str, int]) -> None:
         opened = client.job(ids["open"])
         opened.add(["l m n o"])
         opened.close()
-        assert list(opened.results()) == [2, 4]
+        if sys.version.startswith(f"{python}."):
+            assert list(opened.results()) == [2, 4]
+        else:  # an open job is bound to the Python of the client that made it
+            results = opened.results()
+            assert next(results) == 2
+            with pytest.raises(HostMismatch):
+                next(results)
         if "stored-value" in ids:
             client.job(ids["stored-value"]).release()
             assert list(client.job(ids["stored-value"]).results()) == [2_000]
