@@ -10,7 +10,7 @@ from collections import deque
 from depalma.aligned_sleep import IDLE_PERIOD_S, until_multiple_s
 
 PERIOD_S = 0.02
-#: Once the loop has used less of a core for IDLE_AFTER_S, the period is IDLE_PERIOD_S: or this timer is half its work.
+#: After IDLE_AFTER_S below this share of a core, the period is IDLE_PERIOD_S. Else this timer would be half the work.
 IDLE_SHARE = 0.1
 IDLE_AFTER_S = 1.0
 #: Upper bounds of the histogram; delays below the first are noise on any machine.

@@ -17,16 +17,16 @@ from typing import Any, Protocol
 class DictChanges(Protocol):
     """Dicts by their position, in the order in which they were added. They must not be freed before this object."""
 
-    def add(self, watched: dict[Any, Any], *, often: bool) -> None:
-        """Adds a dict, which counts as changed at first. `often`: `any_often_changed` asks about it too."""
+    def add(self, watched: dict[Any, Any], *, urgent: bool) -> None:
+        """Adds a dict, which counts as changed at first. See `any_urgent_changed` for `urgent`."""
         ...
 
     def take(self) -> list[int]:
         """Returns the positions of those that may have changed since the last call, in order."""
         ...
 
-    def any_often_changed(self) -> bool:
-        """Returns whether `take` is due, at a lower price: only changes of dicts added as `often` are sure to count."""
+    def any_urgent_changed(self) -> bool:
+        """Returns True if an urgent dict has changed, and perhaps for others too. Cheaper than `take`."""
         ...
 
 
@@ -35,14 +35,14 @@ class DictVersions:
 
     def __init__(self) -> None:
         self._versions: list[ctypes.c_uint64] = []
-        self._often: list[ctypes.c_uint64] = []
-        self._seen = self._often_seen = b""
+        self._urgent: list[ctypes.c_uint64] = []
+        self._seen = self._urgent_seen = b""
 
-    def add(self, watched: dict[Any, Any], *, often: bool) -> None:
+    def add(self, watched: dict[Any, Any], *, urgent: bool) -> None:
         version = ctypes.c_uint64.from_address(id(watched) + object.__basicsize__ + ctypes.sizeof(ctypes.c_ssize_t))
         self._versions.append(version)
-        if often:
-            self._often.append(version)
+        if urgent:
+            self._urgent.append(version)
 
     def take(self) -> list[int]:
         before, self._seen = self._seen, b"".join(self._versions)
@@ -52,13 +52,17 @@ class DictVersions:
         pairs = zip(memoryview(before).cast("Q"), memoryview(self._seen).cast("Q"), strict=True)
         return [at for at, (old, new) in enumerate(pairs) if old != new]
 
-    def any_often_changed(self) -> bool:
-        before, self._often_seen = self._often_seen, b"".join(self._often)
-        return before != self._often_seen
+    def any_urgent_changed(self) -> bool:
+        before, self._urgent_seen = self._urgent_seen, b"".join(self._urgent)
+        return before != self._urgent_seen
 
 
 class DictWatcher:
-    """Has CPython report each change. Errors: RuntimeError if all its few watchers are taken."""
+    """Has CPython report each change. Errors: RuntimeError if all its few watchers are taken.
+
+    A limit: native code that changes one of the dicts while it has an exception set loses that exception, which ctypes
+    then reports on stderr. The interpreter puts exceptions aside before it changes a dict.
+    """
 
     def __init__(self) -> None:
         self._positions: dict[int, list[int]] = {}  #: by address; a module may have two names
@@ -72,7 +76,7 @@ class DictWatcher:
         self._id = ctypes.pythonapi.PyDict_AddWatcher(callback)
         weakref.finalize(self, _clear_watcher, self._id, callback)
 
-    def add(self, watched: dict[Any, Any], *, often: bool) -> None:
+    def add(self, watched: dict[Any, Any], *, urgent: bool) -> None:
         ctypes.pythonapi.PyDict_Watch(self._id, ctypes.py_object(watched))
         self._positions.setdefault(id(watched), []).append(self._count)
         self._count += 1
@@ -85,7 +89,7 @@ class DictWatcher:
         self._note.cache_clear()
         return sorted(at for address in addresses for at in self._positions.get(address, ()))
 
-    def any_often_changed(self) -> bool:
+    def any_urgent_changed(self) -> bool:
         return bool(self._changed)
 
 
@@ -100,13 +104,13 @@ class AllDicts:
     def __init__(self) -> None:
         self._count = 0
 
-    def add(self, watched: dict[Any, Any], *, often: bool) -> None:
+    def add(self, watched: dict[Any, Any], *, urgent: bool) -> None:
         self._count += 1
 
     def take(self) -> list[int]:
         return list(range(self._count))
 
-    def any_often_changed(self) -> bool:
+    def any_urgent_changed(self) -> bool:
         return True
 
 

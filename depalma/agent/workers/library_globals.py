@@ -52,11 +52,11 @@ class LibraryGlobals:
         self._namespaces: list[Namespace] = [sys.modules]
         self._copies: list[Namespace] = [{}]
         self._changes = dict_changes()
-        self._changes.add(sys.modules, often=True)
+        self._changes.add(sys.modules, urgent=True)
 
     def public_ones_are_untouched(self) -> bool:
         """Returns whether the modules that people import themselves are as at the last call."""
-        return not self._changes.any_often_changed()
+        return not self._changes.any_urgent_changed()
 
     def accept(self) -> list[str]:
         """Takes everything as it is now as clean. Returns the names of the user's own modules that are new."""
@@ -76,7 +76,7 @@ class LibraryGlobals:
             self._copies.append(namespace.copy())
             # As `json` and `numpy.linalg`: a fifth of scikit-learn's modules.
             is_public = name == "__main__" or (name.count(".") < 2 and "._" not in f".{name}")
-            self._changes.add(namespace, often=is_public)
+            self._changes.add(namespace, urgent=is_public)
         for at in touched:
             self._copies[at] = self._namespaces[at].copy()
         self._changes.take()
@@ -107,7 +107,7 @@ def _is_own_doing(namespace: Namespace, name: str, before: object) -> bool:
         return False
 
 
-#: `process_settings.py` looks after these. They are often replaced for a moment, in which something is imported.
+#: `process_settings.py` looks after these. They are urgent replaced for a moment, in which something is imported.
 _SETTINGS = frozenset({"sys.stdin", "sys.stdout", "sys.stderr", "sys.path", "sys.argv", "warnings.filters"})
 
 

@@ -32,27 +32,27 @@ def test_exactly_those_that_have_changed_are_named(changes):
     """More would be no error but for the time: a worker asks after each task."""
     chance, modules = random.Random(0), [ModuleType("watched") for _ in range(20)]
     for module in modules:
-        changes.add(vars(module), often=True)
+        changes.add(vars(module), urgent=True)
     assert changes.take() == list(range(20))
 
     for _ in range(200):
         for module in modules:
             module.old = 1
-        changes.any_often_changed()
+        changes.any_urgent_changed()
         changes.take()
         chosen = sorted(chance.sample(range(20), chance.randrange(4)))
         for at in chosen:
             chance.choice(CHANGES)(modules[at])
 
-        assert changes.any_often_changed() == bool(chosen)
+        assert changes.any_urgent_changed() == bool(chosen)
         assert changes.take() == chosen
         assert changes.take() == []
 
 
 def test_a_module_with_two_names_has_two_positions(changes):
     namespace = {"name": 1}
-    changes.add(namespace, often=False)
-    changes.add(namespace, often=False)
+    changes.add(namespace, urgent=False)
+    changes.add(namespace, urgent=False)
     changes.take()
     namespace["name"] = 2
     assert changes.take() == [0, 1]
@@ -68,7 +68,7 @@ def test_a_patch_is_seen_without_any_import_since_the_start(monkeypatch):
 def test_with_all_watchers_taken_no_change_is_missed():
     made, namespace = [dict_changes() for _ in range(10)], {"name": 1}
     for changes in made:
-        changes.add(namespace, often=True)
+        changes.add(namespace, urgent=True)
         changes.take()
     namespace["name"] = 2
     assert [changes.take() for changes in made] == [[0]] * 10
@@ -81,7 +81,7 @@ from depalma.agent.workers import dict_changes
 
 changes = dict_changes.DictWatcher() if sys.version_info >= (3, 12) else dict_changes.DictVersions()
 for namespace in (sys.modules, vars(json)):
-    changes.add(namespace, often=True)
+    changes.add(namespace, urgent=True)
 
 def churn(names):
     for name in names * 400:
