@@ -107,7 +107,7 @@ def _is_own_doing(namespace: Namespace, name: str, before: object) -> bool:
         return False
 
 
-#: `process_settings.py` looks after these. They are urgent replaced for a moment, in which something is imported.
+#: `process_settings.py` looks after these. They are often replaced for a moment, in which something is imported.
 _SETTINGS = frozenset({"sys.stdin", "sys.stdout", "sys.stderr", "sys.path", "sys.argv", "warnings.filters"})
 
 
