@@ -400,4 +400,4 @@ async def test_what_was_being_opened_for_somebody_who_is_gone_is_closed(tmp_path
     await file.close()
 
     assert opened
-    assert set(closed) == set(opened)
+    assert closed == opened[::-1]
