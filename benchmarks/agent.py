@@ -20,7 +20,7 @@ import psutil  # bin/quickstart makes a .venv with it
 
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 def show(**values: object) -> None:

@@ -33,9 +33,9 @@ from pathlib import Path
 
 from depalma import __version__  # bin/quickstart makes a .venv with it
 from depalma.consensus import ConsensusError, Member, Replica, ReplicaSettings
-from depalma.local.folder import free_ports
+from depalma.local.directory import free_ports
 from depalma.security.certificates import CertificateFiles
-from depalma.testing.certificates import CLUSTER, throwaway_secrets
+from tests.support.certificates import CLUSTER, throwaway_secrets
 
 #: how long a round takes
 ROUND_S = 1.5

@@ -25,7 +25,7 @@ import cloudpickle  # bin/quickstart makes a .venv with it
 
 from depalma.model import JobSpec, Payload
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 GOAL_MS = 20
 cloudpickle.register_pickle_by_value(sys.modules[__name__])

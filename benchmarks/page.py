@@ -50,7 +50,7 @@ from scale import NOOP, Caller, cpu_s, pid_of
 from turns import plain_ratio, rates_of_turn, ratio_at_equal_speed
 
 from depalma import LocalCluster
-from depalma.agent.supervisor.process_tree import descendants
+from depalma.agent.monitor.process_tree import descendants
 from depalma.config import Settings
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))

@@ -33,11 +33,11 @@ from urllib.parse import urlsplit
 import state as states
 
 from depalma import LocalCluster, __version__  # bin/quickstart makes a .venv with it
+from depalma.backup import master_directories
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
-from depalma.local import folder
+from depalma.local import directory as folder
 from depalma.model import Payload, Report
-from depalma.offline import restore
 from depalma.state import commands
 from depalma.state.machine import ClusterStateMachine
 
@@ -102,7 +102,7 @@ def prepare(directory: Path, machine: ClusterStateMachine | None) -> None:
         saved = directory / "state.snap"
         recovery.write_file(saved, Header(1000, 1, machine.state.version), machine.snapshot())
         say("saved_state", saved.stat().st_size / MIB, "MiB")
-        restore.restore(saved, config, [master.id for master in config.masters], force=False)
+        master_directories.restore(saved, config, [master.id for master in config.masters], force=False)
 
 
 # ---------------------------------------------------------------- what is looked at

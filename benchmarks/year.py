@@ -139,7 +139,7 @@ class Lab:
                 assert answer.ok, text
 
     def _skip_samples(self, step_s: int, for_s: int) -> None:
-        from depalma.jobarchive.history_database import HistoryDatabase, HistoryRows
+        from depalma.history.database import HistoryDatabase, HistoryRows
 
         now = int(time.time()) // step_s * step_s
         sums = [step_s * level for level in (1, 200, 1000, 240, HOSTS)]
@@ -203,9 +203,8 @@ def disk_bytes(folder: Path, pattern: str, seen: set[int]) -> int:
 def make_master(folder: Path) -> Master:
     """Writes cluster file and secrets. Leases are long, and the simulated agents need not follow the code log."""
     from depalma import config
-    from depalma.garbage_collection import spare_old_objects
-    from depalma.local.folder import free_ports
-    from depalma.master import Master
+    from depalma.local.directory import free_ports
+    from depalma.master import Master, spare_old_objects
     from depalma.security import secret_files
 
     port, raft_port = free_ports(2)
@@ -236,7 +235,7 @@ def start_agents(lab: Lab) -> list[psutil.Popen]:
 async def run(folder: Path, options: argparse.Namespace) -> None:
     """Prints a line for each measurement."""
     days_ago = shift_clock(folder)
-    from depalma.testing.one_master import eventually
+    from tests.support.one_master import eventually
 
     days_ago[0] = options.days + 1
     master = make_master(folder)

@@ -23,7 +23,7 @@ from depalma.local.forked_daemons import DaemonForkServer
 from depalma.local.processes import Daemon, stop_all
 from depalma.model import MasterView
 from depalma.model.hosts import host_and_port
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 PORT, RAFT_PORT = 7070, 7071
 #: short leases and frequent snapshots, so that a short run has many of them

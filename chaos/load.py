@@ -18,11 +18,11 @@ import msgspec
 
 from depalma import items
 from depalma.client.client import Client
-from depalma.client.transport import JSON, MSGPACK, Request, Response
+from depalma.client.http.transport import JSON, MSGPACK, Request, Response
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import JobSpec, JobView, Payload, TaskView
-from depalma.testing.history import History, Operation
-from depalma.testing.job_model import REFUSED, KnownJob, seen
+from tests.support.history import History, Operation
+from tests.support.job_model import REFUSED, KnownJob, seen
 
 WORK_EVERY = 6
 #: clients use the latest jobs, up to this number

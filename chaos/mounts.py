@@ -11,7 +11,7 @@ from pathlib import Path
 from chaos.marks import is_left_over
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma.agent.supervisor.namespaces import call
+from depalma.agent.monitor.namespaces import call
 
 NEW_MOUNTS, _OWN_FOLDERS = 0x20000, 0x200
 _DETACH = 2

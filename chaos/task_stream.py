@@ -10,7 +10,7 @@ from chaos import hiding_tasks, task_log
 from depalma.client.client import Client
 from depalma.client.job import JobHandle
 from depalma.model import TaskView
-from depalma.testing.history import History
+from tests.support.history import History
 
 #: tasks of one job; the index determines the kind
 BATCH = 40

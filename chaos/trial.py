@@ -21,9 +21,9 @@ from chaos.waiting import TooLate, wait_until
 from chaos.watch import Watch
 from depalma.errors import DepalmaError
 from depalma.model import FINAL_STATES, JobView
-from depalma.testing import client_promises
-from depalma.testing.history import History, Operation
-from depalma.testing.job_model import seen
+from tests.support import client_promises
+from tests.support.history import History, Operation
+from tests.support.job_model import seen
 
 #: with fewer operations a second before the fault the run is void
 FLOOR = 100.0

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from depalma.polling import pause_s
+from depalma.local.polling import pause_s
 
 T = TypeVar("T")
 

@@ -25,7 +25,7 @@ from chaos.mounts import power_cut
 from chaos.network import Network
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma.agent.supervisor.cgroups import own_places
+from depalma.agent.monitor.cgroups import own_places
 
 #: What starts programs at boot. `no-linger`: systemd, which refuses lingering, and cron.
 Init = Literal["systemd", "cron", "both", "no-linger"]

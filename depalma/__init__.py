@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from depalma.client.aio import AsyncJobHandle as AsyncJobHandle
     from depalma.client.aio import AsyncTaskHandle as AsyncTaskHandle
     from depalma.client.client import Client
-    from depalma.client.cluster_methods import CodeVersion as CodeVersion
     from depalma.client.exec import ExecResult as ExecResult
     from depalma.client.executor import Executor
     from depalma.client.futures import TaskFuture
@@ -41,6 +40,7 @@ if TYPE_CHECKING:
     from depalma.client.graphs import GraphError
     from depalma.client.job import JobHandle as JobHandle
     from depalma.client.job import TaskHandle as TaskHandle
+    from depalma.client.methods.cluster import CodeVersion as CodeVersion
     from depalma.client.progress import progress
     from depalma.client.specs import JobOptions
     from depalma.errors import (
@@ -77,7 +77,7 @@ _HOME = {
     "Graph": "depalma.client.graphs",
     "AsyncGraph": "depalma.client.graphs",
     "GraphError": "depalma.client.graphs",
-    "CodeVersion": "depalma.client.cluster_methods",
+    "CodeVersion": "depalma.client.methods.cluster",
     "ExecResult": "depalma.client.exec",
     "DepalmaError": "depalma.errors",
     "NoLeader": "depalma.errors",

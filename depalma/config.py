@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from depalma import yaml_files
 from depalma.errors import ConfigError
+from depalma.files import yaml_files
 from depalma.model import MasterAddress, mail, saved_text
 from depalma.model.hosts import host_and_port
 from depalma.model.lease import LeaseTimes, lease_times

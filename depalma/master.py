@@ -30,8 +30,8 @@ from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.master_status import master_statuses
-from depalma.api.result_streams import CompletionStreams
-from depalma.audit.archive import AuditArchive
+from depalma.api.routes.result_streams import CompletionStreams
+from depalma.audit.log import AuditArchive
 from depalma.backup.schedule import BackupSchedule
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
@@ -47,13 +47,12 @@ from depalma.consensus import (
     ReplicaSettings,
 )
 from depalma.errors import ConfigError, DepalmaError, Rejected
-from depalma.garbage_collection import spare_old_objects
+from depalma.history.cluster_history import ClusterHistory
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
-from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
 from depalma.leader.known_masters import known_masters, urls
-from depalma.leader.leader_duties import LeaderDuties
+from depalma.leader.leader_services import LeaderDuties
 from depalma.leader.rates import Rates
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
@@ -473,6 +472,19 @@ def _unhandled(master: Master, context: dict[str, object]) -> None:
         master.fail(error)
     else:
         log.warning("event loop: %s", message)
+
+
+def spare_old_objects() -> None:
+    """Long-lived objects are many and have no cycles: scanning them repeatedly would block the event loop."""
+    hardly_ever = 200_000
+    gc.freeze()
+    # Short collections of 1 or 2 ms: on a loaded machine, one of 40 ms blocked the event loop for 300 ms. The total
+    # is the same: an object is scanned twice while it is young, and then once per thousand million new ones.
+    gc.set_threshold(1_000, 5, hardly_ever)
+    if gc.get_threshold()[2] != hardly_ever:
+        # The incremental collector of 3.14.0 has no third value, and the second says how slowly it scans what is old.
+        # With 5, two million new objects cost 229 s of collections there; so they cost 0.2 s.
+        gc.set_threshold(1_000, hardly_ever)
 
 
 def main(argv: list[str] | None = None) -> int:

@@ -7,8 +7,8 @@ What it guarantees:
 - When the agent dies, everything is killed, and the masters are told that nothing of it lives any more.
 
 It is one small process with one thread, and imports the standard library only. `agent/monitor_link.py` starts it by
-file name; `agent/supervisor/messages.py` lists what agent and monitor tell each other. Each person's sandbox has
-one more, below this one, which starts her processes (`agent/people/monitor_router.py`).
+file name; `agent/monitor/messages.py` lists what agent and monitor tell each other. Each person's sandbox has
+one more, below this one, which starts her processes (`agent/sandboxes/monitor_router.py`).
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from typing import Any
 if __name__ == "__main__":  # started isolated (-I -S): the package is found beside this file
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-from depalma.agent.supervisor import namespaces, process_tree, sandbox
-from depalma.agent.supervisor.alarm import Alarm
-from depalma.agent.supervisor.cgroups import GROUPS, ControlGroups, TaskGroup
-from depalma.agent.supervisor.channel import MonitorChannel
-from depalma.agent.supervisor.fork_exec import SpawnError
-from depalma.agent.supervisor.messages import (
+from depalma.agent.monitor import namespaces, process_tree, sandbox
+from depalma.agent.monitor.alarm import Alarm
+from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
+from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.fork_exec import SpawnError
+from depalma.agent.monitor.messages import (
     EXEC_REFUSED,
     EXEC_TASK_ENDED,
     SENT_TERMINAL,
@@ -42,11 +42,11 @@ from depalma.agent.supervisor.messages import (
     ProcessExit,
     SpawnRequest,
 )
-from depalma.agent.supervisor.process_suspender import ProcessSuspender
-from depalma.agent.supervisor.spawner import FORK_SERVER, SANDBOX, SlotFolders, SpawnedProcess, Spawner, marker
-from depalma.agent.supervisor.spool_labels import SpoolLabels
-from depalma.agent.supervisor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
-from depalma.agent.supervisor.unkillable import UnkillableProcesses
+from depalma.agent.monitor.process_suspender import ProcessSuspender
+from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SlotFolders, SpawnedProcess, Spawner, marker
+from depalma.agent.monitor.spool_labels import SpoolLabels
+from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
+from depalma.agent.monitor.unkillable import UnkillableProcesses
 
 _LOOK_S = 0.2
 #: A little longer than between two pings of the agent, which wake this process anyway.
@@ -648,7 +648,7 @@ def main() -> None:
         why = _supervise(monitor)
     os.close(lock_fd)  # nothing of this agent lives: a new one may start
     if monitor.identity:
-        from depalma.agent.supervisor.death_notice import tell_gone
+        from depalma.agent.monitor.death_notice import tell_gone
 
         if not tell_gone(monitor.identity, why):
             say("no master could be told that the agent is gone")

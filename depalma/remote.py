@@ -18,11 +18,11 @@ from pathlib import Path
 
 from depalma import config as cluster_file
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
-from depalma.agent.files.agent_folder import FolderInUse
+from depalma.agent.files.agent_directory import FolderInUse
 from depalma.agent.files.disk_space import DISK_ERRORS
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.errors import ConfigError
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.joining import JoinString
@@ -75,7 +75,7 @@ def main(argv: list[str] | None = None) -> None:
 
         sys.exit(service_commands.main(words))
     if words[:1] == ["helper"]:
-        from depalma.agent.people import helper_program
+        from depalma.agent.sandboxes import helper_program
 
         helper_program.main(words[1:])
         return

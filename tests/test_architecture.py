@@ -19,12 +19,12 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 
 IMPURE = frozenset(["time", "random", "uuid", "os", "socket", "threading", "asyncio", "subprocess", "logging"])
 PURE = (
-    "model/", "items.py", "accounting.py", "dispatcher.py", "scheduler/", "state/", "client/wire.py", "agent/core/",
+    "model/", "items.py", "accounting.py", "dispatcher.py", "scheduler/", "state/", "agent/core/",
     "agent/host/load_history.py", "leader/leases.py", "leader/idle_jobs.py", "leader/code_lag.py",
-    "leader/blame.py", "leader/failure_causes.py",
+    "leader/failure_attribution.py", "leader/failure_causes.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
-    "jobarchive/history_recorder.py", "web/patches.py", "web/client_hello.py", "web/views/call_text.py",
+    "history/recorder.py", "web/patches.py", "web/client_hello.py", "api/views/call_text.py",
 )  # fmt: skip
 #: Third-party package → where it may be imported (prefixes below depalma/).
 HOMES = {
@@ -33,14 +33,14 @@ HOMES = {
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
-    "yaml": ("yaml_files.py", "client/context_file.py", "ctl/", "local/"),
+    "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/"),
     "cryptography": ("security/certificates.py",),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),
     "snakemake_interface_executor_plugins": ("integrations/snakemake_executor.py",),
-    "sqlite3": ("jobarchive/",),
+    "sqlite3": ("jobarchive/", "history/", "backup/databases.py"),
 }
 #: Part → parts of depalma that it must not import.
 CLOSED = {
@@ -58,15 +58,18 @@ CLOSED = {
     "scheduler/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master", "dispatcher"),
     "dispatcher.py": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
     "jobarchive/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
-    "leader/": ("api", "agent", "ctl", "testing", "master"),
-    "api/": ("agent", "ctl", "testing", "master"),
+    "history/": ("consensus", "leader", "api", "agent", "client", "ctl", "testing", "master"),
+    "master.py": ("agent", "client", "ctl", "testing"),
+    "blobs/": ("agent", "client", "ctl", "testing", "master"),
+    "leader/": ("api", "agent", "client", "ctl", "testing", "master"),
+    "api/": ("agent", "client", "ctl", "testing", "master"),
     "web/": ("agent", "client", "ctl", "testing", "master"),
     "testing/": ("ctl",),
 }
 
 
 #: What runs beside the agent and must come up fast, and alone: nothing but the standard library and itself.
-ALONE = ("monitor.py", "agent/supervisor/")
+ALONE = ("monitor.py", "agent/monitor/")
 
 
 def name_of(path: Path) -> str:
@@ -154,7 +157,7 @@ def test_parts_do_not_reach_into_each_other(part: str) -> None:
 
 
 def test_monitor_and_watchdog_load_the_standard_library_only() -> None:
-    allowed = ("depalma.agent.supervisor.", "depalma.monitor", "depalma.security.trust.")
+    allowed = ("depalma.agent.monitor.", "depalma.monitor", "depalma.security.trust.")
     found = [
         f"depalma/{name_of(path)}:{line} imports {name}"
         for path in MODULES

@@ -12,9 +12,9 @@ import sys
 from pathlib import Path
 
 import depalma
-from depalma.agent.people import helper_program
-from depalma.agent.supervisor import run_as
-from depalma.agent.supervisor.namespaces import call
+from depalma.agent.monitor import run_as
+from depalma.agent.monitor.namespaces import call
+from depalma.agent.sandboxes import helper_program
 
 AGENT = 61000
 UIDS = {"root": 0, "daemon": 1, "agent": AGENT, "ann": 61001, "robert": 61002}

@@ -22,8 +22,8 @@ import msgspec
 from chaos import network
 from chaos.mounts import NEW_MOUNTS
 from depalma import remote
-from depalma.agent.supervisor import cgroups
-from depalma.agent.supervisor.namespaces import NEW_PROCESSES, call
+from depalma.agent.monitor import cgroups
+from depalma.agent.monitor.namespaces import NEW_PROCESSES, call
 
 AGENT = "lab-agent"  #: the name of its process
 _NEW_NAME = 0x4000000

@@ -15,7 +15,7 @@ from chaos.cluster import ChaosCluster
 from chaos.lab import boot
 from chaos.network import Network
 from chaos.waiting import wait_until
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.local import processes
 from depalma.local.processes import ProcessIdentity, stop_all
 

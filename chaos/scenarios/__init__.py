@@ -9,12 +9,12 @@ from chaos.scenarios import (
     lab,
     mixed,
     network,
+    network_conditions,
     poison,
     recovery,
     simulated,
     stream,
     upgrade,
-    weather,
 )
 from chaos.scenarios.registry import SCENARIOS, Scenario
 
@@ -29,10 +29,10 @@ __all__ = [
     "lab",
     "mixed",
     "network",
+    "network_conditions",
     "poison",
     "recovery",
     "simulated",
     "stream",
     "upgrade",
-    "weather",
 ]

@@ -9,7 +9,7 @@ from chaos.report import percentile
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from chaos.waiting import wait_until
-from depalma.testing import client_promises
+from tests.support import client_promises
 
 #: limits for the time until the next write, and until the next task starts
 KILL_MEDIAN_S, KILL_P99_S = 0.35, 0.8

@@ -18,7 +18,7 @@ from chaos.slow import slowed
 from chaos.strace import first_failure, injected
 from chaos.trial import Trial
 from chaos.waiting import TooLate, wait_until
-from depalma.testing import client_promises
+from tests.support import client_promises
 
 #: limit for the next acknowledged write after one master has failed
 RESUME_S = 3.0

@@ -24,7 +24,7 @@ from chaos.scenarios.agents import SURVIVE_S
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from depalma.agent.host.kernel_counters import cpu_ticks_below
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.client.client import Client
 from depalma.errors import DepalmaError
 from depalma.monitor import boottime

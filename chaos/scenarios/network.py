@@ -15,7 +15,7 @@ from chaos.scenarios.crash import rejoined
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from depalma.model import JobView
-from depalma.testing.job_model import KnownJob, seen
+from tests.support.job_model import KnownJob, seen
 
 #: limit for the next acknowledged write
 SILENT_P99_S = 1.5

@@ -12,7 +12,7 @@ from typing import Any
 
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
-from depalma.testing import client_promises
+from tests.support import client_promises
 
 #: limit for the recovery by docs/operations/troubleshooting.md until the cluster accepts writes
 WRITABLE_S = 60.0

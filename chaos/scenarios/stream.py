@@ -17,7 +17,7 @@ from chaos.task_stream import TaskStream
 from chaos.trial import Trial
 from chaos.waiting import wait_until
 from depalma.agent.driver import EXIT_CUT_OFF
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 
 #: most tasks that wait or run at a time
 AHEAD = 120

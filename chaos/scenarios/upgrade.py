@@ -13,7 +13,7 @@ from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
 from chaos.variants import NEWER
 from chaos.waiting import wait_until
-from depalma.client.transport import Request
+from depalma.client.http.transport import Request
 from depalma.model import FINAL_STATES
 
 #: journals and snapshots that earlier releases wrote

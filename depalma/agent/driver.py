@@ -16,9 +16,8 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from depalma import host_pause
 from depalma.agent import known_masters
-from depalma.agent.code.code_folder import CodeFolder
+from depalma.agent.code.code_directory import CodeFolder
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.code.log_replay import CodeLogReplay
@@ -26,11 +25,11 @@ from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.exec_sessions import ExecSessions
-from depalma.agent.files.agent_folder import ReportJournal, empty_folder, lock_folder
+from depalma.agent.files.agent_directory import ReportJournal, empty_folder, lock_folder
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.disk_space import Reserve, write_problem
 from depalma.agent.files.output_tails import OutputTails
-from depalma.agent.files.report_keeper import ReportKeeper
+from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingFolder
 from depalma.agent.files.task_data import TaskData
@@ -44,18 +43,19 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
+from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.death_notice import TELL_S
+from depalma.agent.monitor.messages import ProcessExit
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
-from depalma.agent.people.account_risks import keys_in_reach
-from depalma.agent.people.monitor_router import MonitorRouter
-from depalma.agent.people.sandboxes import Sandboxes
 from depalma.agent.runner import Runner
+from depalma.agent.sandboxes.account_risks import keys_in_reach
+from depalma.agent.sandboxes.layout import Sandboxes
+from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.session import LeaderSession
 from depalma.agent.slow_links import RoamingConnector
-from depalma.agent.supervisor import process_tree
-from depalma.agent.supervisor.death_notice import TELL_S
-from depalma.agent.supervisor.messages import ProcessExit
 from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
+from depalma.files import pause_file
 from depalma.model import AttemptRef
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToVisit, Welcome
@@ -122,7 +122,7 @@ class Agent:
             log.warning("killed %d processes that an earlier agent left behind", killed)
         credentials = self._identify()
         self._incarnations.begin(self._core.incarnation)
-        host_pause.name_folder(self._root, self._host.name)
+        pause_file.name_folder(self._root, self._host.name)
         self._journal = ReportKeeper(ReportJournal(self._root / "reports"), reserve, self._tell_unwritten)
         self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
         sandboxes = Sandboxes(self._root, self._config, self._file)

@@ -20,12 +20,12 @@ from collections.abc import Callable
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.worker_key import is_isolated
-from depalma.agent.files.agent_folder import UNTRUSTED
+from depalma.agent.files.agent_directory import UNTRUSTED
 from depalma.agent.host import owner_activity
 from depalma.agent.host.host_facts import printable
+from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, ProcessExit
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
-from depalma.agent.supervisor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, ProcessExit
 from depalma.agent.workers.worker_handle import task_variables
 from depalma.model import AttemptRef
 from depalma.model import exec_protocol as talk

@@ -10,15 +10,14 @@ from pathlib import Path
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.files import left_files
-from depalma.agent.files.agent_folder import read_slice
+from depalma.agent.files import leftover_files
+from depalma.agent.files.agent_directory import read_slice
 from depalma.agent.files.output_search import search_file
 from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
+from depalma.agent.monitor.output_limit import beginning_bytes
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
-from depalma.agent.supervisor.output_limit import beginning_bytes
-from depalma.installed_modules import installed_among
 from depalma.model.protocol import (
     Answer,
     AskInstalled,
@@ -31,7 +30,8 @@ from depalma.model.protocol import (
     Processes,
     Question,
 )
-from depalma.model.work_folder import LEFT_BYTES, LEFT_INDEX
+from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX
+from depalma.shipping.installed_modules import installed_among
 
 _OUTPUT_BYTES = 1024 * 1024
 
@@ -161,9 +161,9 @@ def _read_output(ask: AskOutput, path: Path, ended: bool) -> Output:
 
 
 def _read_left_files(ask: AskOutput, output: Path) -> Output:
-    folder = left_files.folder_of(output, (ask.job, ask.task, ask.attempt))
+    folder = leftover_files.folder_of(output, (ask.job, ask.task, ask.attempt))
     try:
-        piece = left_files.read(folder, ask.stream, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
+        piece = leftover_files.read(folder, ask.stream, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
         return Output(ask.request, *piece, ended=True)
     except FileNotFoundError:
         problem = "none are kept (any more): see output_keep_days and output_keep_bytes, and the room on its disk"

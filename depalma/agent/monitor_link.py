@@ -13,8 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import depalma.monitor
-from depalma.agent.supervisor import process_tree
-from depalma.agent.supervisor.channel import Message, MonitorChannel
+from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.watchdog_link import WatchdogLink
 from depalma.monitor import boottime
 

@@ -7,7 +7,7 @@ import functools
 import random
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.aligned_sleep import until_multiple_s
+from depalma.event_loop import until_multiple_s
 from depalma.monitor import boottime
 
 _TICK_S = 0.1

@@ -28,18 +28,18 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.worker_key import WorkerKey, environment_of
-from depalma.agent.files.agent_folder import OutputFiles, cut, empty_folder
+from depalma.agent.files.agent_directory import OutputFiles, cut, empty_folder
 from depalma.agent.files.scratch_meter import Folders, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
+from depalma.agent.monitor.channel import Message
+from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
+from depalma.agent.monitor.process_tree import OWNER
+from depalma.agent.monitor.spawner import FORK_SERVER
+from depalma.agent.monitor.task_limits import encode
 from depalma.agent.monitor_link import MonitorLink
-from depalma.agent.people.sandboxes import inherited_variables
-from depalma.agent.people.task_folders import TaskFolder, TaskFolders
-from depalma.agent.supervisor.channel import Message
-from depalma.agent.supervisor.messages import ProcessExit, SpawnRequest
-from depalma.agent.supervisor.process_tree import OWNER
-from depalma.agent.supervisor.spawner import FORK_SERVER
-from depalma.agent.supervisor.task_limits import encode
+from depalma.agent.sandboxes.layout import inherited_variables
+from depalma.agent.sandboxes.task_directories import TaskFolder, TaskFolders
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients

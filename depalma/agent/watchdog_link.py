@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import depalma
-from depalma.agent.supervisor import watchdog
+from depalma.agent.monitor import watchdog
 
 log = logging.getLogger(__name__)
 

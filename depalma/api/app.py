@@ -16,7 +16,14 @@ from functools import partial
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
-from depalma.api import (
+from depalma.api.caller import SERVED
+from depalma.api.context import Api, now
+from depalma.api.forwarding import FORWARDED, Forwarder
+from depalma.api.job_totals import JobTotals
+from depalma.api.problems import Problem, shown
+from depalma.api.request_parsing import check_query, query_choice, too_large
+from depalma.api.route import Mode, Route
+from depalma.api.routes import (
     agents,
     archived_jobs,
     attachments,
@@ -28,42 +35,34 @@ from depalma.api import (
     exec,
     graphs,
     hosts,
+    job_control,
     job_listing,
     jobs,
     joining,
     leases,
-    left_files,
+    leftover_files,
     logs,
     mail,
     master_secrets,
     masters,
     metrics,
     openapi,
-    order,
-    people,
     result_streams,
     revocation,
     schedules,
+    scheduling_policy,
     sign_ins,
     slurm,
     snapshot,
-    steering,
     submission_socket,
     task_cancellation,
     tasks,
+    users,
     webhooks,
 )
-from depalma.api.caller import SERVED
-from depalma.api.context import Api, now
-from depalma.api.forwarding import FORWARDED, Forwarder
-from depalma.api.job_totals import JobTotals
-from depalma.api.problems import Problem, shown
-from depalma.api.request_parsing import check_query, query_choice, too_large
-from depalma.api.result_streams import CompletionStreams
-from depalma.api.route import Mode, Route
+from depalma.api.routes.result_streams import CompletionStreams
 from depalma.api.services import Services
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
-from depalma.client.credential_headers import EXPIRES_HEADER, WARN_S
 from depalma.consensus import (
     CommandTooLarge,
     ConsensusError,
@@ -74,6 +73,7 @@ from depalma.consensus import (
 )
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
+from depalma.model.credential_headers import EXPIRES_HEADER, WARN_S
 from depalma.web import origins
 from depalma.web import routes as page
 
@@ -84,9 +84,9 @@ ROUTES: tuple[Route, ...] = (
     *submission_socket.ROUTES,
     *job_listing.ROUTES,
     *archived_jobs.ROUTES,
-    *steering.ROUTES,
+    *job_control.ROUTES,
     *task_cancellation.ROUTES,
-    *left_files.ROUTES,
+    *leftover_files.ROUTES,
     *mail.ROUTES,
     *graphs.ROUTES,
     *schedules.ROUTES,
@@ -99,14 +99,14 @@ ROUTES: tuple[Route, ...] = (
     *code.ROUTES,
     *hosts.ROUTES,
     *masters.ROUTES,
-    *people.ROUTES,
+    *users.ROUTES,
     *sign_ins.ROUTES,
     *audit.ROUTES,
     *webhooks.ROUTES,
     *joining.ROUTES,
     *revocation.ROUTES,
     *master_secrets.ROUTES,
-    *order.ROUTES,
+    *scheduling_policy.ROUTES,
     *cluster.ROUTES,
     *events.ROUTES,
     *slurm.ROUTES,
@@ -162,7 +162,7 @@ def make_app(services: Services, streams: CompletionStreams | None = None) -> we
         await forwarder.close()
 
     async def noting_uses(_: web.Application) -> AsyncIterator[None]:
-        task = asyncio.create_task(people.keep_noting_uses(api), name="uses of tokens")
+        task = asyncio.create_task(users.keep_noting_uses(api), name="uses of tokens")
         yield
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):

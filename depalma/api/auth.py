@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from depalma.api.caller import Caller
 from depalma.api.connection import disconnect
 from depalma.api.problems import Problem, shown
-from depalma.api.rights import Role
+from depalma.api.route_permissions import Role
 from depalma.blobs.service import master_token
-from depalma.model.people import SHARED
 from depalma.model.protocol import HOST_HEADER
+from depalma.model.users import SHARED
 from depalma.security.joining import common_tokens, host_token
 from depalma.security.tokens import BROWSER, PERSONAL, TASK, browser_token, task_token, token_hash
 from depalma.security.trust import host_in

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 from msgspec import Struct
 
-from depalma.api.rights import Right, Role
+from depalma.api.route_permissions import Right, Role
 
 if TYPE_CHECKING:
     from aiohttp import web

@@ -13,8 +13,8 @@ from depalma.api.problems import Problem
 from depalma.api.services import Services
 from depalma.archive import ArchiveError, top_level_names
 from depalma.blobs.service import UnknownBlob
-from depalma.installed_modules import installed_among
 from depalma.model.code_tree import COMMAND
+from depalma.shipping.installed_modules import installed_among
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AppendCode
 

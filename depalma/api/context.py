@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from depalma.api.forwarding import Forwarder
     from depalma.api.job_totals import JobTotals
     from depalma.api.listener import Listener
-    from depalma.api.result_streams import CompletionStreams
     from depalma.api.route import Route
+    from depalma.api.routes.result_streams import CompletionStreams
+    from depalma.api.routes.sign_ins import PendingSignIn
     from depalma.api.services import Services
-    from depalma.api.sign_ins import PendingSignIn
     from depalma.state.jobs import Job
 
 T = TypeVar("T")

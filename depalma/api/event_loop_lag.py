@@ -7,7 +7,7 @@ import time
 from bisect import bisect_left
 from collections import deque
 
-from depalma.aligned_sleep import IDLE_PERIOD_S, until_multiple_s
+from depalma.event_loop import IDLE_PERIOD_S, until_multiple_s
 
 PERIOD_S = 0.02
 #: After IDLE_AFTER_S below this share of a core, the period is IDLE_PERIOD_S. Else this timer would be half the work.

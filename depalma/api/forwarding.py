@@ -16,11 +16,11 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_wait_s, read_body
 from depalma.api.route import PUBLIC_BODY_BYTES
 from depalma.api.services import Services
-from depalma.client.credential_headers import LOGIN_HEADER
-from depalma.client.request_trace import RequestTrace, noting
-from depalma.client.wire import SESSION_HEADER
 from depalma.leader.known_masters import urls
+from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.protocol import HOST_HEADER
+from depalma.model.wire import SESSION_HEADER
+from depalma.request_trace import RequestTrace, noting
 from depalma.security.tokens import proof
 from depalma.security.trust import verifying
 

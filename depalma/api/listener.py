@@ -16,11 +16,11 @@ import threading
 from collections.abc import Coroutine
 from typing import Any
 
-from depalma.aligned_sleep import sleep_aligned
 from depalma.api.connection import HttpServerConnections, disconnect
 from depalma.consensus.addresses import own_addresses
 from depalma.errors import ConfigError
-from depalma.security import endorsements
+from depalma.event_loop import sleep_aligned
+from depalma.security import cross_signing
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint
 from depalma.web.client_hello import HELLO_BYTES, is_of_browser
@@ -96,7 +96,7 @@ class ServerKeys:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_flags |= ssl.VERIFY_X509_STRICT
         context.num_tickets = 0  # a resumed session would be accepted without checking its certificate
-        context.set_alpn_protocols([endorsements.ALPN])
+        context.set_alpn_protocols([cross_signing.ALPN])
         hosts = self._files.hosts
         try:
             if asks_for_certificate and hosts is not None and hosts.exists():
@@ -255,7 +255,7 @@ class Listener:
             self._make, connection, ssl=context, ssl_handshake_timeout=limit_s
         )
         tls = None if transport.is_closing() else transport.get_extra_info("ssl_object")
-        if self._keys is not None and tls is not None and tls.selected_alpn_protocol() == endorsements.ALPN:
+        if self._keys is not None and tls is not None and tls.selected_alpn_protocol() == cross_signing.ALPN:
             transport.write(self._keys.authority_pem.encode())
             transport.close()
 

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from depalma.api.caller import Caller
 from depalma.api.problems import Problem
-from depalma.api.rights import Right
-from depalma.client.credential_headers import LOGIN_HEADER
+from depalma.api.route_permissions import Right
 from depalma.model import JobSpec
+from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.names import normalised
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, SetJobs, SubmitJob

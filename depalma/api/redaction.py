@@ -18,7 +18,7 @@ from depalma.api.caller import Caller
 from depalma.api.schemas import HostAcknowledgement, HostCode, Lines
 from depalma.model import CodeView, EventView, HostView, JobSpec, JobView, ProcessView, ScheduleView, TaskView
 from depalma.model.job_views import WhyWaiting
-from depalma.model.people import HIDDEN
+from depalma.model.users import HIDDEN
 from depalma.state.jobs import Job
 
 T = TypeVar("T")

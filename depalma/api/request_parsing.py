@@ -17,9 +17,9 @@ from aiohttp import web
 from depalma.api.caller import CALLER
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.model.names import with_normalised_names
-from depalma.model.people import HIDDEN
 from depalma.model.quantities import Ambiguous, parse_duration
 from depalma.model.times import is_compact_date, parse_past
+from depalma.model.users import HIDDEN
 from depalma.state.request_dedup import with_seen
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import web
 
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.rights import Right
+from depalma.api.route_permissions import Right
 
 if TYPE_CHECKING:
     from depalma.api.context import Api

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Protocol
 
 from depalma.api.event_loop_lag import EventLoopLag
-from depalma.audit.archive import AuditArchive
+from depalma.audit.log import AuditArchive
 from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import Replica
+from depalma.history.cluster_history import ClusterHistory
 from depalma.jobarchive.archive import JobArchive
-from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import ChangeNotifier
 from depalma.leader.rates import Rates

@@ -1,1 +1,1 @@
-"""The backups that each master saves by itself; DESIGN.md tells how."""
+"""Backups and snapshots: what each master saves by itself, and how stopped masters are restored. See DESIGN.md."""

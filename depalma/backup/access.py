@@ -6,8 +6,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.people import People, Person
 from depalma.state.revocations import Revocations
+from depalma.state.users import People, Person
 
 
 class Access(Struct, frozen=True):

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from depalma.backup.access import Access, access_of
-from depalma.backup.folder import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.directory import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest
+from depalma.backup.master_directories import load_whole
 from depalma.errors import DepalmaError
-from depalma.offline.errors import Damaged
-from depalma.offline.restore import load_whole
 
 Tell = Callable[[str], None]
 

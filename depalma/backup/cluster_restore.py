@@ -7,11 +7,11 @@ import time
 
 from depalma import config as cluster_file
 from depalma.backup.choice import Choice, Tell
+from depalma.backup.master_directories import RestoreResult
 from depalma.backup.over_ssh import install_for, order_all
 from depalma.config import ClusterConfig, MasterConfig
 from depalma.deploy.cluster import Deployment
 from depalma.errors import ConfigError, DepalmaError, Rejected
-from depalma.offline.restore import RestoreResult
 
 
 def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force: bool) -> RestoreResult:

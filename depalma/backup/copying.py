@@ -6,10 +6,10 @@ import os
 import re
 from pathlib import Path
 
-from depalma.backup.folder import BackupFolder
+from depalma.backup.directory import BackupFolder
+from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest
 from depalma.errors import DepalmaError
-from depalma.offline.errors import Damaged
 
 
 def mount_point(place: Path, last_mount: str, fstab: Path = Path("/etc/fstab")) -> str:

@@ -11,7 +11,7 @@ from depalma import config as cluster_file
 from depalma.backup.choice import Tell
 from depalma.backup.over_ssh import install_for, order_all
 from depalma.client.client import Client
-from depalma.client.connections import FAILURES, HttpConnection
+from depalma.client.http.connections import FAILURES, HttpConnection
 from depalma.config import ClusterConfig
 from depalma.deploy import secret_upkeep
 from depalma.deploy.cluster import Deployment

@@ -17,10 +17,10 @@ from msgspec import Struct
 from depalma.backup.access import Access
 from depalma.backup.choice import Choice
 from depalma.backup.manifest import Manifest
+from depalma.backup.master_directories import RestoreResult, has_state, set_aside
 from depalma.backup.restoring import restore_masters
 from depalma.config import ClusterConfig
 from depalma.errors import DepalmaError
-from depalma.offline.restore import RestoreResult, has_state, set_aside
 
 Action = Literal["look", "set aside", "restore"]
 #: Before the report, as login scripts may print too.

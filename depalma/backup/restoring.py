@@ -11,11 +11,11 @@ from pathlib import Path
 from depalma import config as cluster_file
 from depalma.backup.access import impose
 from depalma.backup.choice import Choice, Tell
+from depalma.backup.databases import DatabaseFailed, import_archive, import_history
 from depalma.backup.manifest import Manifest
+from depalma.backup.master_directories import Additions, RestoreResult, restore
 from depalma.config import ClusterConfig
 from depalma.errors import ConfigError
-from depalma.jobarchive.export import DatabaseFailed, import_archive, import_history
-from depalma.offline.restore import Additions, RestoreResult, restore
 from depalma.security import secret_files
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE
 

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from depalma.audit.files import file_names
 from depalma.backup.access import access_of
-from depalma.backup.folder import BackupFolder
+from depalma.backup.databases import DatabaseFailed, export_archive, export_history
+from depalma.backup.directory import BackupFolder
 from depalma.backup.manifest import Manifest
+from depalma.backup.snapshot_inspection import load
 from depalma.blobs.attached import attachments_of, table_at
 from depalma.blobs.store import blob_path
 from depalma.config import ClusterConfig, Settings
-from depalma.jobarchive.export import DatabaseFailed, export_archive, export_history
-from depalma.offline.inspection import load
 from depalma.security.certificates import AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 from depalma.security.secret_files import TOKEN_FILES
 from depalma.state.cluster_state import ClusterState

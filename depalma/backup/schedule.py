@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.backup.access import Access, access_of
-from depalma.backup.folder import FOLDER
+from depalma.backup.directory import FOLDER
 from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest, run_worker
 from depalma.config import ClusterConfig
 from depalma.consensus import ConsensusError

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from depalma.backup.copying import copy, mount_point
-from depalma.backup.folder import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.directory import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
 from depalma.backup.manifest import Manifest, kept
 from depalma.backup.saving import NewBackup
 from depalma.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest

@@ -20,28 +20,28 @@ from depalma.accounting import JobUse
 from depalma.client import api_call, calls, display, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, AsyncCaller
 from depalma.client.client import Client
-from depalma.client.cluster_methods import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor
 from depalma.client.functions import Function
 from depalma.client.futures import LoneFuture
 from depalma.client.graphs import AsyncGraph
-from depalma.client.host_methods import HostMethods
+from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
-from depalma.client.job_methods import HasId, JobHandleMethods, JobMethods, ids_of
 from depalma.client.job_results import JobResults
-from depalma.client.order_methods import OrderMethods
-from depalma.client.people_methods import PeopleMethods
-from depalma.client.request_trace import RequestTrace, noting
+from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
+from depalma.client.methods.hosts import HostMethods
+from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, ids_of
+from depalma.client.methods.scheduling_policy import OrderMethods
+from depalma.client.methods.users import PeopleMethods
+from depalma.client.methods.values import ValueMethods
+from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
 from depalma.client.task_outcome import error_of, unpack_outputs, value_of
-from depalma.client.transport import Exchange, Request, Response, SendTo, Wait
-from depalma.client.value_methods import ValueMethods
-from depalma.client.webhook_methods import WebhookMethods
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView
 from depalma.model.views import ExecGranted
+from depalma.model.wire import TaskResult
+from depalma.request_trace import RequestTrace, noting
 from depalma.security.trust import verifying
 
 T = TypeVar("T")

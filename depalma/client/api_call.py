@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from depalma.client.transport import Request, Response
+from depalma.client.http.transport import Request, Response
 from depalma.errors import DepalmaError
 
 P = ParamSpec("P")

@@ -16,13 +16,13 @@ from depalma.accounting import AccountingPage
 from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows
+from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
 from depalma.client.specs import PreparedJob, login_name
-from depalma.client.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
-from depalma.client.wire import SESSION_HEADER, ResultsRequest
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
 from depalma.model.views import EventPage
+from depalma.model.wire import SESSION_HEADER, ResultsRequest
 
 T = TypeVar("T")
 

@@ -13,26 +13,26 @@ from depalma.client import api_call, calls, contexts, display, exec, functions, 
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
-from depalma.client.cluster_methods import ClusterMethods, CodeVersion, add_code, packed_code
-from depalma.client.connections import ConnectionPool
 from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor, ExecutorOptions
 from depalma.client.executor_job import ExecutorJob
 from depalma.client.functions import Function
 from depalma.client.futures import LoneFuture, PendingFutures, TaskFuture
 from depalma.client.graphs import Graph
-from depalma.client.host_methods import HostMethods
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import Endpoints, Request, Response
 from depalma.client.job import JobHandle
-from depalma.client.job_methods import HasId, JobMethods, ids_of
 from depalma.client.job_results import JobResults
-from depalma.client.order_methods import OrderMethods
-from depalma.client.people_methods import PeopleMethods
+from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
+from depalma.client.methods.hosts import HostMethods
+from depalma.client.methods.jobs import HasId, JobMethods, ids_of
+from depalma.client.methods.scheduling_policy import OrderMethods
+from depalma.client.methods.users import PeopleMethods
+from depalma.client.methods.values import ValueMethods
+from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.single_calls import SingleCalls
 from depalma.client.specs import JobOptions
 from depalma.client.stream import ResultStream
-from depalma.client.transport import Endpoints, Request, Response
-from depalma.client.value_methods import ValueMethods
-from depalma.client.webhook_methods import WebhookMethods
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, Payload
 from depalma.model.views import ExecGranted

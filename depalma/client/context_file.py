@@ -12,9 +12,9 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from depalma import yaml_files
 from depalma.client import plain_context
 from depalma.errors import ConfigError
+from depalma.files import yaml_files
 from depalma.model.names import normalised, with_normalised_names
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
 from depalma.client import plain_context
-from depalma.client.connections import NEEDS_AUTHORITY
+from depalma.client.http.connections import NEEDS_AUTHORITY
 from depalma.client.plain_context import PlainContext
 from depalma.errors import ConfigError
 from depalma.model import saved_text

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Container
 
 from depalma.client.api_call import ApiCall
-from depalma.client.transport import Request
+from depalma.client.http.transport import Request
 from depalma.errors import DepalmaError
 from depalma.model import JobSpec
 from depalma.model.nesting import DEADLOCK, PARENT

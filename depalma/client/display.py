@@ -14,7 +14,7 @@ from depalma.errors import DepalmaError, NoLeader
 from depalma.model import HostView, JobView, MasterView, TaskCounts, TaskView
 
 if TYPE_CHECKING:
-    from depalma.client.connections import ConnectionPool
+    from depalma.client.http.connections import ConnectionPool
 
 T = TypeVar("T")
 #: Longest wait for what is shown. A master waits half a second for one that is frozen, before it lists them.

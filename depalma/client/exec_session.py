@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import aiohttp
 
-from depalma.client.connections import ConnectionPool
 from depalma.client.exec import ExecResult
+from depalma.client.http.connections import ConnectionPool
 from depalma.errors import DepalmaError
 from depalma.model.exec_protocol import (
     CHUNK_BYTES,

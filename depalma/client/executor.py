@@ -20,11 +20,11 @@ from msgspec.structs import replace
 
 from depalma.client import functions, lifetime, option_checks, specs
 from depalma.client.background import in_background
+from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference
 from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.specs import JobOptions, PreparedJob
-from depalma.ctrl_c import is_ctrl_c
 from depalma.shipping import definitions
 
 if TYPE_CHECKING:

@@ -20,9 +20,9 @@ from depalma.client.background import start_thread
 from depalma.client.futures import PendingFutures, TaskFuture
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
+from depalma.model.wire import TaskResult
 
 if TYPE_CHECKING:
     from depalma.client.client import Client

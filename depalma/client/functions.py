@@ -18,7 +18,7 @@ from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
 if TYPE_CHECKING:
-    from depalma.shipping.own_code import OwnCode, Version
+    from depalma.shipping.user_code import OwnCode, Version
 
 _SCALARS = frozenset({int, float, bool, str, type(None)})
 Function = Callable[..., Any] | str
@@ -76,7 +76,7 @@ def code_of(pickles: Sequence[bytes]) -> Version | None:
 
 
 def _own_code(modules: frozenset[str]) -> OwnCode:
-    from depalma.shipping.own_code import own_code  # not for workers, nor for most commands
+    from depalma.shipping.user_code import own_code  # not for workers, nor for most commands
 
     return own_code(modules)
 

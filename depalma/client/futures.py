@@ -12,9 +12,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from depalma.client.task_outcome import original_error, value_of
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError
 from depalma.model import Payload
+from depalma.model.wire import TaskResult
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar

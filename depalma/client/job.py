@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 from depalma.client import calls, display
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.futures import R
-from depalma.client.job_methods import JobHandleMethods
 from depalma.client.job_results import JobResults
+from depalma.client.methods.jobs import JobHandleMethods
 from depalma.client.task_outcome import error_of, payload_data, unpack_outputs, value_of
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError
 from depalma.model import FINAL_STATES, JobView
+from depalma.model.wire import TaskResult
 
 if TYPE_CHECKING:
     from depalma.client.client import Client

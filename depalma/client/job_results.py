@@ -6,8 +6,8 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError
+from depalma.model.wire import TaskResult
 
 
 class JobResults:

@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from depalma.ctrl_c import is_ctrl_c
+from depalma.client.ctrl_c import is_ctrl_c
 
 if TYPE_CHECKING:
     from depalma.client.client import Client

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Protocol
 
-from depalma.client.wire import RETRIED, ResultBatch, TaskResult
+from depalma.model.wire import RETRIED, ResultBatch, TaskResult
 
 
 class ResultSink(Protocol):

@@ -14,12 +14,12 @@ from functools import partial
 
 from depalma.client import api_call, calls
 from depalma.client.background import ThreadPool
-from depalma.client.connections import ConnectionPool
 from depalma.client.futures import LoneFuture, PendingFutures
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import FORGOTTEN
 from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
 from depalma.client.submission_socket import SubmissionSocket
-from depalma.client.transport import FORGOTTEN
 from depalma.client.uploads import Confirmed
 from depalma.errors import Rejected
 from depalma.model import INLINE_LIMIT_BYTES

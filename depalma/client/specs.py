@@ -221,8 +221,8 @@ def packed_inputs(values: dict[str, Any]) -> bytes:
     given = values.pop("inputs", None)
     if not given:
         return b""
-    from depalma import task_files
     from depalma.archive import ArchiveError
+    from depalma.files import task_files
 
     target = io.BytesIO()
     if isinstance(given, Mapping) or not isinstance(given, str | os.PathLike | Iterable):

@@ -16,11 +16,11 @@ from itertools import islice
 
 from depalma.client import api_call, calls, deadlocks
 from depalma.client.background import start_thread
-from depalma.client.connections import FAILURES, ConnectionPool, HttpStream
+from depalma.client.http.connections import FAILURES, ConnectionPool, HttpStream
+from depalma.client.http.transport import new_key
 from depalma.client.result_registry import CursorGap, ResultRegistry, ResultSink
-from depalma.client.transport import new_key
-from depalma.client.wire import SILENCE_S, BadFrame, FrameReader
 from depalma.errors import DepalmaError, NoLeader
+from depalma.model.wire import SILENCE_S, BadFrame, FrameReader
 
 #: The stream of a client that awaits no results is closed after this time.
 IDLE_S = 30.0

@@ -11,18 +11,17 @@ import time
 
 import msgspec
 
-from depalma.client import websocket
-from depalma.client.connections import FAILURES, ConnectionPool, HttpConnection
-from depalma.client.credential_headers import LOGIN_HEADER
-from depalma.client.transport import ATTEMPT_S, MSGPACK, Exchange, Request, Response, SendTo, new_key
-from depalma.client.wire import SESSION_HEADER, SUBMISSIONS_PATH, Submission, SubmissionAnswer
+from depalma.client.http.connections import FAILURES, ConnectionPool, HttpConnection
+from depalma.client.http.transport import ATTEMPT_S, MSGPACK, Exchange, Request, Response, SendTo, new_key
+from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.wire import MAX_SUBMISSION_BYTES, SESSION_HEADER, SUBMISSIONS_PATH, Submission, SubmissionAnswer
 
 #: A submission within this time of the last one goes over the socket. Masters keep an idle one open for longer.
 CLOSELY_S = 5.0
 #: After the leader has refused a socket, as earlier releases and some proxies do, none is asked for for so long.
 PAUSE_S = 60.0
 _SUBMITS = re.compile(r"/v1/jobs(?:/([0-9]+)/tasks)?")
-_ROOM_BYTES = websocket.MAX_MESSAGE_BYTES - 1024  # for what goes with the spec
+_ROOM_BYTES = MAX_SUBMISSION_BYTES - 1024  # for what goes with the spec
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(SubmissionAnswer).decode
 

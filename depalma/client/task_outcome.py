@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from depalma.client.remote_errors import remote_exception
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
+from depalma.model.wire import TaskResult
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
 
@@ -110,7 +110,7 @@ def original_error(error: DepalmaError) -> BaseException:
 
 def unpack_outputs(data: bytes, folder: str | os.PathLike[str] | None) -> Path:
     """Returns the folder into which an archive of output files was unpacked. Errors: ArchiveError, FileExistsError."""
-    from depalma import task_files
+    from depalma.files import task_files
 
     target = Path(folder) if folder is not None else Path(tempfile.mkdtemp(prefix="depalma-outputs-"))
     task_files.unpack(data, target)

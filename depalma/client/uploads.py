@@ -10,7 +10,7 @@ import msgspec
 
 from depalma import items
 from depalma.client.api_call import ApiCall
-from depalma.client.transport import BYTES, JSON, Request
+from depalma.client.http.transport import BYTES, JSON, Request
 from depalma.errors import Rejected
 from depalma.model.attachments import MOST_DIGESTS, NOTHING, Attached, AttachmentsMissing, AttachmentsToSend, header
 from depalma.shipping.pickling import Packed, self_contained

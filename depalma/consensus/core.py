@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from depalma import __version__
-from depalma.clock import Clock
 from depalma.consensus import envelope, membership
+from depalma.consensus.clock import Clock
 from depalma.consensus.disk import Disk, disk_errors
 from depalma.consensus.election import ElectionTiming
 from depalma.consensus.engine import Engine

@@ -7,10 +7,10 @@ import logging
 import time
 from pathlib import Path
 
-from depalma.aligned_sleep import sleep_aligned
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials
 from depalma.errors import ConfigError
+from depalma.event_loop import sleep_aligned
 from depalma.security.certificates import CertificateFiles
 from depalma.security.secret_files import keep_renewed
 

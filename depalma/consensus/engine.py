@@ -6,9 +6,9 @@ import logging
 from collections.abc import Iterable
 from typing import Protocol
 
-from depalma.clock import Clock
 from depalma.consensus.append_filter import AppendAccepted, filter_append
 from depalma.consensus.batching import Batching
+from depalma.consensus.clock import Clock
 from depalma.consensus.election import JOINED_MISMATCH, CandidateLog, ElectionTiming, PreVoteRound
 from depalma.consensus.envelope import NO_OP
 from depalma.consensus.errors import SnapshotDamaged

@@ -17,8 +17,8 @@ from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from depalma.clock import Clock
 from depalma.consensus.append_filter import AppendAccepted
+from depalma.consensus.clock import Clock
 from depalma.consensus.election import ElectionTiming
 from depalma.consensus.envelope import NO_OP
 from depalma.consensus.journal import Journal

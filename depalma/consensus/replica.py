@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from depalma.clock import SystemClock
+from depalma.consensus.clock import SystemClock
 from depalma.consensus.core import Core
 from depalma.consensus.credentials import CredentialStore
 from depalma.consensus.deadlines import Deadlines

@@ -1,4 +1,4 @@
-"""`depalmactl`: a file a command."""
+"""`depalmactl`, the command line."""
 
 import gc
 

@@ -10,9 +10,9 @@ from typing import Any
 
 import click
 
+from depalma.client.ctrl_c import plain_ctrl_c
 from depalma.ctl import failures, standard_streams
 from depalma.ctl.session import FORMATS, CliSession
-from depalma.ctrl_c import plain_ctrl_c
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 #: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
@@ -106,7 +106,7 @@ class LazyGroup(SubGroup):
             if cmd_name in section:
                 place, short_help = section[cmd_name]
                 module, attribute = place.split(":")
-                command = getattr(import_module(module), attribute)
+                command = getattr(import_module(f"depalma.ctl.{module}"), attribute)
                 assert isinstance(command, click.Command)
                 command.short_help = short_help
                 return command

@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Any, BinaryIO
 
 from depalma.ctl.follow_output import follow_task, tell_missing
-from depalma.ctl.job_ending import FINAL
+from depalma.ctl.render.job_ending import FINAL
+from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import clean
 from depalma.errors import DepalmaError
 
 #: A job that ends within this time needs no threads and no further connections.

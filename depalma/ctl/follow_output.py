@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from depalma.client.transport import Response, refusal
+from depalma.client.http.transport import Response, refusal
 from depalma.ctl.failures import Failure
-from depalma.ctl.job_ending import FINAL
+from depalma.ctl.render.job_ending import FINAL
+from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import clean
 
 #: How long one read may block. Short, as a frozen leader looks like a long wait.
 LOG_WAIT_S = 3.0

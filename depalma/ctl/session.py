@@ -14,9 +14,9 @@ from depalma.errors import ConfigError, NoLeader
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.client.connections import ConnectionPool
     from depalma.client.contexts import ConnectionSettings
-    from depalma.client.transport import Request, Response
+    from depalma.client.http.connections import ConnectionPool
+    from depalma.client.http.transport import Request, Response
 
 T = TypeVar("T")
 FORMATS = ("table", "wide", "json", "jsonl", "yaml", "name")
@@ -101,8 +101,8 @@ class CliSession:
     def connections(self) -> ConnectionPool:
         """The HTTP connections of this call. Errors: Failure."""
         if self._connections is None:
-            from depalma.client.connections import ConnectionPool
-            from depalma.client.transport import Endpoints
+            from depalma.client.http.connections import ConnectionPool
+            from depalma.client.http.transport import Endpoints
 
             connection = self.connection
             endpoints = Endpoints(connection.masters)
@@ -162,7 +162,7 @@ class CliSession:
 
     def ask(self, path: str, *, raw: bool = False, **params: Any) -> Response:
         """Returns the answer to a read; `wait` among the params is how long the server may block (`30s`)."""
-        from depalma.client.transport import Request, with_query
+        from depalma.client.http.transport import Request, with_query
 
         wait = params.get("wait")
         wait_s = float(str(wait).removesuffix("s")) if wait else 0.0
@@ -180,7 +180,7 @@ class CliSession:
         """Returns the decoded answer to a write of any method, done once however often it had to be sent."""
         import json
 
-        from depalma.client.transport import JSON, Request, with_query
+        from depalma.client.http.transport import JSON, Request, with_query
 
         data = b"" if body is None else json.dumps(body, ensure_ascii=False).encode()
         content_type = JSON if data else ""
@@ -188,7 +188,7 @@ class CliSession:
 
     def put_blob(self, digest: str, data: bytes) -> None:
         """Stores a blob on a majority of masters."""
-        from depalma.client.transport import BYTES, Request
+        from depalma.client.http.transport import BYTES, Request
 
         self.call(Request("PUT", f"/v1/blobs/{digest}", data, content_type=BYTES))
 

@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma import __version__
-from depalma.client.connections import FAILURES, HttpConnection
+from depalma.client.http.connections import FAILURES, HttpConnection
 from depalma.deploy import launch
 from depalma.deploy.messages import (
     REPLY_MARK,
@@ -39,8 +39,8 @@ from depalma.local.processes import ProcessIdentity, alive, descendants, identif
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.trust import Trust
 from depalma.service import autostart, control, installation, status
-from depalma.service.folder import MARK, Definition, Ending, ServiceFolder, write
-from depalma.service.folder import clusters_folder as clusters_folder
+from depalma.service.directory import MARK, Definition, Ending, ServiceFolder, write
+from depalma.service.directory import clusters_folder as clusters_folder
 from depalma.service.supervisor import describe
 
 MASTER_START_S, AGENT_START_S = 30.0, 1.0

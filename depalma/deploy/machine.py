@@ -18,7 +18,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from depalma import __version__
-from depalma.client.connections import FAILURES, HttpConnection
+from depalma.client.http.connections import FAILURES, HttpConnection
 from depalma.deploy import joined_agents, keeper, launch, old_releases
 from depalma.deploy.joined_agents import JoinedAgent
 from depalma.deploy.keeper import RecordedDaemon

@@ -17,12 +17,12 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec import Struct
 
-from depalma.client.connections import FAILURES
-from depalma.client.transport import Response
+from depalma.client.http.connections import FAILURES
+from depalma.client.http.transport import Response
 from depalma.config import ClusterConfig
 from depalma.deploy.secret_upkeep import ROTATION_FILE, read_secret
 from depalma.errors import ConfigError, DepalmaError
-from depalma.security import endorsements, reserve, secret_files
+from depalma.security import cross_signing, preissued_certificates, secret_files
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, Authority, member_file, member_of
 from depalma.security.pem_files import read_pem
 from depalma.security.secret_files import NewSecrets
@@ -73,7 +73,7 @@ def plan(config: ClusterConfig, folder: Path, urls: Mapping[str, str], *, all_se
     """Makes new secrets for these masters, and changes nothing. Errors: ConfigError."""
     old, authority = read_pem(folder / AUTHORITY_FILE), Authority.make(config.cluster)
     new = secret_files.endorsed_bundle(folder, authority)
-    if not endorsements.successor(old, new.decode()):
+    if not cross_signing.successor(old, new.decode()):
         raise ConfigError(f"{folder}: has no valid master-ID.pem to vouch for a new authority; copy a master's here")
     return Rotation(
         cluster=config.cluster,
@@ -82,7 +82,7 @@ def plan(config: ClusterConfig, folder: Path, urls: Mapping[str, str], *, all_se
         both=new + old[old.index("-----BEGIN") :].encode(),
         key=authority.key_pem(),
         certificates={
-            name: reserve.issue(authority, config.cluster, name, urlsplit(url).hostname or "")
+            name: preissued_certificates.issue(authority, config.cluster, name, urlsplit(url).hostname or "")
             for name, url in urls.items()
         },
         last={AUTHORITY_FILE: new, **(secret_files.new_shared_secrets(config.cluster) if all_secrets else {})},

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.client.connections import ConnectionPool
-from depalma.client.transport import Endpoints, Request
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import Endpoints, Request
 from depalma.config import ClusterConfig, MasterConfig
 from depalma.errors import ConfigError, DepalmaError
 from depalma.model import saved_text

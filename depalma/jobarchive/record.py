@@ -18,8 +18,8 @@ from depalma.accounting import HostUse, JobUse
 from depalma.jobarchive.usage import asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.jobs import Alternative
-from depalma.model.submit_folder import SUBMIT_DIR
-from depalma.model.work_folder import FolderReport
+from depalma.model.submit_directory import SUBMIT_DIR
+from depalma.model.working_directory import FolderReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import CompletionsRecord, SharedOutcome
 from depalma.state.jobs import NOTHING_DONE, Job

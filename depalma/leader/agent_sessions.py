@@ -28,7 +28,7 @@ from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
 from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_orders import TaskOrders, frames_of
+from depalma.leader.task_messages import TaskOrders, frames_of
 from depalma.model import AttemptRef, Load, Report, protocol
 from depalma.model.lease import RENEWALS
 from depalma.model.protocol import (

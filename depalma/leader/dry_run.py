@@ -8,14 +8,14 @@ from math import inf
 
 from depalma.dispatcher import HostOffer, parts, plan
 from depalma.model import JobSpec
-from depalma.model.order_views import TrialView
+from depalma.model.policy_views import TrialView
 from depalma.scheduler.backfill import latest_start
 from depalma.scheduler.forecast import Forecast, Forecaster
 from depalma.scheduler.gangs import could_start, starts
 from depalma.scheduler.placement import candidates_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.quotas import holders_of

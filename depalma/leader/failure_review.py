@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from msgspec.structs import replace
 
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.blame import NOT_COUNTED, OUTLIVES_S, Blame, Verdict, blamed_hosts, past_attempts
 from depalma.leader.context import LeaderContext
+from depalma.leader.failure_attribution import NOT_COUNTED, OUTLIVES_S, Blame, Verdict, blamed_hosts, past_attempts
 from depalma.leader.failure_causes import HANGING, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
 from depalma.leader.task_failures import FailureReader
-from depalma.leader.task_orders import TaskOrders
+from depalma.leader.task_messages import TaskOrders
 from depalma.model import AttemptRef, Report
 from depalma.scheduler.pauses import Pauses
 from depalma.state.hosts import Host

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 from math import inf
 
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.blame import WINDOW_S
 from depalma.leader.context import LeaderContext
+from depalma.leader.failure_attribution import WINDOW_S
 from depalma.leader.failure_review import FailureReview
 from depalma.model.health import HealthReport, HostProblem, failed_check
 from depalma.state.commands import HostRecovered, HostSuspect

@@ -11,9 +11,9 @@ import asyncio
 import logging
 from bisect import bisect_left
 
-from depalma.aligned_sleep import sleep_aligned
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
+from depalma.event_loop import sleep_aligned
 from depalma.jobarchive.record import parts
 from depalma.leader.context import LeaderContext
 from depalma.state.commands import ForgetJobs

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
-from depalma.leader.task_orders import TaskOrders
+from depalma.leader.task_messages import TaskOrders
 from depalma.model.protocol import Suspended
 
 

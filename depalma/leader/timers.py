@@ -7,9 +7,9 @@ import logging
 from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo
 
-from depalma.aligned_sleep import IDLE_PERIOD_S, until_multiple_s
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
+from depalma.event_loop import IDLE_PERIOD_S, until_multiple_s
 from depalma.leader.context import LeaderContext
 from depalma.model.cron import BadCron, parse
 from depalma.state.commands import AnyCommand, PassTime, TickSchedule

@@ -21,13 +21,14 @@ from msgspec.structs import replace
 
 from depalma.client import lifetime
 from depalma.client.client import Client
-from depalma.client.cluster_methods import move_master
-from depalma.client.connections import FAILURES, HttpConnection
+from depalma.client.http.connections import FAILURES, HttpConnection
+from depalma.client.methods.cluster import move_master
 from depalma.config import ClusterConfig, MasterConfig, load
 from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
-from depalma.local import folder
-from depalma.local.folder import LocalClusterRecord, ProcessEntry
+from depalma.local import directory as folder
+from depalma.local.directory import LocalClusterRecord, ProcessEntry
 from depalma.local.forked_daemons import DaemonForkServer
+from depalma.local.polling import pause_s
 from depalma.local.processes import (
     MARK,
     Daemon,
@@ -42,7 +43,6 @@ from depalma.local.processes import (
     stop_all,
 )
 from depalma.model import HostView
-from depalma.polling import pause_s
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.trust import Trust
 

@@ -13,7 +13,7 @@ from msgspec.structs import force_setattr, replace
 
 from depalma.model.gpu_fractions import normal
 from depalma.model.output_tail import OutputTail
-from depalma.model.work_folder import FolderReport
+from depalma.model.working_directory import FolderReport
 
 #: Payloads and results up to this size travel in the log; larger ones go beside it, as blobs.
 INLINE_LIMIT_BYTES = 4096
@@ -23,7 +23,7 @@ MAX_TASKS = 10_000_000
 MAX_ALTERNATIVES = 8
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
-#: How the `argv` of a script begins (ctl/script_job.py); its name and its arguments follow.
+#: How the `argv` of a script begins (ctl/spec/script_job.py); its name and its arguments follow.
 SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
 TaskState = Literal[
     "held", "blocked", "queued", "assigned", "running", "suspended",

@@ -290,7 +290,7 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
     job: int
     task: int
     attempt: int
-    stream: str  #: stdout, stderr, or one of model/work_folder.py
+    stream: str  #: stdout, stderr, or one of model/working_directory.py
     offset: int
     limit_bytes: int
     #: text, whether its case counts, and most lines to find; older agents overlook it and answer with `data`

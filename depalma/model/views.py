@@ -13,7 +13,7 @@ from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import JobSpec, Payload, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.work_folder import LeftFiles
+from depalma.model.working_directory import LeftFiles
 
 
 class TaskCounts(Struct, frozen=True, gc=False):

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from depalma.errors import ConfigError
-from depalma.security import certificates, endorsements, reserve
+from depalma.security import certificates, cross_signing, preissued_certificates
 from depalma.security.certificates import (
     AUTHORITY_FILE,
     AUTHORITY_KEY_FILE,
@@ -110,11 +110,11 @@ def keep_renewed(files: CertificateFiles, master_id: str) -> None:
     """Takes a master's next certificate from its reserve when it is due. A file without a reserve, as the first release
     made them, gets one if the authority's key is here. Errors: ConfigError, OSError."""
     folder, data = files.member.parent, files.member.read_bytes()
-    if (due := reserve.advanced(data, time.time())) != data:
+    if (due := preissued_certificates.advanced(data, time.time())) != data:
         if not _is_whole(due, files):
             raise ConfigError(f"{files.member}: its reserve is damaged; run: depalmactl cluster init -f FILE --renew")
         replace_file(files.member, due)
-    elif not reserve.lasts_until(data) and (folder / AUTHORITY_KEY_FILE).exists():
+    elif not preissued_certificates.lasts_until(data) and (folder / AUTHORITY_KEY_FILE).exists():
         authority, (present, *_) = Authority.load(folder), certificates.load_certificates(files.member)
         begin = present.not_valid_before_utc  # only age is mended: a wrong file is for a person to look at
         if not certificates.problem_of(present, [authority.certificate], files.cluster, master_id, now=begin):
@@ -125,7 +125,7 @@ def _is_whole(member: bytes, files: CertificateFiles) -> bool:
     """Returns whether certificate, key and authority fit each other."""
     try:
         master, signature = certificates.sign_as_master(member, b"")
-        authorities = endorsements.authorities_in(files.authority_pem())
+        authorities = cross_signing.authorities_in(files.authority_pem())
     except ValueError:
         return False
     return any(certificates.is_signed_by_master(b"", signature, master, each) for each in authorities)
@@ -134,7 +134,7 @@ def _is_whole(member: bytes, files: CertificateFiles) -> bool:
 def endorsed_bundle(folder: Path, authority: Authority) -> bytes:
     """Returns the `ca.crt` of a new authority, for which the masters' present files in the folder vouch."""
     new, members = authority.certificate_pem(), (file.read_bytes() for file in sorted(folder.glob(member_file("*"))))
-    lines = endorsements.endorse(new.decode(), read_pem(folder / AUTHORITY_FILE), members)
+    lines = cross_signing.endorse(new.decode(), read_pem(folder / AUTHORITY_FILE), members)
     return _comments(folder) + lines.encode() + new
 
 
@@ -205,7 +205,7 @@ def _new_token() -> bytes:
 
 def _comments(folder: Path) -> bytes:
     """Returns the lines of the authority's file that a new one keeps: whether the API uses TLS, and endorsements."""
-    return endorsements.comments_of(read_pem(folder / AUTHORITY_FILE)).encode()
+    return cross_signing.comments_of(read_pem(folder / AUTHORITY_FILE)).encode()
 
 
 def _prepare_authority(folder: Path, cluster: str, *, api_tls: bool) -> list[FileChange]:
@@ -258,7 +258,7 @@ def _prepare_member(
 def _issue(folder: Path, authority: Authority, cluster: str, master_id: str, address: str) -> FileChange:
     file = folder / member_file(master_id)
     action = "renewed" if file.exists() else "made"
-    replace_file(file, reserve.issue(authority, cluster, master_id, address))
+    replace_file(file, preissued_certificates.issue(authority, cluster, master_id, address))
     return FileChange(file=file.name, action=action, expires_at=_end(certificates.load_certificates(file)[0]))
 
 

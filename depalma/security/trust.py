@@ -143,16 +143,16 @@ class Trust:
     def follow(self, url: str) -> None:
         """Trusts the authority of the master at a base URL if a master of ours has endorsed it, and updates the file if
         it can (blocking)."""
-        from depalma.security import endorsements, secret_files
+        from depalma.security import cross_signing, secret_files
 
         self.refresh()
-        offered = endorsements.offered_at(url)
-        if pem := endorsements.successor(self.pem, offered):
+        offered = cross_signing.offered_at(url)
+        if pem := cross_signing.successor(self.pem, offered):
             self._followed = fingerprint(self.authority), pem
             self.context, self.pem = self._read()
             _log().info("the cluster's authority was replaced; following it")
             # Not half way through a replacement: nothing would ever take the old authority out again.
-            if len(endorsements.authorities_in(pem)) == 1:
+            if len(cross_signing.authorities_in(pem)) == 1:
                 try:
                     file = self.authority.resolve()
                     secret_files.replace_file(file, pem.encode(), file.stat().st_mode & 0o777)

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from depalma.service import control, status
-from depalma.service.folder import Definition, Ending, ServiceFolder
+from depalma.service.directory import Definition, Ending, ServiceFolder
 from depalma.service.supervisor import Supervisor
 
 _VERBS = {

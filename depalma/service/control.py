@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 
 from depalma.service import autostart, log_file, systemd, tools
-from depalma.service.folder import Definition, Ending, ServiceFolder
+from depalma.service.directory import Definition, Ending, ServiceFolder
 
 _START_S = 20.0
 #: A daemon gets no more from the session that starts it than it will get at boot.

@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 
 from depalma.service import tools
-from depalma.service.folder import clusters_folder, machine_lock
+from depalma.service.directory import clusters_folder, machine_lock
 
 # All of it is inside `sh -c`, since a crontab may name another shell. Output would become mail.
 _QUIET = "exec >/dev/null 2>&1; "

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from depalma.deploy import launch
 from depalma.service import autostart, systemd
-from depalma.service.folder import Definition, ServiceFolder, sync_folder, write
+from depalma.service.directory import Definition, ServiceFolder, sync_folder, write
 
 _SCRIPT = """\
 #!/bin/sh

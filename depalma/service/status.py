@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from depalma.service import log_file
-from depalma.service.folder import Ending, ServiceFolder
+from depalma.service.directory import Ending, ServiceFolder
 from depalma.service.supervisor import describe
 
 

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from depalma.service import log_file
-from depalma.service.folder import MARK, Definition, Ending, ServiceFolder
+from depalma.service.directory import MARK, Definition, Ending, ServiceFolder
 
 #: Told to stop; removed from the cluster. Even a wrong configuration may be a file or a name that comes late.
 FINAL_CODES = (0, 3)

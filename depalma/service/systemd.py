@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from depalma.service import tools
-from depalma.service.folder import write
+from depalma.service.directory import write
 
 STOP_S = 60
 _MANAGER_START_S = 15.0

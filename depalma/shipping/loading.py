@@ -24,9 +24,9 @@ def enter(root: str, own_code: tuple[str, ...], *, of_person: bool) -> None:
     global _root, _entered
     _root = root
     if own_code != _entered:
-        from depalma.shipping import bundle_folders, bundle_imports
+        from depalma.shipping import bundle_directories, bundle_imports
 
-        folders[:] = [bundle_folders.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in own_code]
+        folders[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in own_code]
         for folder in reversed(folders):
             names = bundle_imports.install(folder, before_code_log=of_person)
             _shipped.update(name.partition(".")[0] for name in names)

@@ -14,7 +14,7 @@ from depalma.shipping import import_scan, installed, loading
 from depalma.shipping.large_data import LARGE_BYTES, REPEATED_BYTES, STEADY_BYTES, Blob, Piece, recent, steady_arrays
 
 if TYPE_CHECKING:
-    from depalma.shipping.own_code import Version
+    from depalma.shipping.user_code import Version
 
 PROTOCOL = 5
 _STORED_BYTES = 1024

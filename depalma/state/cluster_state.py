@@ -17,7 +17,6 @@ from depalma.state.invariants import check
 from depalma.state.invitations import Invitation
 from depalma.state.jobs import Job
 from depalma.state.outbox import Webhooks
-from depalma.state.people import People
 from depalma.state.queue.concurrency_limits import ConcurrencyLimits
 from depalma.state.queue.dependencies import Dependents, follow
 from depalma.state.queue.host_index import HostIndex
@@ -29,6 +28,7 @@ from depalma.state.queue.user_shares import FairShares, UserUsage
 from depalma.state.request_dedup import RequestDedup
 from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
+from depalma.state.users import People
 
 #: A priority that has got nothing for so long gets a task.
 AGE_S = 3600.0

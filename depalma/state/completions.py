@@ -19,7 +19,7 @@ from msgspec.structs import astuple
 
 from depalma.model import Payload, TaskState
 from depalma.model.output_tail import OutputTail
-from depalma.model.work_folder import FolderReport
+from depalma.model.working_directory import FolderReport
 
 
 class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):

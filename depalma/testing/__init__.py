@@ -2,10 +2,7 @@
 
     from depalma.testing import Ledger, ManualClock, SimCluster, SimDisk, SimNetwork
 
-The same seed (with the same PYTHONHASHSEED) repeats a run exactly. `bin/simulate` runs the real replicas with many
-seeds: `simulation.py` is one run, `fault_injector.py` injects faults, the files `*_load.py` are clients that check
-every answer, `sim_hosts.py` simulates agents and their faults, and `bugs.py` and `agent_bugs.py` hold known bugs that
-the simulation must find.
+The same seed (with the same PYTHONHASHSEED) repeats a run exactly.
 """
 
 from depalma.testing.clock import ManualClock, SkewedClock, Timeline

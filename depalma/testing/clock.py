@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 
 class ManualClock:
-    """A `depalma.clock.Clock` that only moves by `advance`.
+    """A `depalma.consensus.clock.Clock` that only moves by `advance`.
 
     >>> clock = ManualClock()
     >>> clock.advance(1.5)

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
+from depalma.backup.snapshot_inspection import load
 from depalma.dispatcher import Assignment, HostOffer, plan
-from depalma.offline.inspection import load
 from depalma.state.cluster_state import ClusterState
 
 #: Most tasks of a round, as for a leader.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from aiohttp import web
 
 from depalma.api.context import Api
+from depalma.api.views import cluster, code, history, job, job_search, output, result_files, why
+from depalma.api.views.caches import CACHES, Caches
 from depalma.web import files, watchers
 from depalma.web.feeds import Explain, Feeds
-from depalma.web.views import cluster, code, history, job, job_search, output, result_files, waiting
-from depalma.web.views.caches import CACHES, Caches
 
 ROUTES = (
     *files.ROUTES,
@@ -18,7 +18,7 @@ ROUTES = (
     *job.ROUTES,
     *result_files.ROUTES,
     *output.ROUTES,
-    *waiting.ROUTES,
+    *why.ROUTES,
     *code.ROUTES,
     *history.ROUTES,
 )

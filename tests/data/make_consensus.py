@@ -24,7 +24,7 @@ from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.security.certificates import CertificateFiles
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
-from depalma.testing.certificates import CLUSTER, throwaway_secrets
+from tests.support.certificates import CLUSTER, throwaway_secrets
 
 KEPT = "m1"
 FACTS = HostFacts(4, 4, 8 << 30, 1, "0.1.0", "3.11", "10.0.0.11")

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from depalma.agent.files.agent_folder import empty_folder
+from depalma.agent.files.agent_directory import empty_folder
 from depalma.local.forked_daemons import DaemonForkServer
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 @asynccontextmanager

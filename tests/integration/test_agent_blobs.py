@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.testing.fake_leader import FakeLeader, wait_until
+from tests.support.fake_leader import FakeLeader, wait_until
 
 DEAD = "http://127.0.0.1:9"
 

@@ -11,7 +11,7 @@ import aiohttp
 from aiohttp import web
 
 from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.testing.fake_leader import wait_until
+from tests.support.fake_leader import wait_until
 
 _PIECE_BYTES = 200_000
 

@@ -14,7 +14,7 @@ from depalma.archive import pack
 from depalma.model import JobSpec
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 async def test_old_code_goes_unless_it_is_used_and_comes_back_when_needed(

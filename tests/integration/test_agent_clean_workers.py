@@ -14,7 +14,7 @@ import pytest
 from depalma.client.functions import Pickled
 from depalma.model import JobSpec, Payload
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader
+from tests.support.fake_leader import AgentProcess, FakeLeader
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

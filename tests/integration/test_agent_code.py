@@ -13,7 +13,7 @@ from depalma.archive import pack
 from depalma.model import JobSpec, Report
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 
 
 def function(target: str) -> JobSpec:

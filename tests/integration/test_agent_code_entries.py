@@ -16,7 +16,7 @@ from depalma.archive import pack
 from depalma.model import JobSpec, Report
 from depalma.model.code_tree import CodeEntry, command_digest, sign, tree_at, tree_digest
 from depalma.model.protocol import Assignment, CodeAcknowledged
-from depalma.testing.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from depalma.model import JobSpec, Payload
 from depalma.model import exec_protocol as talk
 from depalma.model.exec_protocol import CHUNK_BYTES, PER_HOST, WINDOW_BYTES, Credit, Data, End, Exited, Signal, Size
 from depalma.model.protocol import Assignment, CloseExec, ExecEnded, ExecMessage, OpenExec
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

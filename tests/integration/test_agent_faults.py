@@ -19,7 +19,7 @@ import pytest
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment, Refused
 from depalma.monitor import boottime
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 HIDES = """
 trap '' TERM
@@ -303,7 +303,7 @@ async def test_a_new_agent_waits_for_the_old_ones_end(leader: FakeLeader, agent:
 async def test_two_agents_of_one_folder_are_one_too_many(
     leader: FakeLeader, agent: AgentProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    import depalma.agent.files.agent_folder as store
+    import depalma.agent.files.agent_directory as store
 
     with pytest.raises(store.FolderInUse, match=f"in use by agent process {agent.pid}"):
         await asyncio.to_thread(store.lock_folder, agent.root, 0.2)

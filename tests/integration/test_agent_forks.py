@@ -15,7 +15,7 @@ import pytest
 
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 

@@ -16,7 +16,7 @@ from depalma.items import pack as pack_items
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.jobs import Alternative
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 # What these functions refer to must travel with them: no worker can import this file.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])

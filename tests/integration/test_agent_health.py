@@ -13,14 +13,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma.agent.files.agent_folder import ReportJournal
+from depalma.agent.files.agent_directory import ReportJournal
 from depalma.agent.files.disk_space import Reserve
-from depalma.agent.files.report_keeper import ReportKeeper
+from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.health_checks import folder_check
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 @pytest.fixture

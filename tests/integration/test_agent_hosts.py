@@ -13,7 +13,7 @@ import pytest
 
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment, Refused, Welcome
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 #: Says that it began, goes on until it is warned, says so, and tidies up.
 WARNED = """

@@ -13,7 +13,7 @@ import pytest
 
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader
+from tests.support.fake_leader import AgentProcess, FakeLeader
 
 # What these functions refer to must travel with them: no worker can import this file.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])

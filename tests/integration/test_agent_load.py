@@ -11,7 +11,7 @@ import pytest
 
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 async def test_heartbeats_carry_the_load_and_it_is_remembered_over_incarnations_and_leaders(tmp_path: Path) -> None:

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 def command(*argv: str, **fields: object) -> JobSpec:

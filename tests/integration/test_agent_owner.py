@@ -8,12 +8,12 @@ from pathlib import Path
 
 import psutil
 
-from depalma import host_pause
+from depalma.files import pause_file
 from depalma.model import JobSpec
 from depalma.model.owner_policy import HostPause
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
 from tests.integration.conftest import running
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 #: A tree that hides, and tidies up when it is told to end.
 TREE = """
@@ -82,7 +82,7 @@ async def started(leader: FakeLeader, folder: Path, **spec: object) -> None:
 
 def pause(agent: AgentProcess, for_s: float | None = None) -> None:
     now = time.time()
-    host_pause.begin(agent.root, HostPause(now, None if for_s is None else now + for_s, "ada"))
+    pause_file.begin(agent.root, HostPause(now, None if for_s is None else now + for_s, "ada"))
 
 
 async def test_a_paused_host_lowers_stops_and_moves_its_tasks_in_this_order(
@@ -117,7 +117,7 @@ async def test_what_the_owner_has_left_again_goes_on(leader: FakeLeader, agent: 
         refused = await leader.report((2, 0, 1))
         assert (refused.outcome, refused.error) == ("returned", "its owner uses the machine: paused by ada")
         leader.reports.clear()
-        host_pause.end(agent.root)
+        pause_file.end(agent.root)
         await wait_until(lambda: psutil.STATUS_STOPPED not in states(agent), "movement")
         await wait_until(lambda: leader.owner[-1].reason == "", "word of it")
     if psutil.Process().uids().effective == 0:  # who may not raise a priority leaves it where it is
@@ -146,7 +146,7 @@ async def test_a_task_that_may_not_run_elsewhere_waits_for_the_owner_to_go(
     await wait_until(lambda: is_still(agent), "stillness")
     assert words(tmp_path) == ["began"]
     assert (1, 0, 1) not in leader.reports
-    host_pause.end(agent.root)
+    pause_file.end(agent.root)
     await wait_until(lambda: psutil.STATUS_STOPPED not in states(agent), "movement")
 
 
@@ -162,7 +162,7 @@ async def test_a_function_stands_still_and_goes_on(leader: FakeLeader, agent: Ag
     await leader.set_owner(suspend_s=0.0, warn_s=30.0, requeue_s=40.0)
     pause(agent)
     await wait_until(lambda: psutil.STATUS_STOPPED in states(agent), "stillness of the worker")
-    host_pause.end(agent.root)
+    pause_file.end(agent.root)
     await wait_until(lambda: psutil.STATUS_STOPPED not in states(agent), "movement")
     await leader.set_owner(suspend_s=0.0, warn_s=0.0, requeue_s=0.1)
     pause(agent)
@@ -241,7 +241,7 @@ async def test_a_new_monitor_knows_that_the_owner_is_there(
     psutil.Process(first).kill()
     await wait_until(lambda: agent.monitor_pid() not in (0, first), "the next monitor")
     await wait_until(lambda: len(leader.hellos) >= 2 and leader.connected, "the next incarnation")
-    host_pause.end(agent.root)
+    pause_file.end(agent.root)
     await wait_until(lambda: leader.owner[-1].reason == "", "word of the end")
     await started(leader, tmp_path)
     pause(agent)
@@ -256,5 +256,5 @@ async def test_a_switch_that_cannot_be_read_is_a_pause(leader: FakeLeader, agent
 
 
 async def test_the_agents_of_a_machine_are_found(agent: AgentProcess) -> None:
-    agent_here = next(each for each in host_pause.local_agents() if each.folder == agent.root)
-    assert agent_here == host_pause.LocalAgent("h1", agent.root, True) == host_pause.agent_of(agent.root)
+    agent_here = next(each for each in pause_file.local_agents() if each.folder == agent.root)
+    assert agent_here == pause_file.LocalAgent("h1", agent.root, True) == pause_file.agent_of(agent.root)

@@ -14,10 +14,10 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from depalma import task_files
+from depalma.files import task_files
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 pytestmark = pytest.mark.asyncio(loop_scope="module")

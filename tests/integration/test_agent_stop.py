@@ -12,7 +12,7 @@ import psutil
 
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 async def test_a_monitor_that_dies_while_its_agent_stops_leaves_nothing(

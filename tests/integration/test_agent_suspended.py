@@ -6,12 +6,12 @@ from pathlib import Path
 
 import cloudpickle
 
-from depalma import host_pause
+from depalma.files import pause_file
 from depalma.model import JobSpec
 from depalma.model.owner_policy import HostPause
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
 from tests.integration.test_agent_owner import FUNCTION, TREE, is_still, states, tree, words
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 WHY = "its job is suspended"
 
@@ -41,7 +41,7 @@ async def test_a_suspended_task_goes_on_once_neither_its_user_nor_the_owner_want
     assert (await leader.report((1, 1, 1))).outcome == "returned"
     assert (await leader.report((2, 0, 1))).outcome == "succeeded", "other jobs go on"
 
-    host_pause.begin(agent.root, HostPause(0.0, None, "ada"))
+    pause_file.begin(agent.root, HostPause(0.0, None, "ada"))
     await wait_until(lambda: leader.owner and leader.owner[-1].suspended, "word of the owner")
     await leader.suspend()
     await wait_until(lambda: is_still(agent), "stillness for the owner")
@@ -49,7 +49,7 @@ async def test_a_suspended_task_goes_on_once_neither_its_user_nor_the_owner_want
     assert why == "its owner uses the machine: paused by ada"
     await leader.suspend(1)
     await leader.ask_processes()  # which it hears after that
-    host_pause.end(agent.root)
+    pause_file.end(agent.root)
     await wait_until(lambda: not leader.owner[-1].reason, "word that the owner has gone")
     assert is_still(agent)
     await leader.suspend()

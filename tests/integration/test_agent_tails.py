@@ -12,12 +12,12 @@ import pytest
 
 from depalma import items
 from depalma.agent.files import output_tails
-from depalma.agent.files.agent_folder import OutputFiles
+from depalma.agent.files.agent_directory import OutputFiles
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.output_tails import OutputTails
 from depalma.model import JobSpec
 from depalma.model.output_tail import AttemptTail, unpack
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 DEAD = "http://127.0.0.1:9"
 

@@ -11,7 +11,7 @@ import pytest
 
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 #: A process of a session of its own, and one that hides its environment and whose parent is dead.
 HIDING = "setsid sleep 3042 & echo $! >>pids; (env -i sleep 3042 & echo $! >>pids); echo $$ >>pids; wait"

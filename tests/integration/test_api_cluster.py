@@ -15,12 +15,12 @@ import msgspec
 import pytest
 
 from depalma import items
-from depalma.audit.archive import AuditQuery
-from depalma.client.wire import FrameReader
+from depalma.audit.log import AuditQuery
 from depalma.config import ClusterConfig, MasterConfig, load_secrets
-from depalma.local.folder import free_ports
+from depalma.local.directory import free_ports
 from depalma.master import Master
-from depalma.testing.certificates import throwaway_secrets
+from depalma.model.wire import FrameReader
+from tests.support.certificates import throwaway_secrets
 
 BODY = {"kind": "command", "argv": ["true"]}
 

@@ -25,8 +25,8 @@ from depalma.api import listener as port
 from depalma.api.connection import HttpServerConnections
 from depalma.api.listener import Listener, ServerKeys
 from depalma.client.client import Client
-from depalma.client.connections import HttpConnection
-from depalma.client.transport import Request
+from depalma.client.http.connections import HttpConnection
+from depalma.client.http.transport import Request
 from depalma.errors import ConfigError, NoLeader, Rejected
 from depalma.security import secret_files
 from depalma.security.certificates import (
@@ -41,8 +41,8 @@ from depalma.security.certificates import (
 )
 from depalma.security.joining import JoinString, authority_hash
 from depalma.security.trust import Trust, role_of, verifying
-from depalma.testing.certificates import CLUSTER, throwaway_secrets
-from depalma.testing.fake_leader import wait_until
+from tests.support.certificates import CLUSTER, throwaway_secrets
+from tests.support.fake_leader import wait_until
 
 LONG_AGO = datetime.now(UTC) - timedelta(days=30)
 TOKEN = "t" * 40

@@ -18,24 +18,24 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import config as cluster_file
-from depalma.audit.archive import AuditQuery
+from depalma.audit.log import AuditQuery
 from depalma.backup import on_machine, schedule, worker_process
 from depalma.backup.choice import choose
 from depalma.backup.copying import mount_point
-from depalma.backup.folder import BackupFolder, read_manifest
+from depalma.backup.directory import BackupFolder, read_manifest
+from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest, kept
 from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
 from depalma.backup.worker import SCRUB_PARTS, carry_out
 from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest
 from depalma.client.client import Client
-from depalma.ctl.backup_findings import backup_findings
+from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.errors import DepalmaError
 from depalma.master import Master
 from depalma.model import Payload
-from depalma.offline.errors import Damaged
 from depalma.state.commands import AddPerson, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
 from depalma.state.commands.origin import Origin
-from depalma.testing.one_master import COMMAND, eventually, running_master, submit
+from tests.support.one_master import COMMAND, eventually, running_master, submit
 
 DAY_S = 86_400
 

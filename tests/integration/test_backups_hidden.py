@@ -9,7 +9,7 @@ import pytest
 
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment, JobTemplate
-from depalma.testing.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 @pytest.mark.parametrize("hangs", [False, True])

@@ -15,9 +15,9 @@ import pytest
 from depalma import config as cluster_file
 from depalma.deploy import launch, plan
 from depalma.deploy.messages import Action, DaemonReport, DaemonSpec, KeeperReply, KeeperRequest, decode_reply, encode
-from depalma.local.folder import free_ports
+from depalma.local.directory import free_ports
 from depalma.local.processes import alive, identify
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 
 class Machine:

@@ -13,7 +13,7 @@ from depalma.master import Master
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.protocol import Assign, Kill, Refused, Reports, ReportsCommitted, Started, Welcome
 from depalma.state.commands import AddHost, AnyCommand, DrainHost, RemoveHost, SetHost, UndrainHost
-from depalma.testing.one_master import (
+from tests.support.one_master import (
     FACTS,
     ManualAgent,
     agent,

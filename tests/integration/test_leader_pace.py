@@ -13,7 +13,7 @@ from depalma.leader import dispatch_loop
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.host_capacity import HostCapacity
 from depalma.model.protocol import Assign
-from depalma.testing.one_master import agent, beating_until, running_master, submit
+from tests.support.one_master import agent, beating_until, running_master, submit
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ import pytest
 
 from depalma.leader import agent_sessions
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_duties import LeaderDuties
+from depalma.leader.leader_services import LeaderDuties
 from depalma.master import Master, _unhandled
 from depalma.model import Load, Report
 from depalma.model.code_tree import sign, tree_digest
@@ -35,7 +35,7 @@ from depalma.model.protocol import (
     decode_from_agent,
 )
 from depalma.state.commands import AddCode, AnyCommand, Applied, CancelJobs, HostLost
-from depalma.testing.one_master import agent, beating_until, eventually, running_master, submit, succeeded
+from tests.support.one_master import agent, beating_until, eventually, running_master, submit, succeeded
 
 #: Where one is to end: who beats all the time does not lose it although all stand still for a second or two.
 LEASE_S = 3.0

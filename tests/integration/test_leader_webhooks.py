@@ -21,7 +21,7 @@ from depalma.leader import webhook_delivery, webhook_requests
 from depalma.master import Master
 from depalma.state.commands import AddWebhook, RemoveWebhook, ReplayWebhook, SetWebhook, TryWebhook
 from depalma.state.outbox import Webhook
-from depalma.testing.one_master import COMMAND, eventually, free_port, running_master, submit
+from tests.support.one_master import COMMAND, eventually, free_port, running_master, submit
 
 SECRET = "s" * 40
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse] | web.StreamResponse]

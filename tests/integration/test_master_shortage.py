@@ -13,7 +13,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from depalma.local.folder import free_ports
+from depalma.local.directory import free_ports
 
 LIMIT = 64
 

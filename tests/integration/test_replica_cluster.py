@@ -17,7 +17,7 @@ from depalma.consensus import (
     SnapshotDamaged,
 )
 from depalma.testing.ledger import Ledger
-from depalma.testing.replicas import Replicas, wait_until
+from tests.support.replicas import Replicas, wait_until
 
 
 async def test_a_command_is_applied_everywhere_and_answered_with_its_number(tmp_path: Path) -> None:

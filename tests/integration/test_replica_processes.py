@@ -15,16 +15,16 @@ from pathlib import Path
 
 import pytest
 
-from depalma.local.folder import free_ports
-from depalma.testing.certificates import throwaway_secrets
-from depalma.testing.replicas import Replicas
+from depalma.local.directory import free_ports
+from tests.support.certificates import throwaway_secrets
+from tests.support.replicas import Replicas
 
 #: proposes as fast as it can while it leads; every acknowledged command and every new reign becomes a line of a file
 PROGRAM = """
 import asyncio, os, sys, time
 from pathlib import Path
 from depalma.consensus import ConsensusError
-from depalma.testing.replicas import Replicas
+from tests.support.replicas import Replicas
 
 async def main(directory, name, *ports):
     out = os.open(Path(directory) / f"{name}.acks", os.O_CREAT | os.O_WRONLY | os.O_APPEND)

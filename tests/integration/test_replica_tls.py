@@ -16,9 +16,9 @@ from depalma.consensus import ConsensusError, Replica, ReplicaSettings, tls
 from depalma.errors import ConfigError
 from depalma.security import secret_files
 from depalma.security.certificates import AUTHORITY_FILE, Authority, load_certificates, member_file
-from depalma.testing.certificates import CLUSTER
 from depalma.testing.ledger import Ledger
-from depalma.testing.replicas import Replicas, wait_until
+from tests.support.certificates import CLUSTER
+from tests.support.replicas import Replicas, wait_until
 
 IDS = ("m1", "m2", "m3")
 TRIES = 5

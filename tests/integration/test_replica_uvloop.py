@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.testing.replicas import Replicas
+from tests.support.replicas import Replicas
 
 uvloop = pytest.importorskip("uvloop")
 

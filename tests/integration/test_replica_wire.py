@@ -17,7 +17,7 @@ import pytest
 from depalma.consensus import Member, Replica, tls
 from depalma.consensus.messages import MAX_FRAME_BYTES
 from depalma.testing.ledger import Ledger
-from depalma.testing.replicas import Replicas, wait_until
+from tests.support.replicas import Replicas, wait_until
 
 
 def framed(data: bytes) -> bytes:
@@ -146,7 +146,7 @@ async def test_a_connection_that_says_nothing_is_closed_and_does_not_keep_member
 EXHAUST = """
 import asyncio, os, resource, socket, sys
 from pathlib import Path
-from depalma.testing.replicas import Replicas
+from tests.support.replicas import Replicas
 
 async def main():
     async with Replicas(Path(sys.argv[1])) as cluster:

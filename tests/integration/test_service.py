@@ -16,7 +16,7 @@ import pytest
 from chaos.waiting import wait_until
 from depalma.deploy import launch
 from depalma.service import control, installation, log_file, status
-from depalma.service.folder import Definition, Ending, ServiceFolder
+from depalma.service.directory import Definition, Ending, ServiceFolder
 
 T = TypeVar("T")
 

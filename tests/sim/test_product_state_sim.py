@@ -9,8 +9,8 @@ from depalma.state.commands import SubmitJob
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.request_dedup import RequestDedup
 from depalma.testing import Violation
-from depalma.testing.job_load import JobLoad
-from depalma.testing.simulation import FAULTS_S, RUN_S, Simulation
+from tests.support.job_load import JobLoad
+from tests.support.simulation import FAULTS_S, RUN_S, Simulation
 
 #: runs of a second or two each, on machines that do other things too
 pytestmark = pytest.mark.timeout(600)

@@ -12,10 +12,10 @@ from depalma.agent.core import events
 from depalma.consensus import DiskFailed, OutcomeUnknown
 from depalma.consensus.messages import Append, encode
 from depalma.testing import Ledger, ManualClock, PowerCut, SimCluster, SimDisk, SimNetwork, Timeline, Violation, Weather
-from depalma.testing.catch_up import CatchUp
 from depalma.testing.clock import SkewedClock
-from depalma.testing.damage import Operator, flip_bit
-from depalma.testing.sim_processes import ExecutionChecker, SimProcesses
+from tests.support.catch_up import CatchUp
+from tests.support.damage import Operator, flip_bit
+from tests.support.sim_processes import ExecutionChecker, SimProcesses
 
 
 def test_a_manual_clock_moves_only_when_told_and_never_back() -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.testing.agent_bugs import AGENT_BUGS
-from depalma.testing.bugs import BUGS
+from tests.support.agent_bugs import AGENT_BUGS
+from tests.support.bugs import BUGS
 
 #: several runs of a second each, on machines that do other things too
 pytestmark = pytest.mark.timeout(600)

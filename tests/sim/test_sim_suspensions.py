@@ -9,8 +9,8 @@ import pytest
 
 from depalma.state import commands as c
 from depalma.state.commands import ResumeJobs, SuspendJobs
-from depalma.testing.job_load import JobLoad
-from depalma.testing.simulation import FAULTS_S, Simulation
+from tests.support.job_load import JobLoad
+from tests.support.simulation import FAULTS_S, Simulation
 
 #: runs of a second or two each, on machines that do other things too
 pytestmark = pytest.mark.timeout(600)

@@ -19,7 +19,7 @@ import pytest
 
 from depalma import Client, LocalCluster
 from depalma.local.forked_daemons import DaemonForkServer
-from depalma.polling import pause_s
+from depalma.local.polling import pause_s
 from tests.system.calm import CALM, START_S, STEADY
 
 T = TypeVar("T")

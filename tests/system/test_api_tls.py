@@ -17,9 +17,9 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import AsyncClient, Client, LocalCluster, NoLeader, Rejected
-from depalma.client.transport import Request
+from depalma.client.http.transport import Request
 from depalma.config import load
-from depalma.local import folder
+from depalma.local import directory
 from depalma.security.certificates import Authority
 
 Fresh = Callable[..., LocalCluster]
@@ -29,8 +29,8 @@ LARGE = 2_000_000
 
 def set_mode(cluster: LocalCluster, mode: str) -> None:
     """Changes the cluster file, and restarts one master after the other."""
-    config = load(cluster.directory / folder.CLUSTER_FILE)
-    folder.save(cluster.directory, replace(config, settings=replace(config.settings, api_tls=mode)))
+    config = load(cluster.directory / directory.CLUSTER_FILE)
+    directory.save(cluster.directory, replace(config, settings=replace(config.settings, api_tls=mode)))
     scheme = "http" if mode in ("off", "allow") else "https"
     for entry in cluster.processes:
         if entry.role == "master":

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from depalma import LocalCluster
-from depalma.local.folder import ProcessEntry
+from depalma.local.directory import ProcessEntry
 from depalma.local.processes import identify
 from depalma.security.certificates import Authority, load_certificates
 from tests.system.calm import STEADY

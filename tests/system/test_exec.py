@@ -20,8 +20,8 @@ import psutil
 import pytest
 
 from depalma import AsyncClient, Client, LocalCluster, Rejected
-from depalma.client.connections import ConnectionPool
 from depalma.client.exec import ExecResult
+from depalma.client.http.connections import ConnectionPool
 from depalma.client.job import JobHandle
 from depalma.model.exec_protocol import WINDOW_BYTES, Data, from_task
 from tests.system.calm import START_S, STEADY

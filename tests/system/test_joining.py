@@ -16,8 +16,8 @@ import pytest
 from cryptography.x509.oid import NameOID
 
 from depalma import Client, LocalCluster
-from depalma.client.connections import HttpConnection
-from depalma.client.transport import Request
+from depalma.client.http.connections import HttpConnection
+from depalma.client.http.transport import Request
 from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, Authority, load_certificates
 from depalma.security.joining import JoinString
 from depalma.security.trust import Trust

@@ -19,13 +19,13 @@ import msgspec
 import pytest
 
 from depalma import AsyncClient, Client, Rejected
-from depalma.client.connections import HttpConnection
-from depalma.client.transport import Request
+from depalma.client.http.connections import HttpConnection
+from depalma.client.http.transport import Request
 from depalma.config import ClusterConfig, HostConfig, Settings
 from depalma.deploy import rotation, secret_upkeep
 from depalma.errors import ConfigError, DepalmaError
-from depalma.local.folder import new_master
-from depalma.security import reserve, secret_files
+from depalma.local.directory import new_master
+from depalma.security import preissued_certificates, secret_files
 from depalma.security.certificates import Authority, load_certificates
 from depalma.security.tokens import master_token
 from depalma.security.trust import Trust
@@ -51,7 +51,9 @@ class Lab:
         self.urls = [self.config.url(master) for master in placed]
         then = datetime.now(UTC) - timedelta(days=5 * 365)
         authority = Authority.make("lab", now=then)
-        files = {f"master-{m.id}.pem": reserve.issue(authority, "lab", m.id, m.host, then) for m in placed}
+        files = {
+            f"master-{m.id}.pem": preissued_certificates.issue(authority, "lab", m.id, m.host, then) for m in placed
+        }
         self.secrets.mkdir(0o700, parents=True)
         files |= {"ca.crt": authority.certificate_pem(), **secret_files.new_shared_secrets("lab")}  # ca.key is lost
         secret_files.replace_files(self.secrets, files)

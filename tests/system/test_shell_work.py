@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from depalma import Client, LocalCluster
-from depalma.client import submit_folder
+from depalma.client import submit_directory
 from depalma.ctl.main import cli
 from tests.system.calm import START_S, STEADY
 
@@ -74,7 +74,7 @@ def test_another_folder_of_the_same_path_is_left_alone(call: Call, tmp_path: Pat
 
 
 def test_a_folder_that_may_hang_is_found_by_the_task_itself(call: Call, client: Client, tmp_path: Path) -> None:
-    env = submit_folder.variables() | {"DEPALMA_SUBMIT_DIR": f"/proc/self/root{tmp_path}"}
+    env = submit_directory.variables() | {"DEPALMA_SUBMIT_DIR": f"/proc/self/root{tmp_path}"}
     client.command(["touch", "made"], env=env).wait(60)
     assert Path("made").exists()
     assert json.loads(call("-o json show last.0").stdout)["folder"] == env["DEPALMA_SUBMIT_DIR"]
@@ -83,7 +83,7 @@ def test_a_folder_that_may_hang_is_found_by_the_task_itself(call: Call, client: 
 def test_a_sandbox_hides_the_folder_and_gives_up_its_files(call: Call, cluster: LocalCluster, client: Client) -> None:
     here = os.getcwd()
     os.chdir(Path(cluster.token_file).parent)
-    env = submit_folder.variables()
+    env = submit_directory.variables()
     os.chdir(here)
     with Client(cluster.masters, token=client.add_user("ann").token, ca=cluster.ca) as ann:
         ann.command(["sh", "-c", "echo a >mine"], env=env).wait(60)

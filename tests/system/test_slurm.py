@@ -14,8 +14,8 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from depalma.ctl.job_options import login_name
 from depalma.ctl.main import cli
+from depalma.ctl.spec.job_options import login_name
 from tests.system.calm import START_S, STEADY
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from depalma import LocalCluster
-from depalma.local.folder import free_ports
+from depalma.local.directory import free_ports
 
 
 def ctl(*words: str) -> str:

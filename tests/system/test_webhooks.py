@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from depalma import AsyncClient, Client, LocalCluster, Rejected
-from depalma.testing.one_master import free_port
+from tests.support.one_master import free_port
 
 WaitUntil = Callable[..., Any]
 PAGE = Path(__file__).parents[2] / "docs" / "webhooks.md"

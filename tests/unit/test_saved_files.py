@@ -11,12 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from depalma import archive, config, task_files, yaml_files
+from depalma import archive, config
 from depalma.client import context_file, contexts
-from depalma.client.cluster_methods import packed_code
 from depalma.client.graphs import GraphFile, specs_of
-from depalma.ctl.script import Script
+from depalma.client.methods.cluster import packed_code
+from depalma.ctl.spec.script import Script
 from depalma.errors import ConfigError
+from depalma.files import task_files, yaml_files
 from depalma.model import saved_text
 from depalma.security.joining import JoinString
 from tests.unit.ctl.test_ctl_script import lab

@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 
 import depalma
-from depalma.agent.code.code_folder import CodeFolder
+from depalma.agent.code.code_directory import CodeFolder
 from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.errors import DepalmaError

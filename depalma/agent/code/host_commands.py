@@ -9,9 +9,9 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
+from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor_link import MonitorLink
-from depalma.agent.supervisor.messages import ProcessExit, SpawnRequest
-from depalma.agent.supervisor.process_tree import OWNER
 from depalma.errors import DepalmaError
 
 #: The number of their environment; those of the runner are -1 and above.

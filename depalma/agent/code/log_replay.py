@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from depalma.agent.code.code_folder import CodeFolder
+from depalma.agent.code.code_directory import CodeFolder
 from depalma.agent.code.environments import CommandFailed, Environments
 from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.files.blob_transfer import BlobTransfer

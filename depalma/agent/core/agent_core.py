@@ -18,7 +18,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.agent.supervisor.messages import STUCK
+from depalma.agent.monitor.messages import STUCK
 from depalma.model import AttemptRef, HostFacts, Payload, Report
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (

@@ -28,7 +28,7 @@ from depalma.model.protocol import (
     Waiting,
     Welcome,
 )
-from depalma.model.work_folder import FolderReport
+from depalma.model.working_directory import FolderReport
 
 
 class Event(Struct, frozen=True, gc=False):

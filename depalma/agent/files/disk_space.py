@@ -7,8 +7,8 @@ import errno
 import os
 from pathlib import Path
 
-from depalma.agent.files.agent_folder import remove_tree
-from depalma.agent.supervisor.task_limits import human
+from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.monitor.task_limits import human
 
 #: What a full, read-only or failing disk answers.
 DISK_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO})

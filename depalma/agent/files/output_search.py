@@ -6,7 +6,7 @@ import ctypes
 import time
 from pathlib import Path
 
-from depalma.agent.files.agent_folder import read_slice
+from depalma.agent.files.agent_directory import read_slice
 from depalma.model import output_lines
 
 #: A piece fits the processor's cache.

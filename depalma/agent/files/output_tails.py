@@ -11,7 +11,7 @@ import logging
 from collections import deque
 
 from depalma import items
-from depalma.agent.files.agent_folder import OutputFiles
+from depalma.agent.files.agent_directory import OutputFiles
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.host.host_facts import printable
 from depalma.model import AttemptRef

@@ -21,10 +21,10 @@ from typing import NamedTuple
 import msgspec
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files import left_files
-from depalma.agent.files.agent_folder import OutputFiles, remove_tree
+from depalma.agent.files import leftover_files
+from depalma.agent.files.agent_directory import OutputFiles, remove_tree
+from depalma.agent.monitor.task_limits import human
 from depalma.agent.pace import until_wakeup_s
-from depalma.agent.supervisor.task_limits import human
 
 log = logging.getLogger(__name__)
 
@@ -118,9 +118,9 @@ class OutputRetention:
             newest, size_bytes, left, old = 0.0, 0, 0, []
             has_files = False
             for entry, status in _files(path):
-                if entry.endswith(left_files.ENDING):
+                if entry.endswith(leftover_files.ENDING):
                     until = status.st_mtime + days * _DAY_S
-                    left_folders.append(_Folder(until, Path(entry), left_files.disk_bytes_of(entry, entry)))
+                    left_folders.append(_Folder(until, Path(entry), leftover_files.disk_bytes_of(entry, entry)))
                     has_files = True
                 elif status.st_mtime < now - days * _DAY_S:
                     old.append(entry)
@@ -144,7 +144,7 @@ class OutputRetention:
         for path in self._output.root.iterdir():
             keep_s = self._keeps(path)[0] * _DAY_S
             for entry, status in _files(path) if path.name.isdigit() else ():
-                is_output = not entry.endswith(left_files.ENDING)
+                is_output = not entry.endswith(leftover_files.ENDING)
                 if not is_output or status.st_mtime < time.time() - _FRESH_S:
                     found.append((is_output, status.st_mtime + keep_s, entry, int(path.name)))
         gone: dict[int, str] = {}
@@ -214,7 +214,7 @@ def _files(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
         for place, entry in enumerate(entries, 1):
             if place % _AT_ONCE == 0:
                 time.sleep(_PAUSE_S)
-            if entry.name.endswith((".out", ".err", left_files.ENDING)):
+            if entry.name.endswith((".out", ".err", leftover_files.ENDING)):
                 with contextlib.suppress(FileNotFoundError):
                     yield entry.path, entry.stat(follow_symlinks=False)
 

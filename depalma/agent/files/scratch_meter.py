@@ -6,10 +6,10 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from depalma.agent.files.left_files import disk_bytes_of
+from depalma.agent.files.leftover_files import disk_bytes_of
 from depalma.agent.pace import until_wakeup_s
 from depalma.model import AttemptRef
-from depalma.model.work_folder import FolderReport
+from depalma.model.working_directory import FolderReport
 
 _LOOK_S = 1.0
 #: The share of a CPU that it may take at most.

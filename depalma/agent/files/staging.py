@@ -16,11 +16,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from depalma import task_files
-from depalma.agent.files import left_files
-from depalma.agent.files.agent_folder import remove_tree
+from depalma.agent.files import leftover_files
+from depalma.agent.files.agent_directory import remove_tree
+from depalma.files import task_files
 from depalma.model import AttemptRef, Payload
-from depalma.model.work_folder import FolderReport
+from depalma.model.working_directory import FolderReport
 
 
 class StagingFolder:
@@ -44,7 +44,7 @@ class StagingFolder:
         task_files.unpack(archive, target)
         target.chmod(0o700)
         inputs, before = self._elsewhere.setdefault(ref, set()), time.time() - 1
-        for entry in left_files.entries(str(target), str(target)):
+        for entry in leftover_files.entries(str(target), str(target)):
             os.utime(entry.path, (before, before))  # or a change within the same tick of the clock would not show
             inputs.add(_version(entry.name, os.lstat(entry.path)))
 
@@ -73,8 +73,8 @@ class StagingFolder:
 
     def _clear(self, ref: AttemptRef) -> FolderReport:
         folder, elsewhere = self._root / f"{name_of(ref)}.done", self._elsewhere.pop(ref, set())
-        target = left_files.folder_of(self._output, ref)
-        found = left_files.keep(str(folder), target, lambda entry: _version(entry.name, entry.status) in elsewhere)
+        target = leftover_files.folder_of(self._output, ref)
+        found = leftover_files.keep(str(folder), target, lambda entry: _version(entry.name, entry.status) in elsewhere)
         self.kept_bytes += found.files_bytes
         _remove(folder)
         return found

@@ -10,7 +10,7 @@ import os
 import sys
 import time
 
-from depalma.host_pause import local_agents
+from depalma.files.pause_file import local_agents
 
 _LOOK_S = 0.1
 

@@ -10,7 +10,7 @@ import os
 import time
 from typing import NamedTuple
 
-from depalma.agent.supervisor.process_tree import descendants, read, stat_fields
+from depalma.agent.monitor.process_tree import descendants, read, stat_fields
 
 _MODULES = (b"depalma.master", b"depalma.remote", b"chaos.small_master")
 _PROGRAMS = (b"depalma-master", b"depalma-agent")

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from depalma.agent.supervisor.namespaces import call
+from depalma.agent.monitor.namespaces import call
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from math import inf
 from pathlib import Path
 
-from depalma.agent.supervisor.process_tree import read
+from depalma.agent.monitor.process_tree import read
 from depalma.model import GpuLoad
 
 log = logging.getLogger(__name__)

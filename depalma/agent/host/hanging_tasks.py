@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Mapping, Sequence
 
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.model import AttemptRef
 
 #: Looks in a row at which a task has not moved.

@@ -17,8 +17,8 @@ from depalma.agent.files.disk_space import Reserve, shortage, write_problem
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.hanging_tasks import HangingTasks
 from depalma.agent.host.host_facts import printable
-from depalma.agent.supervisor.mounts import MayHang, Mounts
-from depalma.agent.supervisor.process_tree import OWNER
+from depalma.agent.monitor.mounts import MayHang, Mounts
+from depalma.agent.monitor.process_tree import OWNER
 from depalma.config import Settings
 from depalma.model import AttemptRef
 from depalma.model.health import HealthReport, HostProblem

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from functools import cache
 
-from depalma.agent.supervisor.process_tree import descendants, read, stat_fields
+from depalma.agent.monitor.process_tree import descendants, read, stat_fields
 
 _SECTOR_BYTES = 512  # of /proc/diskstats, whatever the disk's own are
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import psutil
 
 from depalma.agent.host.cluster_daemons import ClusterDaemons
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 
 #: Foreign load is averaged over so long: over less, every cron job would be a person.
 _WINDOW_S = 5.0

@@ -22,7 +22,7 @@ from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
 from depalma.agent.host import file_watch, owner_activity
 from depalma.agent.pace import rest, until_wakeup_s
-from depalma.host_pause import FILE, PauseFile
+from depalma.files.pause_file import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.protocol import OwnerReport, Welcome
 from depalma.monitor import boottime

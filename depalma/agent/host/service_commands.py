@@ -16,7 +16,7 @@ from depalma.config import HostConfig
 from depalma.errors import ConfigError
 from depalma.security.joining import JoinString
 from depalma.service import autostart, control, installation, status, systemd, tools
-from depalma.service.folder import Definition, ServiceFolder, clusters_folder, write
+from depalma.service.directory import Definition, ServiceFolder, clusters_folder, write
 
 #: Of a person's shell only these go to the agent, and so to everybody's tasks.
 _PASSED_ON = ("PATH", "LANG", "PYTHONPATH", "LD_LIBRARY_PATH")

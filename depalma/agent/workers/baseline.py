@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.agent.workers.environment import OF_A_TASK, Environment, variables_read
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.object_snapshot import ObjectSnapshot

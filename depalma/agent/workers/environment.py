@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from os import environ, putenv, unsetenv
 
-from depalma.agent.supervisor.process_tree import OWNER
+from depalma.agent.monitor.process_tree import OWNER
 
 #: Variables that differ between the tasks of one worker.
 OF_A_TASK = frozenset({

@@ -18,7 +18,7 @@ from typing import Any
 if (package_root := os.path.abspath(f"{__file__}/../../../..")) not in sys.path:  # started by file name
     sys.path.append(package_root)
 
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.preloading import Preloader
 from depalma.agent.workers.worker import Worker, after_fork, prepare

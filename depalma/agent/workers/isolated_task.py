@@ -17,9 +17,9 @@ import sys
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
-from depalma.agent.supervisor import process_tree
-from depalma.agent.supervisor.cgroups import ControlGroups
-from depalma.agent.supervisor.task_limits import (
+from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.cgroups import ControlGroups
+from depalma.agent.monitor.task_limits import (
     LOOK_S,
     NOTHING,
     LimitExceeded,

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Collection, Iterable
 from types import ModuleType
 
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 from depalma.agent.workers.environment import OF_A_TASK, variables_read
 from depalma.agent.workers.library_globals import is_own
 from depalma.agent.workers.random_state import note_numpy_generators, randomness_used

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from time import process_time
 
-from depalma.agent.supervisor import process_tree
+from depalma.agent.monitor import process_tree
 
 
 class UsageMeter:

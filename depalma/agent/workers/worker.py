@@ -334,7 +334,7 @@ class Worker:
             with suppress(OSError):
                 size_bytes = os.stat(spool).st_size
                 if size_bytes > self.output_limit_bytes:
-                    from depalma.agent.supervisor.output_limit import shorten
+                    from depalma.agent.monitor.output_limit import shorten
 
                     shorten(spool, self.output_limit_bytes)
                 if size_bytes:

@@ -12,11 +12,11 @@ from typing import Any
 
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.core.worker_key import WorkerKey, is_isolated
-from depalma.agent.supervisor.task_limits import TaskLimits
+from depalma.agent.monitor.task_limits import TaskLimits
 from depalma.agent.workers.worker import WorkerTask
 from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.output_tail import OutputTail
-from depalma.model.work_folder import FolderReport
+from depalma.model.working_directory import FolderReport
 
 _BUFFER_BYTES = 1024 * 1024
 _MESSAGE_BYTES = 262_144

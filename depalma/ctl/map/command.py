@@ -13,22 +13,22 @@ import click
 
 from depalma.ctl import failures
 from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, CliCommand, command
-from depalma.ctl.dependency_options import put_after
+from depalma.ctl.commands.submit import announce
+from depalma.ctl.commands.wait import print_endings, wait_and_exit, watcher_for
 from depalma.ctl.interruptions import attending
-from depalma.ctl.job_ending import exit_code
-from depalma.ctl.job_options import build_spec, payload_of, spec_options, stage_files
 from depalma.ctl.map import joblog
 from depalma.ctl.map.halt import parse_halt
 from depalma.ctl.map.inputs import SEPARATORS, Row, Source, parse_colsep, rows_of, separator, sources_of
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.map.template import REPLACEMENT, Template, filled
 from depalma.ctl.option_values import Parsed
-from depalma.ctl.output import show_rows
-from depalma.ctl.post_job import post_job
+from depalma.ctl.render.job_ending import exit_code
+from depalma.ctl.render.output import show_rows
+from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
-from depalma.ctl.submit import announce
-from depalma.ctl.text_format import count
-from depalma.ctl.wait import print_endings, wait_and_exit, watcher_for
+from depalma.ctl.spec.dependency_options import put_after
+from depalma.ctl.spec.job_options import build_spec, payload_of, spec_options, stage_files
+from depalma.ctl.spec.post_job import post_job
 
 if TYPE_CHECKING:
     from depalma.ctl.map.printer import Printer

@@ -9,8 +9,8 @@ from typing import Any, BinaryIO
 
 from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import follow_attempt
+from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import clean
 from depalma.errors import Rejected
 
 Task = Mapping[str, Any]

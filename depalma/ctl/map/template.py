@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 import click
 
 from depalma.ctl.map.inputs import Row
-from depalma.ctl.text_format import count
+from depalma.ctl.render.text_format import count
 from depalma.model.jobs import JOB_SLOT
 
 #: `${1}` and `${#}` are the shell's.

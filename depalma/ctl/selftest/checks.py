@@ -7,11 +7,11 @@ import json
 import statistics
 import time
 
+from depalma.client.http.transport import JSON, Request
 from depalma.client.job import JobHandle
-from depalma.client.transport import JSON, Request
-from depalma.ctl.selftest.trial import Failed, Result, Trial, only_task
+from depalma.ctl.render.text_format import count
+from depalma.ctl.selftest.context import Failed, Result, Trial, only_task
 from depalma.ctl.session import CliSession
-from depalma.ctl.text_format import count
 
 _SINGLES, _ARRAY = 5, 100
 

@@ -14,14 +14,14 @@ from depalma.ctl.command import command
 from depalma.ctl.failures import FAILED, Failure
 from depalma.ctl.interruptions import signals_raise
 from depalma.ctl.option_values import Seconds
-from depalma.ctl.output import Column, Row, show_rows
+from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError
 
 if TYPE_CHECKING:
     from depalma.config import ClusterConfig
+    from depalma.ctl.selftest.context import Trial
     from depalma.ctl.selftest.daemons import Daemons
-    from depalma.ctl.selftest.trial import Trial
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _COLUMNS = (
@@ -59,7 +59,7 @@ def selftest(
     """
     from depalma.client.client import Client
     from depalma.ctl.selftest import daemons
-    from depalma.ctl.selftest.trial import Trial
+    from depalma.ctl.selftest.context import Trial
 
     config = _connect_by(session, file) if file else None
     session.get("/v1/hosts")  # a cluster that does not answer is reported as by every command
@@ -101,7 +101,7 @@ def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
 
 def _run(session: CliSession, trial: Trial, daemons: Daemons | None, leader: bool, agent: str | None) -> list[Row]:
     from depalma.ctl.selftest import checks, faults
-    from depalma.ctl.selftest.trial import Result
+    from depalma.ctl.selftest.context import Result
 
     steps: dict[str, Callable[[], Result]] = {
         "masters": lambda: checks.masters(trial),

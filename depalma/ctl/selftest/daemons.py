@@ -10,7 +10,7 @@ from typing import Protocol
 
 from depalma.client import context_file
 from depalma.config import ClusterConfig
-from depalma.ctl.selftest.trial import Failed
+from depalma.ctl.selftest.context import Failed
 from depalma.ctl.session import CliSession
 from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh
 from depalma.errors import ConfigError

@@ -7,10 +7,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from depalma.client.job import JobHandle
+from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
+from depalma.ctl.selftest.context import Failed, Result, Trial, only_task
 from depalma.ctl.selftest.daemons import Daemons
-from depalma.ctl.selftest.trial import Failed, Result, Trial, only_task
-from depalma.ctl.text_format import count
 
 _STAY = "exec sleep 86400"
 BESIDE_FIRST = 42

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from depalma.ctl.text_format import clean
+from depalma.ctl.render.text_format import clean
 
 T = TypeVar("T")
 _PLACE = re.compile(r"%(\.?)([-#]?[0-9]{0,4})(.?)")

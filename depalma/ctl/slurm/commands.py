@@ -15,7 +15,7 @@ import click
 from depalma import __version__
 from depalma.ctl.command import ARGUMENTS, SLURM_COMMANDS, SubGroup
 from depalma.ctl.failures import Failure
-from depalma.ctl.output import show_value
+from depalma.ctl.render.output import show_value
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import UnknownOption

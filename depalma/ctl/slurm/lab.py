@@ -36,7 +36,7 @@ class Lab:
     @cached_property
     def user(self) -> str:
         """The name that the caller's jobs have."""
-        from depalma.ctl.job_options import login_name
+        from depalma.ctl.spec.job_options import login_name
 
         try:
             return self.session.get("/v1/whoami")["name"] or login_name()

@@ -9,11 +9,11 @@ from math import ceil
 
 import click
 
+from depalma.ctl.render.text_format import clean
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import clock_text, parse_memory, size_text
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import FIELDS, Field, Row, collapsed, moment_text, parse_states, select
-from depalma.ctl.text_format import clean
 from depalma.model.times import parse_past
 
 OPTIONS = OptionTable(

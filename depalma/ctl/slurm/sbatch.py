@@ -9,13 +9,13 @@ from typing import Any
 
 import click
 
-from depalma.ctl.post_job import post_job
-from depalma.ctl.script import Script
-from depalma.ctl.script_job import script_spec
+from depalma.ctl.commands.submit import submit
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
-from depalma.ctl.submit import submit
+from depalma.ctl.spec.post_job import post_job
+from depalma.ctl.spec.script import Script
+from depalma.ctl.spec.script_job import script_spec
 
 OPTIONS = SBATCH
 _SAME_NAMES = (
@@ -42,7 +42,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if "parsable" in given or "quiet" not in given:
         click.echo(job if "parsable" in given else f"Submitted batch job {job}")
     if "wait" in given:
-        from depalma.ctl.wait import wait_and_exit
+        from depalma.ctl.commands.wait import wait_and_exit
 
         wait_and_exit(lab.session, [job])
     return 0
@@ -59,7 +59,7 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
     spec = script_spec(ctx, lab.session, script, arguments, upload="test-only" not in script.sbatch)
     if "test-only" not in script.sbatch:
         return spec
-    from depalma.ctl.dry_run import show_trial
+    from depalma.ctl.spec.dry_run import show_trial
 
     show_trial(lab.session, spec)
     return None

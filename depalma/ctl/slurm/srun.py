@@ -9,14 +9,14 @@ import stat
 import sys
 from pathlib import PurePath
 
+from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
-from depalma.ctl.job_options import stored
-from depalma.ctl.post_job import post_job
-from depalma.ctl.run import attend
-from depalma.ctl.script import Script
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN
 from depalma.ctl.slurm.sbatch import job_of
+from depalma.ctl.spec.job_options import stored
+from depalma.ctl.spec.post_job import post_job
+from depalma.ctl.spec.script import Script
 
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit")

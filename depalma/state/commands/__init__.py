@@ -49,9 +49,11 @@ from depalma.state.commands.jobs import (
     SuspendJobs,
 )
 from depalma.state.commands.masters import ChangeMasters
-from depalma.state.commands.order import SetLimit, SetOrder, SetQuota, SetShare
 from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
-from depalma.state.commands.people import (
+from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
+from depalma.state.commands.scheduling_policy import SetLimit, SetOrder, SetQuota, SetShare
+from depalma.state.commands.tasks import AssignGang, AssignNested, AssignTasks, ExecTask, FinishTasks, StartTasks
+from depalma.state.commands.users import (
     AddPerson,
     AddToken,
     NoteTokenUses,
@@ -62,8 +64,6 @@ from depalma.state.commands.people import (
     SetPerson,
     UnpauseHost,
 )
-from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
-from depalma.state.commands.tasks import AssignGang, AssignNested, AssignTasks, ExecTask, FinishTasks, StartTasks
 from depalma.state.commands.webhooks import (
     AddWebhook,
     DeliverWebhooks,

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, RetryWithDependents
-from depalma.state.handlers.steering import retry_jobs
+from depalma.state.handlers.job_control import retry_jobs
 from depalma.state.jobs import Job
 from depalma.state.queue.dependencies import WAITED_FOR_JOB, WAITED_FOR_TASK, watch
 from depalma.state.task_states import CANCELLED

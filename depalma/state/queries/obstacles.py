@@ -11,7 +11,7 @@ from depalma.model.health import failed_check
 from depalma.model.job_views import HostObstacle, Obstacle
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
-from depalma.state.queries.explain import fit_of
+from depalma.state.queries.placement_reasons import fit_of
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest

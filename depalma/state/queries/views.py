@@ -18,14 +18,14 @@ from depalma.model import (
 )
 from depalma.model.code_tree import CodeEntry
 from depalma.model.jobs import shown_argv, spec_as
-from depalma.model.submit_folder import SUBMIT_DIR
-from depalma.model.work_folder import left_files
+from depalma.model.submit_directory import SUBMIT_DIR
+from depalma.model.working_directory import left_files
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queries.explain import suspended_reason, telling_task, waiting_reason
+from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason
 from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 

@@ -24,7 +24,6 @@ from depalma.state.event_log import EventRecord
 from depalma.state.invitations import Invitation
 from depalma.state.jobs import NOTHING_DONE, Chunk, Job
 from depalma.state.outbox import Outgoing, Webhook
-from depalma.state.people import Person
 from depalma.state.request_dedup import Answer
 from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
@@ -42,6 +41,7 @@ from depalma.state.snapshot.records import (
     restore_order,
 )
 from depalma.state.task_states import FINAL_CODES
+from depalma.state.users import Person
 
 #: Raised when an older version could not read what this one writes.
 FORMAT = 2

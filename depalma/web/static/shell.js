@@ -4,7 +4,7 @@ import { capital, time } from "./core/format.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./core/html.js";
 import { paused, setToken, status, useView } from "./core/live.js";
 import { theme, zone } from "./core/preferences.js";
-import { withRights } from "./core/rights.js";
+import { withRights } from "./core/permissions.js";
 import { address, href } from "./core/router.js";
 import { useStore } from "./core/store.js";
 import { ActionDialog, Outcome } from "./parts/actions.js";

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from depalma import host_pause
 from depalma.agent import pace
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.host import owner_watch
 from depalma.agent.host.file_watch import watching
-from depalma.agent.supervisor.alarm import Alarm
+from depalma.agent.monitor.alarm import Alarm
+from depalma.files import pause_file
 from depalma.model.owner_policy import HostPause
 from depalma.monitor import boottime
 
@@ -43,7 +43,7 @@ async def test_a_pause_wakes_a_calm_agent(monkeypatch: pytest.MonkeyPatch, tmp_p
     watch = asyncio.create_task(owner_watch.OwnerWatch(tmp_path, changes.put_nowait, print).watch())
     await asyncio.sleep(0)
 
-    host_pause.begin(tmp_path, HostPause(1.0))
+    pause_file.begin(tmp_path, HostPause(1.0))
 
     assert (await asyncio.wait_for(changes.get(), 30)).reason
     watch.cancel()

@@ -10,13 +10,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from depalma import host_pause
 from depalma.agent.core.events import OwnerChanged, Tick
 from depalma.agent.driver import Agent
 from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.pace import TickPace
+from depalma.files import pause_file
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.testing.fake_leader import wait_until
+from tests.support.fake_leader import wait_until
 
 
 async def test_the_owner_is_seen_while_files_take_long(tmp_path: Path) -> None:
@@ -27,7 +27,7 @@ async def test_the_owner_is_seen_while_files_take_long(tmp_path: Path) -> None:
     changes: list[OwnerChanged] = []
     owner = OwnerWatch(tmp_path, changes.append, lambda news: None)
     owner._policy = OwnerPolicy(cpu_percent=99.0)
-    host_pause.begin(tmp_path, HostPause(time.time()))
+    pause_file.begin(tmp_path, HostPause(time.time()))
     try:
         await asyncio.wait_for(owner.look(), 30.0)
         assert changes[0].reason

@@ -10,7 +10,7 @@ import pytest
 from depalma.agent.leader_finder import LeaderFinder
 from depalma.security.certificates import AUTHORITY_FILE
 from depalma.security.trust import Trust
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 
 @pytest.mark.parametrize(

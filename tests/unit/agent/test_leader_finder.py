@@ -14,7 +14,7 @@ from aiohttp.test_utils import RawTestServer
 from depalma.agent.leader_finder import LeaderFinder
 from depalma.security.certificates import AUTHORITY_FILE, member_file
 from depalma.security.trust import Trust
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 
 async def test_an_election_costs_a_master_one_handshake_for_each_agent(tmp_path: Path) -> None:

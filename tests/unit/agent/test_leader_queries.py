@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from depalma.agent.files.agent_folder import OutputFiles
+from depalma.agent.files.agent_directory import OutputFiles
 from depalma.agent.leader_queries import LeaderQueries
 from depalma.model.protocol import AskOutput
 

@@ -23,14 +23,14 @@ from aiohttp import web
 from depalma.api.app import make_app
 from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
-from depalma.audit.archive import AuditArchive
+from depalma.audit.log import AuditArchive
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import ClusterConfig, MasterConfig, Secrets, Settings
 from depalma.consensus import Member, NotLeader, recovery
 from depalma.consensus.snapshot_format import Header
 from depalma.errors import Rejected
+from depalma.history.cluster_history import ClusterHistory
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
-from depalma.jobarchive.history import ClusterHistory
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
 from depalma.leader.host_capacity import HostCapacity
@@ -320,7 +320,7 @@ def connect_fixture() -> Callable[..., Any]:
 @pytest.fixture
 def patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hosts are asked for so long that it does not matter when this process stands still."""
-    monkeypatch.setattr("depalma.api.hosts.ASK_S", 30.0)
+    monkeypatch.setattr("depalma.api.routes.hosts.ASK_S", 30.0)
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ import msgspec
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from depalma.api import joining
 from depalma.api.app import ROUTES
-from depalma.api.joining import MAX_JOINING, join_by_tls
 from depalma.api.problems import Problem
+from depalma.api.routes import joining
+from depalma.api.routes.joining import MAX_JOINING, join_by_tls
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -221,7 +221,7 @@ async def test_many_slow_clients_do_not_slow_the_others(bench: Bench) -> None:
 
 async def test_strangers_that_join_are_no_more_than_some_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """By TLS of the API too: each may send a body."""
-    monkeypatch.setattr("depalma.api.joining._joining", set(range(MAX_JOINING)))
+    monkeypatch.setattr("depalma.api.routes.joining._joining", set(range(MAX_JOINING)))
     request = make_mocked_request("POST", "/v1/join").clone(scheme="https")
     with pytest.raises(Problem, match="32 machines are joining at this moment") as caught:
         await join_by_tls(Any, request)  # type: ignore[arg-type]

@@ -6,7 +6,7 @@ import hashlib
 from typing import TYPE_CHECKING
 
 from depalma.api.app import ROUTES
-from tests.unit.api.test_api_people import path_of
+from tests.unit.api.test_api_users import path_of
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import duration_s, integer, read_body
-from depalma.client.wire import KEEP_ALIVE, BadFrame, FrameReader, ResultBatch, TaskResult, frame
 from depalma.model import Payload
+from depalma.model.wire import KEEP_ALIVE, BadFrame, FrameReader, ResultBatch, TaskResult, frame
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from depalma.api.listener import ServerKeys
 from depalma.errors import ConfigError
 from depalma.security.certificates import Authority, CertificateFiles
 from depalma.security.trust import Trust
-from depalma.testing.certificates import CLUSTER, throwaway_secrets
+from tests.support.certificates import CLUSTER, throwaway_secrets
 
 LONG_AGO = datetime.now(UTC) - timedelta(days=30)
 

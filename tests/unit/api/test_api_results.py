@@ -12,8 +12,8 @@ import msgspec
 import pytest
 
 from depalma.api.app import API
-from depalma.client.wire import FrameReader, ResultBatch
 from depalma.model import Payload, Report
+from depalma.model.wire import FrameReader, ResultBatch
 from depalma.state.commands import FinishTasks
 
 if TYPE_CHECKING:

@@ -13,13 +13,13 @@ import pytest
 
 from depalma.api.app import API
 from depalma.client import api_call, calls, specs
-from depalma.client.connections import ConnectionPool, HttpConnection
+from depalma.client.http.connections import ConnectionPool, HttpConnection
+from depalma.client.http.transport import Endpoints
 from depalma.client.submission_socket import SubmissionSocket
-from depalma.client.transport import Endpoints
-from depalma.client.wire import Submission
 from depalma.consensus import OutcomeUnknown
 from depalma.errors import Rejected
-from tests.unit.api.test_api_people import Lab, lab  # noqa: F401
+from depalma.model.wire import Submission
+from tests.unit.api.test_api_users import Lab, lab  # noqa: F401
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -187,7 +187,7 @@ async def test_what_is_no_submission_ends_the_socket(bench: Bench, message: Any,
 
 @pytest.mark.parametrize("why", ["idle", "deposed"])
 async def test_the_master_closes_it(bench: Bench, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
-    monkeypatch.setattr("depalma.api.submission_socket.IDLE_S", 0.01 if why == "idle" else 600)
+    monkeypatch.setattr("depalma.api.routes.submission_socket.IDLE_S", 0.01 if why == "idle" else 600)
     async with bench.http.ws_connect(f"{bench.url}/v1/submissions") as socket:
         if why == "deposed":
             bench.master.stop_leading()

@@ -45,7 +45,9 @@ async def test_hosts_groups_and_load(bench: Bench) -> None:
 async def test_agents_are_asked_for_the_history_of_their_load(
     bench: Bench, agent: Agent, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.api.hosts.ASK_S", 3.0)  # h2 is waited for so long, and h1 may stand still meanwhile
+    monkeypatch.setattr(
+        "depalma.api.routes.hosts.ASK_S", 3.0
+    )  # h2 is waited for so long, and h1 may stand still meanwhile
     figures = LoadFigures(cpu_percent=50.0)
     agent.history = LoadHistory(100.0, 5.0, (LoadPoint(105.0, 5, figures, figures),))
     bench.host_up("h2")

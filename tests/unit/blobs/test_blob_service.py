@@ -15,8 +15,8 @@ from aiohttp import web
 
 from depalma import items
 from depalma.blobs.service import TRUST_S, BadBlob, BlobService, BlobStore, NoMajority, UnknownBlob
-from depalma.local.folder import free_ports
-from depalma.testing.one_master import eventually
+from depalma.local.directory import free_ports
+from tests.support.one_master import eventually
 
 TOKEN = "m" * 64
 DATA = b"some bytes" * 1000

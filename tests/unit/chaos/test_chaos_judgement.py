@@ -8,8 +8,8 @@ from chaos import task_log
 from chaos.report import FaultReport, Figure, percentile, table
 from chaos.task_log import Run
 from depalma.model import JobView, TaskCounts
-from depalma.testing import client_promises
-from depalma.testing.history import Operation
+from tests.support import client_promises
+from tests.support.history import Operation
 
 
 def job(name: str, *, tasks: int = 1, state: str = "held", is_open: bool = True, id_: int = 1) -> JobView:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from depalma.client.api_call import ApiCall, AsyncCaller, Caller, api_method, run, run_async
-from depalma.client.transport import Request, Response
+from depalma.client.http.transport import Request, Response
 from depalma.errors import DepalmaError, Rejected
 
 

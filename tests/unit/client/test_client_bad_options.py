@@ -12,11 +12,11 @@ import yaml
 
 from depalma import LocalCluster
 from depalma.client import contexts, specs
-from depalma.client.cluster_methods import ClusterMethods
 from depalma.client.graphs import GraphError, specs_of
-from depalma.client.host_methods import HostMethods
-from depalma.client.job_methods import JobMethods, ids_of
-from depalma.client.webhook_methods import WebhookMethods
+from depalma.client.methods.cluster import ClusterMethods
+from depalma.client.methods.hosts import HostMethods
+from depalma.client.methods.jobs import JobMethods, ids_of
+from depalma.client.methods.webhooks import WebhookMethods
 from depalma.errors import ConfigError
 
 #: option, its value in YAML, what the refusal says besides the option's name

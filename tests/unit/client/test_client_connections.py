@@ -12,8 +12,8 @@ import pytest
 
 from depalma.client import calls
 from depalma.client.aio import AsyncClient
-from depalma.client.connections import ConnectionPool
-from depalma.client.transport import Endpoints, Request
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import Endpoints, Request
 from depalma.errors import DepalmaError, NoLeader, Rejected
 
 Connect = Callable[..., ConnectionPool]
@@ -90,7 +90,7 @@ def test_a_lost_answer_is_asked_for_again_elsewhere_with_the_same_key(play: Any,
 @pytest.fixture
 def dying(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, list[bytes]]]:
     """A master that answers one request, and dies over the next one of the same connection: its URL, what it got."""
-    monkeypatch.setattr("depalma.client.transport.ATTEMPT_S", 30.0)
+    monkeypatch.setattr("depalma.client.http.transport.ATTEMPT_S", 30.0)
     listener = socket.create_server(("127.0.0.1", 0))
     got: list[bytes] = []
 

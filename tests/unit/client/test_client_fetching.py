@@ -10,9 +10,9 @@ import pytest
 
 from depalma.client.client import Client
 from depalma.client.futures import LoneFuture
-from depalma.client.wire import TaskResult
 from depalma.errors import DepalmaError
 from depalma.model import Payload
+from depalma.model.wire import TaskResult
 
 
 def test_a_result_that_comes_when_the_program_ends_is_an_error() -> None:

@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 
 from depalma.client import calls
-from depalma.client.transport import Request, Response
+from depalma.client.http.transport import Request, Response
 from depalma.model import JobView, TaskCounts
 
 T = TypeVar("T")

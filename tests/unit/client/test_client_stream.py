@@ -10,12 +10,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from depalma.client.connections import ConnectionPool
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import Endpoints
 from depalma.client.job_results import JobResults
 from depalma.client.stream import ResultStream
-from depalma.client.transport import Endpoints
-from depalma.client.wire import KEEP_ALIVE, ResultBatch, TaskResult, frame
 from depalma.errors import DepalmaError
+from depalma.model.wire import KEEP_ALIVE, ResultBatch, TaskResult, frame
 
 PATIENCE_S = 30.0
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from depalma.client.transport import (
+from depalma.client.http.transport import (
     ATTEMPT_S,
     AVOID_S,
     BACKOFF_S,

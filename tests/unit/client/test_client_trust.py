@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.client.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
+from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
 from depalma.errors import NoLeader
 from depalma.security.trust import fingerprint
 

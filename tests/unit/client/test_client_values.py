@@ -15,10 +15,10 @@ import pytest
 from depalma.client import functions, specs
 from depalma.client.futures import LoneFuture, TaskFuture
 from depalma.client.task_outcome import original_error, value_of
-from depalma.client.wire import TaskResult
 from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
 from depalma.model.function_names import name_of
+from depalma.model.wire import TaskResult
 
 # ---------------------------------------------------------------- functions
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from depalma.client.connections import HttpConnection
-from depalma.client.http_response import BadResponse, HttpResponse
+from depalma.client.http.connections import HttpConnection
+from depalma.client.http.response import BadResponse, HttpResponse
 
 
 class Packets(io.RawIOBase):

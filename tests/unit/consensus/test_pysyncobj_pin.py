@@ -16,7 +16,7 @@ import pytest
 
 from depalma import consensus
 from depalma.consensus import pysyncobj_adapter
-from depalma.testing.simulation import run
+from tests.support.simulation import run
 
 SOURCE = inspect.getsource(syncobj)
 OURS = Path(inspect.getsourcefile(pysyncobj_adapter) or "")

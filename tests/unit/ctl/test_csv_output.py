@@ -8,7 +8,7 @@ from datetime import date, datetime
 
 import pytest
 
-from depalma.ctl.csv_output import CSV_FORMATS, time_cell, write_csv
+from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
 
 AT = 1_795_670_629.223
 LOCAL = f"{datetime.fromtimestamp(AT):%Y-%m-%d %H:%M:%S}"

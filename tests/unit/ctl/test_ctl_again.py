@@ -11,8 +11,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from depalma.client import connections, transport
-from depalma.client.transport import Request
+from depalma.client.http import connections, transport
+from depalma.client.http.transport import Request
 from depalma.ctl import session as ctl_session
 from depalma.ctl.session import CliSession
 from depalma.errors import NoLeader, Rejected

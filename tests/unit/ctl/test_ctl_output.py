@@ -7,7 +7,7 @@ import json
 import pytest
 import yaml
 
-from depalma.ctl.output import Column, fitted, plain_table, show_rows, show_value
+from depalma.ctl.render.output import Column, fitted, plain_table, show_rows, show_value
 from depalma.ctl.session import CliSession
 
 ROWS = [{"id": 1, "state": "running", "name": "ä" * 100}, {"id": 1000, "state": "failed", "name": "x\x1b[1m"}]

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from depalma.ctl.script import Directive, Script, ScriptError
-from depalma.ctl.script_job import interpreter_of, merged, write_files
+from depalma.ctl.commands.submit import submit
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue
-from depalma.ctl.submit import submit
+from depalma.ctl.spec.script import Directive, Script, ScriptError
+from depalma.ctl.spec.script_job import interpreter_of, merged, write_files
 from depalma.model.jobs import SCRIPT_START
 from tests.command_line import root_context
 

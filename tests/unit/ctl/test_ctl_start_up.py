@@ -45,7 +45,7 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
         taken.bind(("127.0.0.1", 0))
         masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
         found = imported("--timeout", "0.05", "--masters", masters, *words.split(), tmp_path=tmp_path)
-    assert "depalma.client.connections" in found
+    assert "depalma.client.http.connections" in found
     assert not found & {"http.client", "logging", "tempfile", "traceback"}
     assert not found & HEAVY
     assert not found & {"yaml", "msgspec", "hashlib"}
@@ -59,7 +59,7 @@ def test_a_run_by_a_saved_context_imports_no_more_than_it_uses(tmp_path: Path) -
         masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
         imported("context", "add", "lab", masters, "--token-file", str(token), tmp_path=tmp_path)
         found = imported("--timeout", "0.05", "run", "--", "true", tmp_path=tmp_path)
-    assert {"depalma.client.connections", "depalma.model.saved_text"} <= found
+    assert {"depalma.client.http.connections", "depalma.model.saved_text"} <= found
     assert not found & {"yaml", "msgspec", "ipaddress", "locale", "depalma.model.times"}
     assert "inspect" not in found or sys.version_info >= (3, 15)  # there `contextlib.ExitStack` needs it
 

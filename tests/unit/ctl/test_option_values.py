@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 import click
 import pytest
 
-from depalma.ctl.alternative_options import parse_alternatives
-from depalma.ctl.job_options import build_spec
+from depalma.ctl.commands.submit import submit
 from depalma.ctl.option_values import TaskRange, parse_array, parse_env, parse_gpus
-from depalma.ctl.submit import submit
+from depalma.ctl.spec.alternative_options import parse_alternatives
+from depalma.ctl.spec.job_options import build_spec
 from depalma.model.quantities import parse_duration, parse_size
 from depalma.model.times import parse_moment, parse_past
 from tests.command_line import root_context

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.ctl.job_ending import ending
-from depalma.ctl.text_format import ago, clean, count, duration, listed, size
+from depalma.ctl.render.job_ending import ending
+from depalma.ctl.render.text_format import ago, clean, count, duration, listed, size
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 from rich.cells import cell_len
 from rich.console import Console
 
-from depalma.ctl.top_view import ClusterPicture, bar, fit, render, share_rows
+from depalma.ctl.render.top_view import ClusterPicture, bar, fit, render, share_rows
 
 SIZES = [(60, 15), (80, 24), (200, 60), (120, 30), (119, 10), (40, 8), (20, 5), (10, 3), (1, 1)]
 

@@ -11,7 +11,7 @@ from depalma import config as cluster_file
 from depalma.config import ClusterConfig
 from depalma.deploy import plan
 from depalma.errors import ConfigError
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 TEXT = """
 cluster: lab

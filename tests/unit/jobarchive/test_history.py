@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from depalma.jobarchive.history import ClusterHistory, RowsRequest
-from depalma.jobarchive.history_database import DAY_S, HistoryDatabase
+from depalma.history.cluster_history import ClusterHistory, RowsRequest
+from depalma.history.database import DAY_S, HistoryDatabase
 from depalma.model import JobSpec
 from depalma.state.commands import AddHost, AnyCommand, HostLost, HostUp, SubmitJob, encode
 from depalma.state.event_log import KEEP_EVENTS
@@ -78,7 +78,7 @@ def check(database: HistoryDatabase) -> None:
 async def test_a_master_with_a_damaged_file_gets_all_from_another(
     recording: Callable[..., Recording], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.jobarchive.history_database.ROWS_AT_ONCE", 20)
+    monkeypatch.setattr("depalma.history.database.ROWS_AT_ONCE", 20)
     (tmp_path / HistoryDatabase.FILE).write_bytes(b"no database" * 1_000)
     one = recording()
     other = recording(tmp_path, peer=one)

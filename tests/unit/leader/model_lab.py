@@ -13,7 +13,7 @@ from aiohttp import web
 from depalma.config import ClusterConfig
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_duties import LeaderDuties
+from depalma.leader.leader_services import LeaderDuties
 from depalma.leader.rates import Rates
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report, protocol
 from depalma.model.health import HealthReport, HostProblem

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from depalma.config import ClusterConfig, Settings
 from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.leader_duties import LeaderDuties
+from depalma.leader.leader_services import LeaderDuties
 from depalma.leader.leases import Leases
 from depalma.leader.rates import Rates
 from depalma.model import protocol

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from depalma.leader.blame import JOBS, TASKS
+from depalma.leader.failure_attribution import JOBS, TASKS
 from depalma.model.health import HostProblem
 from depalma.state import commands as c
 from tests.unit.leader.model_lab import SLOTS, Fate, Lab, on_virtual_time

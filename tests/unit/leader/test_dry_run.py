@@ -5,7 +5,7 @@ from __future__ import annotations
 from depalma.dispatcher import HostOffer
 from depalma.leader.dry_run import trial
 from depalma.model import HostFacts, JobSpec
-from depalma.model.order_views import TrialView
+from depalma.model.policy_views import TrialView
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine, digest_of
 

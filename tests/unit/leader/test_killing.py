@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.config import ClusterConfig
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_duties import LeaderDuties
+from depalma.leader.leader_services import LeaderDuties
 from depalma.leader.rates import Rates
 from depalma.model import JobSpec, Report, protocol
 from depalma.model.protocol import Hello, Kill

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_orders import TaskOrders
+from depalma.leader.task_messages import TaskOrders
 from depalma.model import HostFacts, JobSpec, protocol
 from depalma.model.protocol import Suspended
 from depalma.state import commands as c

@@ -10,7 +10,7 @@ import pytest
 from depalma.dispatcher import HostOffer, plan
 from depalma.model import MAX_TASKS, JobSpec
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.user_shares import FairShares
 
 

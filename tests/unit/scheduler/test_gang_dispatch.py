@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from depalma.scheduler.backfill import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.resource_requests import within
 

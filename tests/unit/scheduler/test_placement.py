@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from depalma.model import JobSpec
 from depalma.scheduler.backfill import SLACK_S
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.label_constraints import broken, holds, rule_of
 from depalma.state.queue.resource_requests import within
 

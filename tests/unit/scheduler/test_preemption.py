@@ -6,7 +6,7 @@ from depalma.dispatcher import HostOffer
 from depalma.scheduler import preemption
 from depalma.scheduler.preemption import MOST, ending_lines, preemptions
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 
 
 def wanted(bench, ending=()):

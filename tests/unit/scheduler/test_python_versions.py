@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from depalma.model.jobs import Alternative
 from depalma.state import commands as c
-from depalma.state.queries.why import why
+from depalma.state.queries.explanation import why
 
 FUNCTION = {"kind": "function", "argv": (), "function": "m:f"}
 

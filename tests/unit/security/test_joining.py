@@ -12,7 +12,7 @@ import pytest
 from depalma.errors import ConfigError
 from depalma.security.joining import JoinString, UnprovenMaster, authority_hash, check_master, hash_of, trusted_context
 from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 
 @pytest.fixture

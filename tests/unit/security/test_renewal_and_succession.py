@@ -11,24 +11,24 @@ import pytest
 from cryptography import x509
 
 from depalma.consensus.credentials import CredentialStore
-from depalma.ctl.trust_findings import findings_of
+from depalma.ctl.commands.doctor_trust import findings_of
 from depalma.errors import ConfigError
-from depalma.security import endorsements, reserve, secret_files
+from depalma.security import cross_signing, preissued_certificates, secret_files
 from depalma.security.certificates import Authority, CertificateFiles
-from depalma.security.endorsements import authorities_in, successor
+from depalma.security.cross_signing import authorities_in, successor
 
 DAY_S = 86_400
 THEN = datetime.now(UTC) - timedelta(days=1000)
 
 
 def test_each_month_of_nineteen_years_has_a_certificate_with_time_to_spare() -> None:
-    data = first = reserve.issue(Authority.make("lab"), "lab", "m1", "10.0.0.1")
+    data = first = preissued_certificates.issue(Authority.make("lab"), "lab", "m1", "10.0.0.1")
     begin = time.time()
     for now in range(int(begin), int(begin) + 19 * 365 * DAY_S, 30 * DAY_S):
-        data = reserve.advanced(data, now)
+        data = preissued_certificates.advanced(data, now)
         shown = x509.load_pem_x509_certificate(data)
         assert shown.not_valid_before_utc.timestamp() < now < shown.not_valid_after_utc.timestamp() - 330 * DAY_S
-    assert reserve.advanced(data, begin) == first  # the clock was wrong
+    assert preissued_certificates.advanced(data, begin) == first  # the clock was wrong
 
 
 def old_files(folder: Path) -> tuple[Authority, CertificateFiles]:
@@ -39,7 +39,7 @@ def old_files(folder: Path) -> tuple[Authority, CertificateFiles]:
 
 def test_a_running_master_renews_when_the_time_has_come(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     authority, files = old_files(tmp_path)
-    secret_files.replace_file(files.member, reserve.issue(authority, "lab", "m1", ""))
+    secret_files.replace_file(files.member, preissued_certificates.issue(authority, "lab", "m1", ""))
     store, later = CredentialStore(files, "m1"), time.time() + 700 * DAY_S
     store.load()
     assert store._read_if_changed() is None
@@ -58,12 +58,15 @@ def test_a_file_of_the_first_release_gets_a_reserve_where_the_key_is(tmp_path: P
     secret_files.replace_file(tmp_path / "ca.key", authority.key_pem())
     store.load()
     assert store.seconds_left() > 700 * DAY_S
-    assert reserve.lasts_until(files.member.read_bytes()) == authority.certificate.not_valid_after_utc.timestamp()
+    assert (
+        preissued_certificates.lasts_until(files.member.read_bytes())
+        == authority.certificate.not_valid_after_utc.timestamp()
+    )
 
 
 def test_a_damaged_reserve_does_not_replace_the_certificate(tmp_path: Path) -> None:
     authority, files = old_files(tmp_path)
-    damaged = reserve.issue(authority, "lab", "m1", "") + b"# reserve 1 2 AAAA\n"
+    damaged = preissued_certificates.issue(authority, "lab", "m1", "") + b"# reserve 1 2 AAAA\n"
     files.member.write_bytes(damaged)
     with pytest.raises(ConfigError, match="reserve is damaged"):
         secret_files.keep_renewed(files, "m1")
@@ -74,8 +77,8 @@ def test_only_a_master_of_the_trusted_authority_can_endorse() -> None:
     ours, other = Authority.make("lab"), Authority.make("lab")
     trusted, new = ours.certificate_pem().decode(), other.certificate_pem().decode()
     assert successor(trusted, new) == ""
-    assert successor(trusted, endorsements.endorse(new, new, [other.issue("lab", "m1")]) + new) == ""
-    assert endorsements.endorse(new, trusted, [ours.sign_host("lab", "h1"), b"garbage"]) == ""
+    assert successor(trusted, cross_signing.endorse(new, new, [other.issue("lab", "m1")]) + new) == ""
+    assert cross_signing.endorse(new, trusted, [ours.sign_host("lab", "h1"), b"garbage"]) == ""
 
 
 def test_endorsements_lead_forward_only_whatever_happens_to_the_text(tmp_path: Path) -> None:
@@ -90,7 +93,7 @@ def test_endorsements_lead_forward_only_whatever_happens_to_the_text(tmp_path: P
     last = (folder / "ca.crt").read_text()
     offered = last + Authority.make("lab").certificate_pem().decode()
     assert successor(first, offered) == last
-    assert successor(last, endorsements.comments_of(last) + first) == ""
+    assert successor(last, cross_signing.comments_of(last) + first) == ""
     for _ in range(300):
         at = rng.randrange(len(offered))
         damaged = offered[:at] + rng.choice(["", "A", "/", "=", " ", "\n", "é"]) + offered[at + 1 :]

@@ -17,7 +17,7 @@ import pytest
 
 from depalma import HostMismatch, JobFailed, RemoteError
 from depalma.client.task_outcome import error_of, original_error, value_of
-from depalma.client.wire import TaskResult
+from depalma.model.wire import TaskResult
 from depalma.shipping import results
 
 FAILED = TaskResult(0, "failed", error="Traceback\nlast line", host="h1")

@@ -20,14 +20,14 @@ from depalma.state.machine import ClusterStateMachine, digest_of
 from depalma.state.queries.event_kinds import KINDS
 from depalma.state.queries.events import events_after
 from depalma.state.task_states import TRANSITIONS
-from depalma.testing.order_chance import BAD_SPECS, order_command, some_needs, some_resources
+from tests.support.random_policy import BAD_SPECS, order_command, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
+from tests.unit.state.fuzzed_values import wild
 from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
 from tests.unit.state.kind_examples import ACCEPTED, REFUSED
-from tests.unit.state.people_makers import PeopleMakers
+from tests.unit.state.user_makers import PeopleMakers
 from tests.unit.state.webhook_makers import WebhookMakers
-from tests.unit.state.wild import wild
 
 #: Jobs above this size are not looked at task by task.
 WATCHED_TASKS = 300

@@ -16,9 +16,9 @@ from depalma.scheduler.backfill import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.commands import SetJobs
-from depalma.state.queries.explain import explain
+from depalma.state.queries.explanation import needs_line
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import task_view
-from depalma.state.queries.why import needs_line
 from depalma.state.queue.eligibility import misfit, tasks_beside
 from tests.unit.state.test_state_archived import archived, result_of
 

@@ -7,7 +7,7 @@ import pytest
 
 from depalma.model import Dependency, JobSpec
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gangs import rest_of_gangs
 
 

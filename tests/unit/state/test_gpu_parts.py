@@ -15,7 +15,7 @@ from depalma.model.gpu_fractions import WHOLE, normal, parts_of
 from depalma.scheduler.backfill import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gpus import choose, may_have, short, usable
 from depalma.state.queue.quotas import in_words
 

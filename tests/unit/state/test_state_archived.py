@@ -15,13 +15,13 @@ from depalma.jobarchive import record as records
 from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
-from depalma.model.submit_folder import SUBMIT_DIR
-from depalma.model.work_folder import FolderReport
+from depalma.model.submit_directory import SUBMIT_DIR
+from depalma.model.working_directory import FolderReport
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions
 from depalma.state.jobs import Job
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view, task_views
 from depalma.state.task_states import SUCCEEDED
 

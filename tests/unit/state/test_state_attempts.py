@@ -8,7 +8,7 @@ from depalma.model import Payload, Report
 from depalma.model.output_tail import OutputTail, not_kept
 from depalma.state import commands as c
 from depalma.state.attempt_history import KEEP_TAILS
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.snapshot.new_cluster import blobs_of
 
 

@@ -8,8 +8,8 @@ from typing import Any
 from depalma.state import commands as c
 from depalma.state.commands.origin import Origin, split_origin, with_origin
 from depalma.state.machine import ClusterStateMachine
+from tests.unit.state.fuzzed_values import wild
 from tests.unit.state.kind_examples import ACCEPTED, SECRET, SPEC, set_stage
-from tests.unit.state.wild import wild
 
 ANN = Origin("ann", True, "a" * 12, "10.0.0.1")
 

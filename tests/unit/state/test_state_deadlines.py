@@ -8,7 +8,7 @@ from depalma import items
 from depalma.model import Payload
 from depalma.state import commands as c
 from depalma.state.handlers import timers
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view, task_view
 
 

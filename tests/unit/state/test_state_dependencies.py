@@ -9,7 +9,7 @@ import pytest
 from depalma.model import Dependency, JobSpec, Report
 from depalma.state import commands as c
 from depalma.state.handlers.graphs import find_cycle
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view, task_view, task_views
 
 ENDS = ("succeeded", "failed", "timed_out", "lost", "cancelled")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 
 
 def drain(bench, name="h1", deadline_at=None, **changes):

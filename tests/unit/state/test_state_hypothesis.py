@@ -12,9 +12,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from depalma import items
 from depalma.model import FINAL_STATES, Dependency, Payload, Report
 from depalma.state import commands as c
+from tests.unit.state.fuzzed_values import wild
 from tests.unit.state.kind_examples import ACCEPTED, FACTS, REFUSED
 from tests.unit.state.test_state_fuzz import COMMANDS, SEED
-from tests.unit.state.wild import wild
 
 HOSTS = st.sampled_from(["h1", "h2"])
 STEPS = 40  #: commands an example, about: a rule may make none, or a few

@@ -17,8 +17,8 @@ import pytest
 from depalma.state import commands as c
 from depalma.state.queries.event_kinds import KINDS
 from tests.unit.state.conftest import Bench
+from tests.unit.state.fuzzed_values import wild
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage
-from tests.unit.state.wild import wild
 
 EVERY: list[Any] = sorted(get_args(c.AnyCommand), key=lambda kind: kind.__struct_config__.tag)
 NAMES = {kind: kind.__struct_config__.tag for kind in EVERY}

@@ -7,7 +7,7 @@ import pytest
 from depalma.model import Load
 from depalma.model.owner_policy import OwnerPolicy
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import host_view, task_view
 
 

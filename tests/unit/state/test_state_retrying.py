@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from depalma.state import commands as c
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 
 
 def retry(bench, *jobs):

@@ -10,7 +10,7 @@ import pytest
 from depalma.model import Dependency
 from depalma.state import commands as c
 from depalma.state.jobs import Job
-from depalma.state.queries.explain import explain
+from depalma.state.queries.placement_reasons import explain
 
 
 def cancel(bench: Any, job: Job, *indices: int) -> tuple[int, ...]:

@@ -7,8 +7,8 @@ import pytest
 
 from depalma.model import Dependency, Load, Payload
 from depalma.state import commands as c
-from depalma.state.queries import explain as explain_module
-from depalma.state.queries.explain import explain
+from depalma.state.queries import placement_reasons as explain_module
+from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import host_view, job_view, task_view, task_views
 
 

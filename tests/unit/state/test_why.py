@@ -8,7 +8,7 @@ import pytest
 
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
-from depalma.state.queries.why import MOST, needs_line, why
+from depalma.state.queries.explanation import MOST, needs_line, why
 
 
 def told(bench, job, index=None):

@@ -19,14 +19,14 @@ import cloudpickle
 import pytest
 
 from depalma.agent.files import output_search
+from depalma.api.views.call_text import MAX_CHARACTERS, call_text
+from depalma.api.views.file_changes import file_change
 from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.web.client_hello import is_of_browser
 from depalma.web.files import STATIC
 from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, pauses_s, stretched_s
 from depalma.web.patches import apply, difference
-from depalma.web.views.call_text import MAX_CHARACTERS, call_text
-from depalma.web.views.file_changes import file_change
 
 
 def value_of(chance: Random, depth: int) -> Any:

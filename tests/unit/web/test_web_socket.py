@@ -11,7 +11,7 @@ import pytest
 from yarl import URL
 
 from depalma.api.app import ROUTES
-from depalma.model.people import HIDDEN
+from depalma.model.users import HIDDEN
 from depalma.web.feeds import SHARED
 from depalma.web.files import STATIC
 from depalma.web.watchers import MAX_WATCHES, WATCHERS

@@ -93,9 +93,9 @@ async def check_against_tasks(bench: Bench, at: float) -> None:
 async def test_the_figures_of_a_job_agree_with_its_tasks_all_its_life(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("depalma.state.queries.job_figures.ROWS", 16)
-    monkeypatch.setattr("depalma.state.queries.job_figures._SMALL_RUN", 20)
-    monkeypatch.setattr("depalma.web.views.history.ROWS", 16)
+    monkeypatch.setattr("depalma.state.queries.job_statistics.ROWS", 16)
+    monkeypatch.setattr("depalma.state.queries.job_statistics._SMALL_RUN", 20)
+    monkeypatch.setattr("depalma.api.views.history.ROWS", 16)
     chance, begin, machine = Random(2), time.time() - 1_000, bench.master.machine
     bench.host_up()
     machine.state.jobs[bench.submit(count=203, first_index=5)].submitted_at = begin

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from depalma.agent.code.code_folder import CodeFolder
+from depalma.agent.code.code_directory import CodeFolder
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.code.reconciler import pause_after

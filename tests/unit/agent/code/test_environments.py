@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.code.code_folder import CodeFolder
+from depalma.agent.code.code_directory import CodeFolder
 from depalma.agent.code.environments import Environments
 
 

@@ -17,8 +17,8 @@ from typing import Any
 
 import pytest
 
-from depalma.agent.files.agent_folder import OutputFiles, ReportJournal
-from depalma.agent.supervisor.death_notice import _records
+from depalma.agent.files.agent_directory import OutputFiles, ReportJournal
+from depalma.agent.monitor.death_notice import _records
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.worker import Worker
 from depalma.model import Report
@@ -117,7 +117,7 @@ def test_folders_that_a_task_has_locked_are_moved_and_removed(tmp_path: Path, mo
     program = (
         "import os\n"
         "from pathlib import Path\n"
-        "from depalma.agent.files.agent_folder import OutputFiles, empty_folder\n"
+        "from depalma.agent.files.agent_directory import OutputFiles, empty_folder\n"
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "root = Path('agent')\n"
         "for name in ('spool', 'scratch/w1/below/further', 'trash', 'elsewhere'): (root / name).mkdir(parents=True)\n"

@@ -8,7 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from depalma.agent.files.agent_folder import OutputFiles
+from depalma.agent.files.agent_directory import OutputFiles
 from depalma.agent.files.retention import OutputRetention
 
 DAY_S = 86_400.0

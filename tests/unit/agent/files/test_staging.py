@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma import archive, task_files
+from depalma import archive
 from depalma.agent.files.staging import StagingFolder
+from depalma.files import task_files
 
 
 def test_sweep_takes_what_belongs_to_no_attempt(tmp_path: Path) -> None:

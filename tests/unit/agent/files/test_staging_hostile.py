@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma import task_files
 from depalma.agent.files.staging import StagingFolder
 from depalma.archive import ArchiveError
+from depalma.files import task_files
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 
 from depalma import remote
 from depalma.agent.host import systemd_unit
-from depalma.testing.certificates import throwaway_secrets
+from tests.support.certificates import throwaway_secrets
 
 CLUSTER = "masters: [{id: m1, host: 10.0.0.1, dir: /m1}]\n"
 

@@ -14,7 +14,7 @@ from typing import Any
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
 from depalma.agent.workers.worker_handle import WorkerHandle
-from depalma.testing.fake_leader import wait_until
+from tests.support.fake_leader import wait_until
 
 
 class Link:

@@ -1,0 +1,247 @@
+"""Suspends and resumes the process trees of tasks, and lowers their priority. Standard library only.
+
+A tree is suspended as long as there is any reason for it, of its own or of the whole host: so the owner of the machine
+and the user of the job do not undo what the other one wants. What was told to end is resumed, because it has to run for
+that. The lease is not affected: SIGKILL ends suspended processes like all others.
+
+SIGSTOP does it, which needs no right and no control group. It is exact: only what was stopped here is resumed, not what
+a task has stopped itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import signal
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.cgroups import ControlGroups
+from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SpawnedProcess
+
+#: Time until the next look after one that found something running, and after one that did not.
+_SOON_S, _SETTLED_S = 0.1, 1.0
+#: Looks at one tree in a row: each finds what was forked before its parent stopped.
+_ROUNDS = 20
+_LOWEST = 19
+#: Numbers of the system call `ioprio_set`, which the C library lacks; elsewhere the I/O priority stays as it is.
+_IOPRIO_SET = {"x86_64": 251, "aarch64": 30, "riscv64": 30, "ppc64le": 273}.get(os.uname().machine, -1)
+_IO_IDLE, _IO_DEFAULT = 3 << 13, 0
+#: In place of a key: a process that may belong to any task.
+_ANY = 0
+
+
+class _Stopped(NamedTuple):
+    start: int
+    key: int
+
+
+class ProcessSuspender:
+    """Suspends what one monitor has started."""
+
+    def __init__(self, groups: ControlGroups) -> None:
+        self._groups = groups
+        self._reasons: set[str] = set()  #: for which everything is suspended
+        self._of_keys: dict[int, set[str]] = {}  #: for which single processes are
+        self._lower = False
+        self._stopped: dict[int, _Stopped] = {}
+        self._unattributed: Mapping[int, Collection[int]] = {}  #: orphans, and the keys that they may belong to
+        self._nice: dict[int, tuple[int, int]] = {}  #: lowered processes: when each started, and its niceness before
+        self._sessions: dict[int, tuple[int, int]] = {}  #: leaders: when each started, and the niceness that is due
+        self._look_s = 0.0
+
+    @property
+    def _has_work(self) -> bool:
+        return bool(self._reasons or self._of_keys or self._lower or self._sessions)
+
+    def due(self, now: float) -> bool:
+        """Returns whether `look` has something to do."""
+        return now >= self._look_s and self._has_work
+
+    def wait_s(self, now: float) -> float:
+        """Returns how long there is nothing to do here."""
+        return max(0.0, self._look_s - now) if self._has_work else float("inf")
+
+    @property
+    def suspends_all(self) -> bool:
+        """Whether everything is suspended: nothing may start."""
+        return bool(self._reasons)
+
+    def suspend(self, key: int | None, reason: str) -> None:
+        """Adds a reason to suspend one key, or (None) everything; `look` does it."""
+        (self._reasons if key is None else self._of_keys.setdefault(key, set())).add(reason)
+        self.look_soon()
+
+    def look_soon(self) -> None:
+        """Makes `look` due: there is a new process."""
+        self._look_s = 0.0
+
+    def resume(self, key: int | None, reason: str, living: Iterable[SpawnedProcess]) -> None:
+        """Takes a reason back, and resumes what has no other one."""
+        if key is None:
+            self._reasons.discard(reason)
+        elif key in self._of_keys:
+            self._of_keys[key].discard(reason)
+            if not self._of_keys[key]:
+                del self._of_keys[key]
+        self._resume_unsuspended(living)
+
+    def _resume_unsuspended(self, living: Iterable[SpawnedProcess]) -> None:
+        suspended = {process.key for process in living if self._is_suspended(process)}
+        for pid, (start, key) in list(self._stopped.items()):
+            candidates = self._unattributed.get(pid, ())
+            if key in suspended or (key == _ANY and self._is_orphan_suspended(candidates, suspended)):
+                continue
+            del self._stopped[pid]
+            process_tree.send_same(pid, start, signal.SIGCONT)
+
+    def forget(self, key: int | None = None) -> None:
+        """Forgets a key that has ended, or all; the reasons for suspending everything stay."""
+        if key is None:
+            self._of_keys.clear()
+            self._stopped.clear()
+            self._nice.clear()
+        else:
+            self._of_keys.pop(key, None)
+
+    def _is_suspended(self, process: SpawnedProcess) -> bool:
+        if process.kill_at is not None or process.cause is not None or process.status is not None:
+            return False
+        # Programs beside the tasks (their keys are negative) and fork servers go on.
+        everything = bool(self._reasons) and process.key > 0 and process.slot != FORK_SERVER
+        return everything or process.key in self._of_keys or process.exec_task in self._of_keys
+
+    def _is_orphan_suspended(self, candidates: Collection[int], suspended: Collection[int]) -> bool:
+        """Returns whether an orphan is to be suspended that may belong to any of the candidates: if all of them are."""
+        return bool(self._reasons) or (bool(candidates) and all(key in suspended for key in candidates))
+
+    # ------------------------------------------------------------ looking
+
+    def look(self, living: Collection[SpawnedProcess], unattributed: Mapping[int, Collection[int]], now: float) -> None:
+        """Stops and lowers what is to be and is not yet. Call it when it is `due`, after all orphans were found;
+        `unattributed`: those of unknown origin, with the keys that they may belong to."""
+        found_running = False
+        self._unattributed = unattributed
+        suspended = {process.key for process in living if self._is_suspended(process)}
+        for process in living:
+            if process.key in suspended:
+                found_running |= self._stop(process.key, [process.pid, *process.orphans])
+        orphans = [pid for pid, keys in unattributed.items() if self._is_orphan_suspended(keys, suspended)]
+        found_running |= self._stop(_ANY, orphans)
+        for pid, (start, _) in list(self._stopped.items()):
+            found = process_tree.stat(pid)
+            if found is None or found.start != start:
+                del self._stopped[pid]
+        if self._lower:
+            found_running |= self._lower_all(living)
+        self._renice_sessions()
+        self._look_s = now + (_SOON_S if found_running or self._sessions else _SETTLED_S)
+
+    def _stop(self, key: int, tops: list[int]) -> bool:
+        """Stops trees. Returns whether anything of them was running."""
+        moved = False
+        seen: set[int] = set()
+        for _ in range(_ROUNDS):
+            fresh = False
+            for pid in [p for top in tops for p in (top, *(child for child, _ in process_tree.descendants(top)))]:
+                if pid in seen:
+                    continue
+                seen.add(pid)
+                found = process_tree.stat(pid)
+                if found is None or found.state in "TtZX":
+                    continue  # also what the task itself has stopped: that is not ours to resume
+                if found.state == "D" and self._stopped.get(pid) == (found.start, key):
+                    continue  # it stops as soon as it can; after a vfork that is when its child has gone on
+                if process_tree.send_same(pid, found.start, signal.SIGSTOP):
+                    self._stopped[pid] = _Stopped(found.start, key)
+                    fresh = moved = True
+            if not fresh:
+                break
+        return moved
+
+    # ------------------------------------------------------------ priority
+
+    def lower(self, lowered: bool) -> None:
+        """Runs everything below this process at the lowest priority from now on, or as before again.
+
+        Without the right to raise a priority it stays low, which costs nothing on an idle machine.
+        """
+        if lowered == self._lower:
+            return
+        self._lower = lowered
+        self._groups.lower(lowered)
+        self.look_soon()
+        if lowered:
+            return
+        own = os.getpriority(os.PRIO_PROCESS, 0)
+        for pid, _ in process_tree.descendants(os.getpid()):
+            found = process_tree.stat(pid)
+            if found is not None and _nice_of(pid) == _LOWEST:
+                start, nice = self._nice.get(pid, (found.start, own))
+                self._renice(pid, found, nice if start == found.start else own, _IO_DEFAULT)
+        self._nice.clear()
+
+    def _lower_all(self, living: Iterable[SpawnedProcess]) -> bool:
+        moved = False
+        sandboxes = {process.pid for process in living if process.slot == SANDBOX}
+        for pid, _ in process_tree.descendants(os.getpid(), without=sandboxes):
+            nice = _nice_of(pid)
+            # What could not be raised again last time is low still, but its session is not.
+            found = process_tree.stat(pid) if nice != _LOWEST or pid not in self._nice else None
+            if found is not None and found.state != "Z":
+                self._nice[pid] = found.start, nice if nice != _LOWEST else os.getpriority(os.PRIO_PROCESS, 0)
+                moved |= self._renice(pid, found, _LOWEST, _IO_IDLE)
+        self._nice = {pid: known for pid, known in self._nice.items() if os.path.exists(f"/proc/{pid}")}
+        return moved
+
+    def _renice(self, pid: int, found: process_tree.ProcessStat, nice: int, io: int) -> bool:
+        if found.session == pid:
+            self._sessions[pid] = found.start, nice
+        return _set_priority(pid, nice, io)
+
+    def _renice_sessions(self) -> None:
+        """Where the kernel shares the processor by session, niceness counts only within one; this counts between them.
+
+        Without CAP_SYS_ADMIN the whole machine may change one session in 100 ms: the others wait for the next look.
+        """
+        for pid, (start, nice) in list(self._sessions.items()):
+            found = process_tree.stat(pid)
+            try:
+                if found is not None and found.start == start:
+                    with open(f"/proc/{pid}/autogroup", "w") as file:
+                        file.write(str(nice))
+            except BlockingIOError:
+                return
+            except OSError:
+                pass  # it has ended, or the kernel has no autogroups
+            del self._sessions[pid]
+
+
+def _nice_of(pid: int) -> int:
+    """Returns the niceness of a process; the lowest priority if it is gone: then there is nothing to do."""
+    try:
+        return os.getpriority(os.PRIO_PROCESS, pid)
+    except OSError:
+        return _LOWEST
+
+
+def _set_priority(pid: int, nice: int, io: int) -> bool:
+    """Sets both priorities of every thread. Returns whether the kernel took any."""
+    done = False
+    try:
+        threads = os.listdir(f"/proc/{pid}/task")
+    except OSError:
+        return False
+    for thread in map(int, threads):
+        _set_io(thread, io)
+        with contextlib.suppress(OSError):  # it has ended, or we may not raise it
+            os.setpriority(os.PRIO_PROCESS, thread, nice)
+            done = True
+    return done
+
+
+def _set_io(thread: int, value: int) -> None:
+    if _IOPRIO_SET > 0:
+        ctypes.CDLL(None).syscall(_IOPRIO_SET, 1, thread, value)

@@ -1,0 +1,201 @@
+"""The process that makes a person's sandbox, starts her monitor in it, and stays outside to end it.
+
+Started by file name as `sandbox.py REQUEST`, with the lifeline as standard input (`lifeline.py`) and the socket to the
+agent as standard output. Paths are looked at here and not in the agent, because that may hang. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import os
+import select
+import signal
+import sys
+from collections.abc import Callable
+from typing import NamedTuple
+
+if __name__ == "__main__":  # started isolated (-I -S): the package is found above this file
+    sys.path.insert(0, os.path.abspath(f"{__file__}/../../../.."))
+
+from depalma.agent.monitor import landlock, lifeline, mounts, namespaces, process_tree, run_as
+from depalma.agent.monitor.cgroups import GROUPS
+from depalma.agent.monitor.namespaces import FRESH, HIDDEN, READ, SHARED
+
+#: How sandboxes are made. The monitor finds that out once: a later failure is an error, and never a weaker sandbox.
+NAMESPACES, LANDLOCK, NONE, ACCOUNTS = "namespaces", "landlock", "none", "accounts"
+METHOD = "DEPALMA_SANDBOX"
+#: In the environment of a person's monitor: her folder.
+FOLDER = "DEPALMA_SANDBOX_DIR"
+_MEMORY = "/dev/shm"
+#: The path of a socket has at most 107 bytes, and `multiprocessing` adds 35 to TMPDIR.
+_LONGEST_TMPDIR = 70
+#: Sockets in /tmp by which a process makes a login session run commands or use its keys.
+_SESSIONS = ("/tmp/ssh-*", "/tmp/tmux-*", "/tmp/krb5cc_*", "/run/screen/S-*")
+_PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER = 28, 3
+#: In requests: hidden, and perhaps on a file server that does not answer.
+HIDDEN_AFAR = "hidden afar"
+_ANSWER_S = 3.0
+
+
+class SandboxRequest(NamedTuple):
+    """What an agent asks for."""
+
+    person: str
+    own_account: bool
+    paths: list[tuple[str, str]]  #: each with what it is in the view; of equal ones the last counts
+    argv: list[str]
+    environment: dict[str, str]
+
+
+def best_method() -> str:
+    """Returns the best way to make a sandbox that works here. The calling process must have only one thread."""
+
+    def with_namespaces() -> None:
+        _unshare()
+        if not _succeeds(lambda: namespaces.enter_view({})):
+            raise PermissionError
+
+    if _succeeds(with_namespaces):
+        return NAMESPACES
+    return LANDLOCK if landlock.version() >= landlock.USABLE else NONE
+
+
+def _succeeds(work: Callable[[], None]) -> bool:
+    child = os.fork()
+    if child == 0:
+        try:
+            work()
+            os._exit(0)
+        finally:
+            os._exit(1)
+    return os.waitpid(child, 0)[1] == 0
+
+
+def _answering(path: str) -> str:
+    """Returns a path or, if it hangs, the folder above its file system: not even a mount on top of that would end."""
+    reading, writing = os.pipe()
+    child = os.fork()
+    if child == 0:
+        os.dup2(writing, 0)
+        os.closerange(1, os.sysconf("SC_OPEN_MAX"))  # it may hang for longer than the sandbox lives
+        os.path.exists(f"{path}/.")  # the dot wakes an automounter
+        os._exit(0)
+    os.close(writing)
+    answers = select.select([reading], [], [], _ANSWER_S)[0]
+    os.close(reading)
+    if answers:
+        os.waitpid(child, 0)
+        return path
+    os.kill(child, signal.SIGKILL)
+    table = mounts.Mounts()
+    for folder in (path, *reversed(_above(path))):
+        with contextlib.suppress(mounts.MayHang):
+            table.check(folder)
+            return folder
+    sys.exit(f"{path} hangs, and so cannot be hidden from tasks")
+
+
+def _unshare() -> None:
+    uid, gid = os.getuid(), os.getgid()
+    namespaces.call("unshare", namespaces.NEW_USERS | namespaces.NEW_PROCESSES)
+    namespaces.map_ids("self", (uid, uid), (gid, gid))
+
+
+def view_of(paths: list[tuple[str, str]], method: str) -> dict[str, str]:
+    """Returns the view for the paths of a request, as far as they exist and make a difference."""
+    patterns = _SESSIONS if method == NAMESPACES else ()  # Landlock would forbid new files in /tmp for them
+    sessions = [(path, HIDDEN) for pattern in patterns for path in glob.glob(pattern) if _is_ours(path)]
+    paths = [(path, access) for path, access in (*sessions, *paths) if os.path.exists(path)]
+    view = {real: access for path, access in paths if (real := os.path.realpath(path)) != "/"}
+    for path in sorted(view):
+        is_safe = not _is_ours(path) and not os.access(path, os.W_OK)
+        if view[path] == READ and (_around(path, view) == READ or (_around(path, view) == SHARED and is_safe)):
+            del view[path]
+    if method == LANDLOCK:
+        return view
+    for path, access in sorted(view.items()):
+        for folder in _above(path):
+            if folder in view or _around(folder, view) != SHARED:
+                continue
+            if method == ACCOUNTS and access != HIDDEN and not os.stat(folder).st_mode & 0o001:
+                view[folder] = HIDDEN  # the person could not pass through it
+            elif method == NAMESPACES and folder not in ("/dev", _MEMORY) and _can_rename(folder):
+                view[folder] = SHARED  # a mount point cannot be renamed, which would hide it from the next sandbox
+    if method == NAMESPACES and os.path.isdir(_MEMORY) and _MEMORY not in view:
+        # Programs share memory by files there. Folders are what somebody has put there for tasks to read.
+        folders = [entry.path for entry in os.scandir(_MEMORY) if entry.is_dir(follow_symlinks=False)]
+        view = {_MEMORY: FRESH, **dict.fromkeys(folders, SHARED), **view}
+    return {**_behind_hidden_links(paths, view), **view}
+
+
+def _behind_hidden_links(paths: list[tuple[str, str]], view: dict[str, str]) -> dict[str, str]:
+    """Returns the paths that are to be seen, but lead through a link that is not: they need a mount of their own."""
+    found = {}
+    for path, access in paths:
+        real = os.path.realpath(path)
+        if view.get(real, access) == HIDDEN or any(real in _above(other) for other in view if view[other] == HIDDEN):
+            continue
+        for link in filter(os.path.islink, (*_above(path), path)):
+            place = os.path.join(os.path.realpath(os.path.dirname(link)), os.path.basename(link))
+            if _around(place, view) == HIDDEN:
+                found[place + path[len(link) :]] = access
+                break
+    return found
+
+
+def _above(path: str) -> list[str]:
+    """Returns the folders above a path, the highest first, without the root."""
+    return [path[:end] for end in range(1, len(path)) if path[end] == "/"]
+
+
+def _around(path: str, view: dict[str, str]) -> str:
+    """Returns what the folder of a path is in a view."""
+    return next((view[folder] for folder in reversed(_above(path)) if folder in view), SHARED)
+
+
+def _is_ours(path: str) -> bool:
+    with contextlib.suppress(OSError):
+        return os.lstat(path).st_uid == os.getuid() and not os.path.islink(path)
+    return False
+
+
+def _can_rename(path: str) -> bool:
+    folder = os.path.dirname(path)
+    return _is_ours(folder) or os.access(folder, os.W_OK)
+
+
+def _confine(method: str, view: dict[str, str]) -> None:
+    if method == NAMESPACES:
+        namespaces.enter_view(view)
+    elif method == LANDLOCK:
+        landlock.restrict(view)
+    if os.getuid() == 0 and method != NONE:  # or each program would get the right to take the mounts away
+        namespaces.call("prctl", _PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER, 0, 0, 0)
+
+
+def _run(request: SandboxRequest) -> int:
+    method = ACCOUNTS if request.own_account else os.environ[METHOD]
+    paths = [(_answering(path), HIDDEN) if access == HIDDEN_AFAR else (path, access) for path, access in request.paths]
+    view, environment = view_of(paths, method), request.environment
+    if method == ACCOUNTS:
+        del environment["TMPDIR"]  # the usual permissions keep her files in /tmp apart
+        words = ["sudo", "-n", run_as.PROGRAM, request.person, json.dumps([view, request.argv, environment])]
+        try:
+            os.execvp(words[0], words)
+        except FileNotFoundError:
+            sys.exit("sudo is not installed")
+    environment[GROUPS] = os.environ[GROUPS]
+    if method == NAMESPACES:
+        if len(environment["TMPDIR"]) > _LONGEST_TMPDIR and view.get(_MEMORY) == FRESH:
+            environment["TMPDIR"] = _MEMORY
+        _unshare()
+    process_tree.become_subreaper()
+    code = lifeline.run(lambda: _confine(method, view), request.argv, environment)
+    process_tree.kill_descendants()
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(_run(SandboxRequest(*json.loads(sys.argv[1]))))

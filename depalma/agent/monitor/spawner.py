@@ -1,0 +1,431 @@
+"""Starts processes for the monitor, and keeps their output and scratch folders. Standard library only.
+
+A slot has one pair of spool files and one scratch folder. They are made once and used by task after task as long as
+they stay empty: most short tasks write nothing, and creating files would cost more than running them. A spool with
+something in it is renamed to the output file of the task; a scratch folder with something in it goes to the agent.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from depalma.agent.monitor import fork_exec, mounts, output_limit, process_tree, submit_directory
+from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
+from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
+from depalma.agent.monitor.lifeline import DEADLINE
+from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
+from depalma.agent.monitor.mounts import MayHang
+from depalma.agent.monitor.process_tree import MARKER
+from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
+from depalma.agent.monitor.task_limits import LimitExceeded, LimitWatch, TaskLimits, shim, watched
+
+#: In place of a slot: the process is a fork server, neither a task nor a worker.
+FORK_SERVER = -2
+#: The same for the process around a person's sandbox (`sandbox.py`). The monitor in there looks after what runs there.
+SANDBOX = -3
+_SETTLED_S = 0.5
+_PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
+
+
+def marker(key: int) -> str:
+    """Returns the marker in the environment of process `key` of this monitor; no other monitor uses the same."""
+    return f"{os.getpid()}:{key}"
+
+
+class _OwnPeak:
+    """The most memory that the monitor has had. The kernel begins to count for a child from there."""
+
+    def __init__(self) -> None:
+        self._kib = 0
+
+    def above(self, peak_kib: int) -> int:
+        """Returns the peak of a child if it is the child's own, else 0."""
+        if peak_kib > self._kib:
+            self._kib = sum(process_tree.status_numbers(os.getpid(), b"VmHWM")) + _PEAK_ERROR_KIB
+        return peak_kib if peak_kib > self._kib else 0
+
+
+_own_peak = _OwnPeak()
+
+
+class SpawnedProcess:
+    """A process that the monitor started, and what is known to belong to it."""
+
+    __slots__ = (
+        "cause", "ended_at", "exec_processes", "exec_task", "in_submit_dir", "keep_scratch", "key", "kill_at", "leaf",
+        "left_files", "lifeline", "limit_watch", "messages", "orphans", "output_paths", "pid", "slot", "spool_shared",
+        "started_at", "status", "stuck", "usage", "wrote",
+    )  # fmt: skip
+
+    def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
+        self.key = key
+        self.slot = slot  #: -1: no spool and no scratch folder of its own
+        self.keep_scratch = ""  #: where its scratch folder goes; empty = to the trash
+        self.output_paths = output_paths  #: where spooled output goes; empty = it went to a file of the user's choice
+        self.pid = 0
+        self.started_at = 0.0
+        self.ended_at = 0.0
+        self.status: int | None = None  #: wait status, once the main process is reaped
+        self.orphans: set[int] = set()  #: descendants that have become children of the monitor
+        self.kill_at: float | None = None  #: the end of its grace time (CLOCK_BOOTTIME), once it was told to end
+        self.limit_watch: LimitWatch | None = None  #: if it has limits
+        self.cause: LimitExceeded | None = None  #: why the monitor killed it
+        self.spool_shared = False  #: another process may still have its spool open
+        self.wrote = False  #: there is output of it
+        self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
+        self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
+        self.exec_task: int | None = None  #: the key of the task inside which a user runs it
+        self.messages: ChildMessages | None = None  #: if the monitor forked: what it says until it is its program
+        self.stuck = ""  #: where it hung in the kernel when it was killed
+        self.usage: tuple[float, int] | None = None  #: see `ProcessExit`
+        self.leaf: TaskGroup | None = None  #: its control group, once it has run for a while
+        self.lifeline = -1  #: of a sandbox (`lifeline.py`)
+
+    def extend_lifeline(self, until_s: float) -> None:
+        """Tells a sandbox until when it may live."""
+        if self.lifeline >= 0:
+            try:
+                os.write(self.lifeline, DEADLINE.pack(until_s))
+            except OSError:  # it has ended, or has not read for hours
+                self.cut_lifeline()
+
+    def cut_lifeline(self) -> None:
+        """Has a sandbox killed."""
+        if self.lifeline >= 0:
+            os.close(self.lifeline)
+            self.lifeline = -1
+
+    def pids(self) -> list[int]:
+        """Returns every process of it, also dead ones that wait to be reaped."""
+        tops = [self.pid, *self.orphans]
+        return [pid for top in tops for pid in (top, *(child for child, _ in process_tree.descendants(top)))]
+
+    def settled_pids(self) -> list[int]:
+        """Returns its processes, without children that a worker has just forked: those may be joining a group."""
+        if self.slot >= 0:
+            return self.pids()
+        return [pid for pid in self.pids() if (now := process_tree.stat(pid)) and process_tree.age_s(now) > _SETTLED_S]
+
+    def reap(self) -> int:
+        """Reaps its main process, which has ended. Returns the most memory that that had, in bytes."""
+        doing = self.messages.doing(self.pid) if self.messages is not None else ""
+        _, self.status, usage = os.wait4(self.pid, 0)
+        self.ended_at = time.time()
+        if doing and os.WIFSIGNALED(self.status):
+            self.stuck = f"it had not begun: {doing}"
+        self.usage = usage.ru_utime + usage.ru_stime, _own_peak.above(usage.ru_maxrss) * 1024
+        return usage.ru_maxrss * 1024
+
+    def start_failure(self) -> str:
+        """Returns why it did not become its program; empty if it did, or if `spawn` raised that. Call it once."""
+        messages, self.messages = self.messages, None
+        if messages is None:
+            return ""
+        try:
+            self.in_submit_dir |= messages.in_submit_dir
+            return messages.failure()
+        finally:
+            messages.close()
+
+    def check_limits(self) -> None:
+        """Kills it if it uses more than it may."""
+        if self.limit_watch is None or self.cause is not None or self.status is not None:
+            return
+        self.cause = self.limit_watch.look(self.pids)
+        if self.cause is not None:
+            self.kill_at = 0.0  # again and again, until nothing is left
+            self.limit_watch.group.kill()
+            self.signal(signal.SIGKILL)
+
+    def end(self, kill_at: float, *, polite: bool) -> None:
+        """Asks it to end, also if it is stopped, and has it killed at `kill_at`; at once if that is not `polite`."""
+        self.kill_at = kill_at
+        if polite:
+            self.signal(signal.SIGTERM)
+            self.signal(signal.SIGCONT)
+        else:
+            self.signal(signal.SIGKILL)
+
+    def signal(self, number: int) -> None:
+        """Signals the process group, and what belongs to it but has left that."""
+        own = os.getpid()
+        if self.status is None:
+            below = list(process_tree.descendants(self.pid))
+            with contextlib.suppress(PermissionError):  # `sudo` has made it another user's
+                try:
+                    os.killpg(self.pid, number)
+                except ProcessLookupError:  # it has just been forked, and has no group of its own yet
+                    os.kill(self.pid, number)
+            for pid, parent in below:
+                now = process_tree.stat(pid)
+                if now is not None and now.pgrp != self.pid:
+                    process_tree.send(pid, parent, number)
+        for pid in list(self.orphans):
+            process_tree.send_tree(pid, number)
+            process_tree.send(pid, own, number)
+
+
+class SlotFolders:
+    """Spools and scratch folders below the agent's folder."""
+
+    def __init__(self, root: str, output_limit_bytes: int) -> None:
+        self.output_limit_bytes = output_limit_bytes
+        self.spool = f"{root}/spool"
+        self.scratch = f"{root}/scratch"
+        self.trash = f"{root}/trash"
+        self._open: dict[int, list[int]] = {}
+        self._scratch_ready: set[int] = set()  #: slots with an empty one
+        self._trashed = 0
+        for folder in (self.spool, self.scratch, self.trash):
+            os.makedirs(folder, mode=0o700, exist_ok=True)
+
+    def spools(self, slot: int) -> list[int]:
+        """Returns the two open spool files of a slot, empty."""
+        pair = self._open.get(slot)
+        if pair is None:
+            pair = [self._new_spool(slot, "out")]
+            try:
+                pair.append(self._new_spool(slot, "err"))
+            except OSError:
+                os.close(pair[0])
+                raise
+            self._open[slot] = pair
+        return pair
+
+    def scratch_of(self, slot: int, inputs: str = "") -> str:
+        """Returns the scratch folder of a slot, existing and empty; `inputs`: that folder, which it becomes."""
+        path = f"{self.scratch}/{slot}"
+        if slot not in self._scratch_ready:
+            self._move_away(path)  # a monitor that was killed has left it, or it could not be moved before
+        if inputs:
+            os.rename(inputs, path)  # over the empty one, if there is one
+            self._scratch_ready.add(slot)
+        elif slot not in self._scratch_ready:
+            os.makedirs(path, mode=0o700, exist_ok=True)
+            self._scratch_ready.add(slot)
+        return path
+
+    def finish(self, process: SpawnedProcess) -> str:
+        """Moves what a task wrote to its place, and prepares the slot for the next one. Returns what went wrong."""
+        try:
+            if process.slot >= 0:
+                self._finish(process)
+        except OSError as error:
+            return f"output could not be kept: {error.strerror}: {error.filename}"
+        return ""
+
+    def _finish(self, process: SpawnedProcess) -> None:
+        slot = process.slot
+        pair = self._open.get(slot)
+        try:
+            if pair is not None:
+                sizes_bytes = [os.fstat(fd).st_size for fd in pair]
+                process.wrote = any(sizes_bytes)
+                if process.spool_shared or process.wrote:
+                    # First of all: whatever fails below, the next task gets new files.
+                    del self._open[slot]
+                    self._keep(slot, pair, sizes_bytes, process.output_paths)
+        finally:
+            self._renew_scratch(slot, process.keep_scratch)
+            process.left_files = slot not in self._scratch_ready
+
+    def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
+        try:
+            for name, size_bytes, path in zip(("out", "err"), sizes_bytes, output_paths, strict=True):
+                if size_bytes > self.output_limit_bytes:
+                    output_limit.shorten(f"{self.spool}/{slot}.{name}", self.output_limit_bytes)
+                if size_bytes and path:
+                    _rename(f"{self.spool}/{slot}.{name}", path)
+        finally:
+            for fd in pair:
+                os.close(fd)
+
+    def _new_spool(self, slot: int, name: str) -> int:
+        path = f"{self.spool}/{slot}.{name}"
+        # A new inode: whoever still has the old one open cannot write into the next task's output.
+        if os.path.exists(path):
+            os.unlink(path)
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        leave_spare(fd, path)
+        return fd
+
+    def _renew_scratch(self, slot: int, keep: str) -> None:
+        """Makes the scratch folder of a slot a new one; what is in it goes to `keep`, or to the trash."""
+        if slot in self._scratch_ready:
+            self._scratch_ready.discard(slot)  # whatever fails below: who gets it next looks at it first
+            if not self._move_away(f"{self.scratch}/{slot}", keep):
+                self._scratch_ready.add(slot)
+
+    def _move_away(self, path: str, keep: str = "") -> bool:
+        """Moves what is at a path away, unless it is an empty folder. Returns whether nothing is there any more."""
+        try:
+            if not os.path.islink(path) and not mounts.begins_at(path) and not os.listdir(path):
+                return False
+        except FileNotFoundError:
+            return True
+        except (NotADirectoryError, PermissionError):
+            pass  # the task put something else in its place, or took the permissions away
+        self._trashed += 1
+        target = keep or f"{self.trash}/{os.getpid()}.{self._trashed}"
+        try:
+            os.rename(path, target)
+        except PermissionError:
+            os.chmod(path, 0o700)  # a folder that must not be written cannot be moved either
+            os.rename(path, target)
+        return True
+
+
+class Spawner:
+    """Starts processes with `posix_spawn`, which is fast and runs none of our code in the child. What may hang before
+    it has become its program is started by a fork of the monitor instead (`fork_exec.py`)."""
+
+    def __init__(self, slots: SlotFolders, groups: ControlGroups) -> None:
+        self.slots = slots
+        self.groups = groups
+        self.resolver = ProgramResolver()
+        self.environments: dict[int, dict[bytes, bytes]] = {}
+        self.defaults: dict[bytes, bytes] = {}  #: variables of every process whose environment lacks them
+        self._null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+
+    def spawn(self, process: SpawnedProcess, request: SpawnRequest, fd: int, until_s: float) -> None:
+        """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
+        slot, cwd = request.slot, request.cwd
+        process.keep_scratch = request.keep_scratch
+        environment = self._environment(request)
+        if slot < 0:
+            environment[GROUPS.encode()] = self.groups.shared().encode()
+        opened: list[int] = []
+        with told(), closed(opened):
+            scratch = self.slots.scratch_of(slot, request.inputs) if slot >= 0 else ""
+            stdin = self._stdin(request.stdin, opened)
+            streams = (stdin, *self._outputs(slot, *request.outputs), *((fd,) if fd >= 0 else ()))
+            if slot == SANDBOX:  # `sudo` passes on the standard streams only
+                stdin, process.lifeline = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+                opened.append(stdin)
+                process.extend_lifeline(until_s)
+                streams = (stdin, fd, streams[2])
+            limited = partial(self._under_limits, process, TaskLimits(*request.limits)) if request.limits else None
+            program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
+            self._begin(process, program, opened)
+
+    def spawn_in_task(
+        self,
+        process: SpawnedProcess,
+        request: ExecRequest,
+        fds: list[int],
+        limited: Callable[[list[bytes]], list[bytes]] | None,
+    ) -> None:
+        """Starts what a user runs inside a task, on its terminal, or with three descriptors as standard input, output
+        and error. `limited` puts a command line under the limits of the task. Errors: SpawnError."""
+        under_limits = None if limited is None else lambda argv, _: limited(argv)
+        argv, environment, cwd, terminal = request.argv, self._environment(request), request.cwd, request.terminal
+        opened: list[int] = []
+        with told(), closed(opened):
+            program = ProgramRequest(argv, environment, cwd, True, tuple(fds), terminal, under_limits)
+            self._begin(process, program, opened)
+
+    def _environment(self, request: SpawnRequest | ExecRequest) -> dict[bytes, bytes]:
+        known = self.environments.get(request.environment, {})
+        return {**self.defaults, **known, **request.variables, MARKER.encode(): marker(request.key).encode()}
+
+    def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int]) -> None:
+        try:
+            if submit_directory.SUBMIT_DIR_ID in request.environment:
+                request, process.in_submit_dir = self._with_folder(request, None)
+            program = self.resolver.resolve(request, opened, None)
+            process.started_at = time.time()
+            process.pid = self._posix_spawn(program, request.terminal)
+        except (MayHang, NotImplementedError):  # the `posix_spawn` of conda's Python cannot make a session
+            streams = tuple(self._open_if_local(stream, request.cwd, opened) for stream in request.streams)
+            request = request._replace(streams=streams)
+            if request.limited is not None:  # the monitor itself has to make the control groups and watch the limits
+                prefix = request.limited([], [stream for stream in streams[1:3] if isinstance(stream, int)])
+                request = request._replace(limited=lambda argv, _: [*prefix, *argv])
+            given = [stream for stream in streams if isinstance(stream, int)]
+            process.started_at = time.time()
+            process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
+
+    def _with_folder(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
+        """Returns the request with its folder, and whether its job was submitted there. Errors: MayHang."""
+        cwd, environment = submit_directory.choose(request.environment, request.cwd, self.resolver.mounts, messages)
+        return request._replace(cwd=cwd, environment=environment), cwd != request.cwd
+
+    def _open_if_local(self, stream: int | str, cwd: str, opened: list[int]) -> int | str:
+        """Opens a file if that cannot hang, so that the monitor can see how large it gets; else returns its name."""
+        if isinstance(stream, str):
+            try:
+                self.resolver.mounts.check(os.path.join(cwd or "/", stream))
+            except MayHang:
+                return stream
+            return append_to(os.path.join(cwd or "/", stream), opened)
+        return stream
+
+    def _resolve_in_child(self, request: ProgramRequest, messages: ChildMessages, given: list[int]) -> Program:
+        """Resolves the program in the process that is to become it, with its descriptors. Errors: SpawnError."""
+        self.resolver.mounts.trust()
+        if submit_directory.SUBMIT_DIR_ID in request.environment:
+            request, messages.in_submit_dir = self._with_folder(request, messages)
+        numbers = iter(given)
+        streams = tuple(next(numbers) if isinstance(stream, int) else stream for stream in request.streams)
+        with told():
+            return self.resolver.resolve(request._replace(streams=streams), [], messages)
+
+    def _under_limits(
+        self, process: SpawnedProcess, limits: TaskLimits, argv: list[bytes], files: list[int]
+    ) -> list[bytes]:
+        """Returns the command line that runs `argv` under limits, and watches them; `files`: where it writes."""
+        watch = process.limit_watch = self._watch_limits(process, limits, files)
+        return shim(watch.limits, watch.group, argv)
+
+    def _watch_limits(self, process: SpawnedProcess, limits: TaskLimits, files: list[int]) -> LimitWatch:
+        outputs = [(f"/proc/self/fd/{fd}", os.fstat(fd).st_size) for fd in files]
+        named = [(os.readlink(path), size_bytes) for path, size_bytes in outputs]
+        scratch = self.slots.scratch_of(process.slot) if process.slot >= 0 else ""
+        return watched(self.groups, str(process.key), limits, scratch, list(dict(named).items()))
+
+    def _stdin(self, given: bytes | str, opened: list[int]) -> int:
+        """Returns the descriptor of the standard input: of bytes, of a file, or of nothing."""
+        if not given:
+            return self._null
+        if isinstance(given, str):
+            opened.append(os.open(given, os.O_RDONLY | os.O_CLOEXEC))
+        else:
+            opened.append(fork_exec.memory_file(b"stdin"))
+            os.write(opened[-1], given)
+            os.lseek(opened[-1], 0, os.SEEK_SET)
+        return opened[-1]
+
+    def _outputs(self, slot: int, out: str, err: str) -> list[int | str]:
+        """Returns where standard output and error go: what starts with `>` is a file of the user's."""
+        spools = self.slots.spools(slot) if slot >= 0 else [self._null, self._null]
+        return [out[1:] if out[:1] == ">" else spools[0], err[1:] if err[:1] == ">" else spools[1]]
+
+    def _posix_spawn(self, program: Program, terminal: str) -> int:
+        actions: list[Any] = [(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate(program.descriptors)]
+        if terminal:
+            # The leader of a new session opens it, so that it becomes the controlling terminal.
+            actions = [(os.POSIX_SPAWN_OPEN, 0, terminal, os.O_RDWR, 0)]
+            actions += [(os.POSIX_SPAWN_DUP2, 0, 1), (os.POSIX_SPAWN_DUP2, 0, 2)]
+        path, argv, environment, _ = program
+        try:
+            return os.posix_spawn(
+                path, argv, environment, file_actions=actions, setsid=True, setsigmask=[], setsigdef=RESET
+            )
+        except OSError as error:
+            self.resolver.forget()
+            raise fork_exec.not_started(argv[0], error) from error
+
+
+def _rename(source: str, target: str) -> None:
+    try:
+        os.rename(source, target)
+    except FileNotFoundError:
+        Path(target).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        os.rename(source, target)

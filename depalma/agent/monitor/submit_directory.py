@@ -1,0 +1,44 @@
+"""Finds out whether this host shares the folder from which a job was submitted. Standard library only.
+
+It is asked by the process that is about to enter the folder: inside the task's sandbox, and where it may hang.
+"""
+
+from __future__ import annotations
+
+import os
+
+from depalma.agent.monitor.fork_exec import ChildMessages
+from depalma.agent.monitor.mounts import Mounts
+
+#: As in model/working_directory.py. The id is `INODE:CTIME`, as the client saw them.
+SUBMIT_DIR, SUBMIT_DIR_ID = b"DEPALMA_SUBMIT_DIR", b"DEPALMA_SUBMIT_DIR_ID"
+
+
+def choose(
+    given: dict[bytes, bytes], scratch: str, mounts: Mounts, messages: ChildMessages | None
+) -> tuple[str, dict[bytes, bytes]]:
+    """Returns the working folder, and the environment that names it. Errors: MayHang."""
+    environment = dict(given)
+    folder, identity = os.fsdecode(environment.get(SUBMIT_DIR, b"")), environment.pop(SUBMIT_DIR_ID)
+    mounts.check(folder)
+    if messages is not None:
+        messages.say(f"entering the working folder {folder}")
+    if _is_shared(folder, identity):
+        return folder, environment
+    for name in environment.keys() & {SUBMIT_DIR, b"SLURM_SUBMIT_DIR"}:
+        environment[name] = os.fsencode(scratch)
+    return scratch, environment
+
+
+def _is_shared(folder: str, identity: bytes) -> bool:
+    """An equal path proves nothing, and disks made from one image have equal inodes: there it is older, though."""
+    try:
+        inode, changed_at = map(int, identity.split(b":"))
+        fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)  # unlike `stat`, this asks Landlock and the NFS server
+        try:
+            found = os.fstat(fd)
+        finally:
+            os.close(fd)
+    except (OSError, ValueError):
+        return False
+    return found.st_ino == inode and found.st_ctime >= changed_at and os.access(folder, os.W_OK | os.X_OK)

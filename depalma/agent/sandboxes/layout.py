@@ -1,0 +1,115 @@
+"""Says what is in a person's sandbox: which paths are hidden, read-only or hers, and which variables are passed on."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pwd
+import re
+import sys
+from pathlib import Path
+
+import depalma.monitor
+from depalma.agent.code.host_commands import tail
+from depalma.agent.monitor import sandbox
+from depalma.agent.monitor.messages import SpawnRequest
+from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
+from depalma.agent.monitor.spawner import SANDBOX
+from depalma.config import ClusterConfig, secrets_folder
+
+#: The agent's variables that people's tasks inherit: where software is, and how it behaves. Any other may be a key.
+_INHERITED = re.compile(
+    r"\w*PATH|(CUDA|JAVA|R|ROCM)_HOME|VIRTUAL_ENV|CONDA_PREFIX|LANG|LANGUAGE|LC_\w+|TZ|PYTHON[A-Z0-9]+|\w+_NUM_THREADS"
+    r"|\w+_VISIBLE_DEVICES|SSL_CERT_(FILE|DIR)|DEPALMA_(DEPLOYED|MASTERS|NO_CGROUPS)"
+)
+_NO_ENVIRONMENT = -(1 << 40)
+
+
+def inherited_variables() -> dict[str, str]:
+    """Returns what the tasks of people get of the agent's environment."""
+    return {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)}
+
+
+def contexts_folder() -> Path:
+    """Returns where `depalmactl` keeps the tokens of the agent's account."""
+    return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")) / "depalma"
+
+
+class Sandboxes:
+    """Describes the sandboxes of the agent with the folder `root` and the cluster file `file`."""
+
+    def __init__(self, root: Path, config: ClusterConfig, file: Path) -> None:
+        self._root = root
+        self._config = config
+        self._file = file.absolute()
+
+    def request(self, key: int, person: str) -> SpawnRequest:
+        """Returns what makes the agent's monitor start a person's sandbox."""
+        settings, own = self._config.settings, self._root / "people" / person
+        paths: list[tuple[Path | str, str]] = [
+            *((path, READ) for path in (*_software(), str(self._file))),
+            *((path, HIDDEN) for path in _homes()),
+            *((path, SHARED) for path in settings.shared_folders),
+            *((path, HIDDEN) for path in self._secrets()),
+            *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
+            *((path, READ) for path in (self._root / "code", own / "given")),
+            *((path, OWN) for path in (own / "work", own / "home")),
+        ]
+        variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
+        variables |= {sandbox.FOLDER: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}
+        python = [sys.executable, "-I", "-S"]
+        wanted = sandbox.SandboxRequest(
+            person,
+            settings.run_as == "person",
+            [(os.path.abspath(os.path.expanduser(path)), access) for path, access in paths],
+            [*python, depalma.monitor.__file__, str(settings.output_limit_bytes)],
+            {**inherited_variables(), **variables},
+        )
+        argv = [os.fsencode(word) for word in (*python, sandbox.__file__, json.dumps(wanted))]
+        extra = {os.fsencode(name): os.fsencode(value) for name, value in inherited_variables().items()}
+        with contextlib.suppress(OSError):
+            (own / "log").unlink()
+        return SpawnRequest(key, argv, _NO_ENVIRONMENT, extra, "", ("", f">{own}/log"), SANDBOX, has_descriptor=True)
+
+    def last_words(self, person: str) -> str:
+        """Returns why a person's sandbox has not started."""
+        return tail(self._root / "people" / person / "log").strip().rpartition("\n")[2] or "its sandbox did not answer"
+
+    def _secrets(self) -> list[Path | str]:
+        """Returns what stays hidden even inside a shared folder."""
+        config = self._config
+        found: list[Path | str] = [self._root, secrets_folder(self._file, config), contexts_folder()]
+        found += ["~/.ssh", "~/.local/state/depalma", "/run/user"]  # the account's folder there comes with each login
+        found += [os.environ.get(name, "") for name in ("DEPALMA_TOKEN_FILE", "SSH_AUTH_SOCK", "XDG_RUNTIME_DIR")]
+        found += [master.dir for master in config.masters] + [host.dir for host in config.hosts]
+        if is_local_cluster(config):
+            found.append(self._file.parent)  # masters and agents may be added there at any time
+        return [path for path in found if path]
+
+
+def is_local_cluster(config: ClusterConfig) -> bool:
+    """Returns whether a cluster is one of `depalmactl dev` or `LocalCluster`."""
+    return config.cluster == "local" and all(master.host == "127.0.0.1" for master in config.masters)
+
+
+def _homes() -> list[str]:
+    """Returns the account's home folder: who can write there decides what the account runs next."""
+    try:
+        return ["~", pwd.getpwuid(os.getuid()).pw_dir]
+    except KeyError:
+        return ["~"]
+
+
+def _software() -> list[str]:
+    """Returns the folders of the agent's Python, its packages and its programs."""
+    python = os.path.dirname(os.path.dirname(getattr(sys, "_base_executable", sys.executable)))
+    packages = sys.path if sys.flags.safe_path else sys.path[1:]  # the first is merely where the agent was started
+    programs = [folder for name in ("PATH", "LD_LIBRARY_PATH") for folder in os.environ.get(name, "").split(":")]
+    found = [sys.prefix, sys.base_prefix, python, os.path.dirname(depalma.__file__), *packages, *programs]
+    for above, name in (os.path.split(folder.rstrip("/")) for folder in programs):
+        if name in ("shims", "condabin"):  # pyenv and conda: the programs themselves are elsewhere in there
+            found.append(above)
+        elif name == "bin":  # not all that is beside it: ~/.local and ~/.cargo also have keys
+            found += [os.path.join(above, part) for part in ("lib", "lib64", "libexec", "pyvenv.cfg")]
+    return [path for path in found if os.path.isabs(path)]

@@ -1,0 +1,57 @@
+"""Keeps what tasks had printed when their sandbox was killed, with the monitor that would have put it in its place.
+
+Tasks can forge every name in `work/`. So a file is taken only for a job that the agent has noted in `jobs/`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import stat
+from pathlib import Path
+
+from depalma.agent.files.agent_directory import move, opened_folder, read_slice, remove_tree
+from depalma.agent.monitor.spool_labels import LABEL_BYTES, LABEL_ENDING
+
+_FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err)")
+
+
+def keep_left_output(own: Path, output: Path) -> None:
+    """Moves output from the folder of a person to the agent's folder `output`, as far as it can."""
+    try:
+        jobs = set(os.listdir(own / "jobs"))
+    except OSError:
+        return
+    # Spools first: a monitor that still lives moves files from there to output/.
+    with contextlib.suppress(OSError), opened_folder(f"{own}/work/spool") as spool:
+        for label in Path(spool).glob(f"*{LABEL_ENDING}"):
+            job, _, attempt = _text_of(label).partition("/")
+            for ending in (".out", ".err") if job in jobs else ():
+                _keep(label.with_suffix(ending), own / "taken", output / job, attempt + ending)
+    with contextlib.suppress(OSError), opened_folder(f"{own}/work/output") as ended:
+        for job in jobs:
+            with contextlib.suppress(OSError), opened_folder(f"{ended}/{job}") as folder:
+                for name in os.listdir(folder):
+                    _keep(Path(folder, name), own / "taken", output / job, name)
+
+
+def _text_of(label: Path) -> str:
+    try:
+        return read_slice(label, 0, LABEL_BYTES)[0].decode(errors="replace").strip()
+    except OSError:
+        return ""
+
+
+def _keep(source: Path, between: Path, folder: Path, name: str) -> None:
+    """The file is looked at half way, where no task can exchange it for a link any more."""
+    with contextlib.suppress(OSError):
+        move(str(source), str(between))
+        found = between.lstat()
+        if stat.S_ISDIR(found.st_mode):
+            remove_tree(between)
+        elif stat.S_ISREG(found.st_mode) and found.st_size and _FILE.fullmatch(name):
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            between.rename(folder / name)
+    with contextlib.suppress(OSError):
+        between.unlink()

@@ -1,0 +1,342 @@
+"""Lets the agent talk to its own monitor and to those in people's sandboxes as if they were one.
+
+A sandbox is a process of the agent's own monitor, which so holds the lease for all. It is started with a person's
+first process, and ended when she has had none for a while.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import math
+import os
+import signal
+import socket
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.channel import Message
+from depalma.agent.monitor.messages import SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
+from depalma.agent.monitor_link import MonitorConnection, MonitorLink
+from depalma.agent.sandboxes.layout import Sandboxes
+
+log = logging.getLogger(__name__)
+
+#: The keys of sandboxes count down from here: far from those of host-wide commands.
+_FIRST_KEY = -(1 << 40)
+#: In the agent's pings, of which there is one a second.
+_SILENT_PINGS, _IDLE_PINGS = 30, 300
+_KEY, _SLOT, _PERSON = (1 + SpawnRequest._fields.index(name) for name in ("key", "slot", "person"))
+_ERROR = ProcessExit._fields.index("error")
+_CANNOT_START = 126 << 8
+
+
+class _Sandbox:
+    """The monitor of one person."""
+
+    connection: MonitorConnection
+
+    def __init__(self, person: str, key: int) -> None:
+        self.person = person
+        self.key = key  #: by which the agent's own monitor knows it
+        self.ready = False
+        self.keys: dict[int, None] = {}  #: of its processes
+        self.environments: set[int] = set()
+        self.recalls: list[int] = []  #: executors for which it owes an answer
+        self.silent_pings = self.idle_pings = 0
+
+
+class _Slot:
+    """The commands of a slot run one after the other, so only one monitor at a time has any."""
+
+    def __init__(self) -> None:
+        self.person = ""
+        self.sent = 0
+        self.held: deque[Message] = deque()
+
+
+class MonitorRouter(MonitorLink):
+    """A `MonitorLink` that starts the processes of a person in her sandbox."""
+
+    def __init__(
+        self, sandboxes: Sandboxes, on_messages: Callable[[list[Message]], None], on_death: Callable[[], None]
+    ) -> None:
+        super().__init__(partial(self._receive, None), on_death)
+        self._sandboxes = sandboxes
+        self._deliver = on_messages
+        self._keys = itertools.count(_FIRST_KEY, -1)
+        self._by_person: dict[str, _Sandbox] = {}
+        self._by_key: dict[int, _Sandbox] = {}  #: by its own key, and by those of its processes
+        self._environments: dict[int, Message] = {}
+        self._standing: set[Message] = set()  #: what holds for all processes, and so for a new sandbox
+        self._slots: dict[int, _Slot] = {}
+        self._slot_of: dict[int, _Slot] = {}  #: by the keys of commands that were sent
+        self._recalled: dict[int, list[int]] = {}  #: held commands, by the executor whose recall is not answered yet
+        #: Questions to all, by name and number of the answer: the agent's number, and who has answered what.
+        self._answers: dict[tuple[str, int], tuple[int, dict[_Sandbox | None, Any]]] = {}
+
+    def has_sandbox(self, person: str) -> bool:
+        """Returns whether a person's sandbox runs."""
+        return person in self._by_person
+
+    # ------------------------------------------------------------ to the monitors
+
+    def send(self, message: Message, *fds: int) -> None:
+        """Queues a message for the monitors that it concerns."""
+        if message[0] == "spawn" and message[_SLOT] >= 0:
+            slot = self._slots.get(message[_SLOT]) or self._slots.setdefault(message[_SLOT], _Slot())
+            slot.held.append(message)
+            self._send_held(slot)
+            return
+        match message:
+            case ("spawn", *_):
+                self._spawn(message, *fds)
+            case ("adopt", key, pid, start, person):
+                self._send_to(self._place(key, person), ("adopt", key, pid, start))
+            case ("exec", _, task, *_) if task in self._by_key:
+                self._exec(ExecRequest(*message[1:]), fds)
+            case ("kill" | "signal" | "suspend" | "resume", int(key), _):
+                self._send_to(self._by_key.get(key), message)
+            case ("recall", executor, number) if number in self._slots:
+                self._recall(executor, number)
+            case ("ping" | "trees" as name, number) if self._by_person and message != ("ping", 0):
+                self._ask_all(name, number)
+            case _:
+                super().send(message, *fds)
+                self._tell_sandboxes(message)
+
+    def _ask_all(self, name: str, number: int) -> None:
+        asked = [None, *(sandbox for sandbox in self._by_person.values() if sandbox.keys)]
+        own_number = next(self._keys)  # the agent may use one number for several questions
+        self._answers["pong" if name == "ping" else name, own_number] = number, dict.fromkeys(asked)
+        for sandbox in asked:
+            self._send_to(sandbox, (name, own_number))
+
+    def _tell_sandboxes(self, message: Message) -> None:
+        sandboxes = list(self._by_person.values())
+        match message:
+            case ("environment", number, None):
+                self._environments.pop(number, None)
+                for sandbox in sandboxes:
+                    sandbox.environments.discard(number)
+            case ("environment", number, _):
+                self._environments[number] = message  # only the sandbox that needs it gets it
+                return
+            case ("suspend", None, _) | ("lower", True):
+                self._standing.add(message)
+            case ("resume", None, reason):
+                self._standing.discard(("suspend", None, reason))
+            case ("lower", False):
+                self._standing.discard(("lower", True))
+            case ("ping", 0):
+                for sandbox in sandboxes:
+                    self._check(sandbox)
+            case ("stop", *_):
+                for slot in self._slots.values():
+                    slot.held.clear()
+            case ("kill_all", _):
+                self._forget_all()
+            case _:
+                return
+        for sandbox in self._by_person.values():
+            sandbox.connection.send(message)
+
+    def _send_to(self, sandbox: _Sandbox | None, message: Message, *fds: int) -> None:
+        if sandbox is None:
+            super().send(message, *fds)
+        else:
+            sandbox.connection.send(message, *fds)
+
+    def _send_held(self, slot: _Slot) -> None:
+        while slot.held and (not slot.sent or slot.held[0][_PERSON] == slot.person):
+            message = slot.held.popleft()
+            slot.person = message[_PERSON]
+            slot.sent += 1
+            self._slot_of[message[_KEY]] = slot
+            self._spawn(message)
+
+    def _spawn(self, message: Message, *fds: int) -> None:
+        _, key, _, environment = message[:4]
+        self._send_to(self._place(key, message[_PERSON], environment), message, *fds)
+
+    def _exec(self, request: ExecRequest, fds: tuple[int, ...]) -> None:
+        if request.terminal:  # a sandbox has other terminals
+            fds = tuple(os.open(request.terminal, os.O_RDWR | os.O_NOCTTY) for _ in range(3))
+            request = request._replace(terminal=SENT_TERMINAL)
+        else:
+            for fd in fds:
+                os.fchmod(fd, 0o666)  # or another account could not open /dev/stdout; a pipe has no other name
+        sandbox = self._place(request.key, self._by_key[request.task].person, request.environment)
+        self._send_to(sandbox, ("exec", *request), *fds)
+
+    def _recall(self, executor: int, number: int) -> None:
+        slot = self._slots[number]
+        self._recalled.setdefault(executor, []).extend(message[_KEY] for message in slot.held)
+        slot.held.clear()
+        sandbox = self._by_person.get(slot.person) if slot.sent else None
+        if sandbox is not None:
+            sandbox.recalls.append(executor)
+        self._send_to(sandbox, ("recall", executor, number))
+
+    def flush(self) -> None:
+        """Sends what is queued."""
+        super().flush()
+        for sandbox in list(self._by_person.values()):
+            sandbox.connection.flush()
+
+    # ------------------------------------------------------------ sandboxes
+
+    def _place(self, key: int, person: str, environment: int | None = None) -> _Sandbox | None:
+        """Returns the sandbox for a new process, which knows its environment then; None without a person."""
+        if not person:
+            return None
+        sandbox = self._by_key[key] = self._by_person.get(person) or self._open(person)
+        sandbox.keys[key] = None
+        sandbox.idle_pings = 0
+        if environment in self._environments and environment not in sandbox.environments:
+            sandbox.environments.add(environment)
+            sandbox.connection.send(self._environments[environment])
+        return sandbox
+
+    def _open(self, person: str) -> _Sandbox:
+        sandbox = self._by_person[person] = _Sandbox(person, next(self._keys))
+        self._by_key[sandbox.key] = sandbox
+        near, far = socket.socketpair()
+        sandbox.connection = MonitorConnection(near, partial(self._receive, sandbox), partial(self._kill, sandbox))
+        super().send(("spawn", *self._sandboxes.request(sandbox.key, person)), far.detach())
+        for message in (("lease", math.inf), *self._standing):  # the lease is held outside, where no task reaches
+            sandbox.connection.send(message)
+        return sandbox
+
+    def _check(self, sandbox: _Sandbox) -> None:
+        sandbox.silent_pings += 1
+        sandbox.idle_pings += not sandbox.keys
+        if sandbox.silent_pings == _SILENT_PINGS:
+            log.error("the monitor of %s does not answer: it is killed", sandbox.person)
+            self._kill(sandbox)
+        elif sandbox.idle_pings > _IDLE_PINGS:
+            del self._by_person[sandbox.person]
+            self._kill(sandbox)
+
+    def _kill(self, sandbox: _Sandbox) -> None:
+        sandbox.connection.close()
+        super().send(("kill", sandbox.key, 0.0))
+        super().flush()
+
+    def _ended(self, sandbox: _Sandbox, end: ProcessExit) -> None:
+        """Answers for a sandbox that is gone whatever it owes."""
+        sandbox.connection.drain()
+        if self._by_key.pop(sandbox.key, None) is None:
+            return
+        if sandbox.ready and end.status and sandbox.keys:
+            # Nobody vouches that its tasks are dead, so none is reported: that would let it run again.
+            self._deliver([("lost", f"the sandbox of {sandbox.person} was killed")])
+            return
+        if self._by_person.get(sandbox.person) is sandbox:
+            del self._by_person[sandbox.person]
+        status, error = int(signal.SIGKILL), f"the monitor of {sandbox.person}'s tasks on this host died"
+        if not sandbox.ready:
+            why = end.error or self._sandboxes.last_words(sandbox.person)
+            status, error = _CANNOT_START, f"tasks of {sandbox.person} cannot start on this host: {why}"
+            log.warning("%s", error)
+        now = time.time()
+        owed: list[Message] = [("exits", [ProcessExit(key, status, now, now, error) for key in sandbox.keys])]
+        owed += [("recalled", executor, []) for executor in sandbox.recalls]
+        owed += [(*question, []) for question, (_, answers) in self._answers.items() if sandbox in answers]
+        self._receive(sandbox, owed)
+
+    def _forget_all(self) -> None:
+        for sandbox in self._by_key.values():
+            sandbox.connection.close()
+            sandbox.keys.clear()
+        for known in (self._by_person, self._by_key, self._environments, self._slots, self._slot_of, self._recalled):
+            known.clear()
+        for _, answers in self._answers.values():
+            for gone in answers.keys() - {None}:
+                del answers[gone]
+        for name, number in [question for question, (_, answers) in self._answers.items() if answers[None] is not None]:
+            self._collect(None, name, number, [])
+
+    def close(self) -> None:
+        """Closes all channels."""
+        self._forget_all()
+        super().close()
+
+    # ------------------------------------------------------------ from the monitors
+
+    def _receive(self, sandbox: _Sandbox | None, messages: list[Message]) -> None:
+        for message in messages:
+            match message:
+                case ("exits", ends):
+                    self._exits(sandbox, ends)
+                case ("recalled", executor, keys):
+                    if sandbox is not None:
+                        sandbox.recalls.remove(executor)
+                    self._release(sandbox, keys)
+                    self._deliver([("recalled", executor, keys + self._recalled.pop(executor, []))])
+                case ("pong" | "trees" as name, number, *answer) if (name, number) in self._answers:
+                    self._collect(sandbox, name, number, answer[0] if answer else [])
+                case _ if sandbox is not None:
+                    sandbox.ready, sandbox.silent_pings = True, 0
+                case _:
+                    self._deliver([message])
+        if self._by_person or sandbox is not None:
+            asyncio.get_running_loop().call_soon(self.flush)
+
+    def _exits(self, sandbox: _Sandbox | None, ends: list[tuple[Any, ...]]) -> None:
+        if sandbox is not None:
+            ends = [_explained(end) if end[_ERROR] else end for end in ends if end[0] in sandbox.keys]
+        self._release(sandbox, [end[0] for end in ends])
+        self._deliver([("exits", ends)])
+        for end in ends:
+            if end[0] <= _FIRST_KEY and end[0] in self._by_key:
+                self._ended(self._by_key[end[0]], ProcessExit(*end))
+
+    def _release(self, sandbox: _Sandbox | None, keys: list[int]) -> None:
+        """Forgets processes, and sends the commands that waited for them."""
+        for key in keys:
+            if sandbox is not None and key in sandbox.keys:
+                del sandbox.keys[key], self._by_key[key]
+            slot = self._slot_of.pop(key, None)
+            if slot is not None:
+                slot.sent -= 1
+                self._send_held(slot)
+
+    def _collect(self, sandbox: _Sandbox | None, name: str, number: int, answer: list[Any]) -> None:
+        asked_as, answers = self._answers[name, number]
+        answers[sandbox] = answer
+        if None in answers.values():
+            return
+        del self._answers[name, number]
+        trees = answers.pop(None)
+        below = dict(trees)
+        for one, its in answers.items():
+            assert one is not None
+            outer = _outer_pids(below[one.key][0]) if one.key in below else {}
+            trees += [(key, [outer[pid] for pid in pids if pid in outer]) for key, pids in its if key in one.keys]
+        self._deliver([(name, asked_as, trees) if name == "trees" else (name, asked_as)])
+
+
+def _explained(fields: tuple[Any, ...]) -> ProcessExit:
+    """Adds a likely cause to the end of a process that could not start because of a path."""
+    end = ProcessExit(*fields)
+    if end.status == _CANNOT_START and end.error.startswith(("working folder", "/")):
+        return end._replace(error=f"{end.error} (the agent's home is hidden, except settings.shared_folders)")
+    return end
+
+
+def _outer_pids(sandbox: int) -> dict[int, int]:
+    """Returns the ids of the processes below that of a sandbox, by the ids that they have inside it."""
+    pids = [pid for pid, _ in process_tree.descendants(sandbox)]  # now: the monitor outside may have answered first
+    level = len(process_tree.namespace_pids(os.getpid()))
+    found = {pid: pid for pid in pids}  # without a process namespace they are the same
+    for pid in pids:
+        with contextlib.suppress(IndexError):
+            found[process_tree.namespace_pids(pid)[level]] = pid
+    return found

@@ -1,0 +1,212 @@
+"""The folders in which tasks work: the agent's own for jobs of the shared token, and one for each person.
+
+```
+people/NAME/work/     like the agent's folder: spool/ scratch/ trash/ output/ staged/ blobs/; and tmp/
+people/NAME/given/    read-only for her: blobs/ (hard links of those of her jobs), large arguments
+people/NAME/jobs/     hidden from her: an empty file for each of her jobs here (leftover_output.py)
+people/NAME/home/     HOME of her tasks; it stays
+```
+
+Her tasks may put a link anywhere in `work/`, to make the agent read or remove what they cannot. So the agent reaches
+its folders by descriptors from before the first task, follows no link in them, and moves out what it wants to read.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+import os
+import re
+import stat
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from depalma.agent.core.events import LocalAttempt
+from depalma.agent.files.agent_directory import move, opened_folder, remove_tree
+from depalma.agent.files.staging import name_of
+from depalma.agent.sandboxes.leftover_output import keep_left_output
+from depalma.model import AttemptRef
+
+log = logging.getLogger(__name__)
+
+_NAME = re.compile(r"\w[\w.-]*", re.ASCII)
+_PARTS = ("spool", "scratch", "trash", "output", "staged", "blobs/out")
+_numbers = itertools.count()
+
+
+class TaskFolder:
+    """The agent's own folder: nothing has to be moved in or out."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self.path = str(root)  #: as tasks see it
+        self.spool = root / "spool"  #: as the agent reaches it
+        self.scratch = f"{root}/scratch"  #: likewise
+        self.given = root / "blobs" / "out"  #: for files that the agent writes and tasks read
+
+    def blob(self, digest: str) -> str:
+        """Returns where tasks read a fetched blob. Errors: OSError."""
+        return f"{self.path}/blobs/cache/{digest}"
+
+    def hand_over(self, attempt: LocalAttempt) -> None:
+        """Brings here the input files, code and data of an attempt. Errors: OSError."""
+
+    def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
+        """Moves the result, output and output files of an ended attempt to their places in the agent's folder."""
+
+    def collect_slot(self, slot: str) -> None:
+        """Does the same with the spools and the scratch folder of a worker that is gone."""
+
+
+class PersonFolder(TaskFolder):
+    """The folder of one person. Errors: OSError."""
+
+    def __init__(self, root: Path, person: str) -> None:
+        super().__init__(root)
+        self._own = root / "people" / person
+        self.path, self.given = f"{self._own}/work", self._own / "given"
+        self._blobs: set[str] = set()
+        self._jobs: set[int] = set()
+        work = (f"work/{part}" for part in ("", *_PARTS, "tmp"))
+        for name in ("", "home", "jobs", "given", "given/blobs", *work):
+            (self._own / name).mkdir(mode=0o700, parents=True, exist_ok=True)
+        with contextlib.suppress(FileExistsError):
+            os.symlink(self.given / "blobs", f"{self.path}/blobs/cache")
+        with contextlib.ExitStack() as opened:
+            self._parts = {part: opened.enter_context(opened_folder(f"{self.path}/{part}")) for part in _PARTS}
+            self._opened = opened.pop_all()
+        self.spool, self.scratch = Path(self._parts["spool"]), self._parts["scratch"]
+
+    def blob(self, digest: str) -> str:
+        if digest not in self._blobs:
+            with contextlib.suppress(FileExistsError):
+                os.link(f"{self._root}/blobs/cache/{digest}", f"{self.given}/blobs/{digest}")
+            self._blobs.add(digest)
+        return super().blob(digest)
+
+    def hand_over(self, attempt: LocalAttempt) -> None:
+        if attempt.job.id not in self._jobs:
+            os.close(os.open(f"{self._own}/jobs/{attempt.job.id}", os.O_CREAT, 0o600))
+            self._jobs.add(attempt.job.id)
+        for digest in (*attempt.argument.own_code, *attempt.argument.attached):
+            self.blob(digest)
+        if attempt.job.spec.inputs is not None:
+            name = name_of(attempt.ref)
+            with contextlib.suppress(FileNotFoundError):  # it was handed over before, and taken back from its slot
+                os.rename(f"{self._root}/staged/{name}", f"{self._parts['staged']}/{name}")
+
+    def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
+        if result_digest:
+            self._take("blobs/out", result_digest, stat.S_ISREG)
+        if left_files:
+            self._take("staged", f"{name_of(ref)}.done", stat.S_ISDIR)
+        if wrote:
+            job, task, attempt = ref
+            with contextlib.suppress(OSError), opened_folder(f"{self._parts['output']}/{job}") as folder:
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(f"{self._root}/output/{job}", 0o700)
+                for name in (f"{task}.{attempt}.out", f"{task}.{attempt}.err"):
+                    self._move_out(f"{folder}/{name}", f"{self._root}/output/{job}/{name}", stat.S_ISREG)
+
+    def collect_slot(self, slot: str) -> None:
+        self._take("spool", f"{slot}.out", stat.S_ISREG)
+        self._take("spool", f"{slot}.err", stat.S_ISREG)
+        self._take("scratch", slot, stat.S_ISDIR)
+
+    def _take(self, part: str, name: str, is_wanted: Callable[[int], bool]) -> None:
+        self._move_out(f"{self._parts[part]}/{name}", f"{self._root}/{part}/{name}", is_wanted)
+
+    def _move_out(self, source: str, target: str, is_wanted: Callable[[int], bool]) -> None:
+        """Moves a file or folder out. It is looked at half way, where no task can exchange it any more."""
+        between = f"{self._own}/taken"
+        try:
+            move(source, between)
+            if is_wanted(os.lstat(between).st_mode):
+                os.rename(between, target)
+                return
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            log.warning("%s cannot be kept: %s", target, error.strerror)
+        self._discard(between)
+
+    def _discard(self, path: str) -> None:
+        with contextlib.suppress(OSError):
+            move(path, f"{self._root}/trash/person.{next(_numbers)}")
+
+    def sweep(self, live: set[AttemptRef]) -> None:
+        """Hands to the agent's trash what none of these attempts needs, and the blobs that were evicted."""
+        for ended in self._jobs - {job for job, _, _ in live}:
+            self._jobs.remove(ended)
+            with contextlib.suppress(OSError):
+                os.unlink(f"{self._own}/jobs/{ended}")
+        jobs, names = {str(job) for job, _, _ in live}, set(map(name_of, live))
+        for part, needed in (("trash", set()), ("output", jobs), ("staged", names)):
+            with contextlib.suppress(OSError):
+                for name in os.listdir(self._parts[part]):
+                    if name.removesuffix(".done") not in needed:
+                        self._discard(f"{self._parts[part]}/{name}")
+        if self._blobs:
+            with contextlib.suppress(OSError):
+                for digest in self._blobs - set(os.listdir(self._root / "blobs" / "cache")):
+                    self._blobs.remove(digest)
+                    self._discard(f"{self.given}/blobs/{digest}")
+
+    def remove(self) -> bool:
+        """Removes all but her home. Returns whether it could."""
+        self._discard(self.path)
+        if os.path.lexists(self.path):
+            return False
+        self._discard(str(self.given))
+        self._discard(f"{self._own}/jobs")
+        self._opened.close()
+        return True
+
+
+class TaskFolders:
+    """The folders of all people who have tasks here. `people_only`: nothing may run under the agent's account."""
+
+    def __init__(self, root: Path, *, people_only: bool = False) -> None:
+        self._people_only = people_only
+        self._root = root
+        self._shared = TaskFolder(root)
+        self._of_people: dict[str, PersonFolder] = {}
+        for own in root.glob("people/*"):
+            keep_left_output(own, root / "output")
+            for part in ("work", "given", "jobs"):
+                remove_tree(own / part)
+
+    def keep_left_output(self) -> None:
+        """Keeps what has been printed in the sandboxes, all of which are dead or about to be."""
+        for person in self._of_people:
+            keep_left_output(self._root / "people" / person, self._root / "output")
+
+    def of(self, person: str) -> TaskFolder:
+        """Returns the folder that a person has; without one, that of the agent."""
+        return self._of_people.get(person, self._shared)
+
+    def prepare(self, person: str) -> TaskFolder:
+        """Returns the folder for a new process of a person, made if need be. Errors: OSError, if none may start."""
+        if not person:
+            if self._people_only:
+                raise PermissionError("this host runs tasks under their owners' accounts: submit with a personal token")
+            return self._shared
+        if person not in self._of_people:
+            if not _NAME.fullmatch(person):
+                raise OSError(f"{person!r} is not the name of a person")
+            self._of_people[person] = PersonFolder(self._root, person)
+        return self._of_people[person]
+
+    def sweep(self, attempts: Iterable[LocalAttempt], has_sandbox: Callable[[str], bool]) -> None:
+        """Clears away what these attempts do not need, and the folders of people who have nothing here any more."""
+        if not self._of_people:
+            return
+        live: dict[str, set[AttemptRef]] = {}
+        for attempt in attempts:
+            live.setdefault(attempt.job.template.person, set()).add(attempt.ref)
+        for person, folder in list(self._of_people.items()):
+            if person in live or has_sandbox(person):
+                folder.sweep(live.get(person, set()))
+            elif folder.remove():
+                del self._of_people[person]

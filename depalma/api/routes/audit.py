@@ -1,0 +1,58 @@
+"""/v1/audit: who changed what; and how masters complete each other's records."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import integer, query_integer, query_moment
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.audit.log import BLOCK_PATH, FILES_PATH, AuditQuery
+from depalma.model.users import AuditPage
+
+MAX_PAGE = 10_000
+
+
+async def search(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns entries, oldest first."""
+    until = query_moment(request, "until")
+    query = AuditQuery(
+        after=query_integer(request, "after", 0),
+        since=query_moment(request, "since") or 0.0,
+        until=math.inf if until is None else until,
+        person=request.query.get("person"),
+        action=request.query.get("action", ""),
+        limit=query_integer(request, "limit", 1000, least=1, most=MAX_PAGE),
+    )
+    return await _reply(api, request, api.services.audit.search(query))
+
+
+async def files(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the names of this master's files."""
+    return await _reply(api, request, api.services.audit.names())
+
+
+async def block(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the entries of one of them."""
+    return await _reply(api, request, api.services.audit.block(integer(request.match_info["index"], "block")))
+
+
+async def _reply(api: Api, request: web.Request, reading: Awaitable[object]) -> web.StreamResponse:
+    version = api.state.version
+    try:
+        return api.reply(request, await reading, version=version)
+    except OSError as error:
+        detail = f"master {api.services.master_id} cannot read its record: {error}; mend that, or let another one lead"
+        raise Problem("audit_unavailable", detail, status=500) from error
+
+
+ROUTES = (
+    Route("GET", "/v1/audit", Right.ADMIN, search, Mode.READ, "Read the audit record, oldest first",
+          query=READ_QUERY | {"after", "since", "until", "person", "action", "limit"}, returns=AuditPage),
+    Route("POST", FILES_PATH, Right.MASTER, files, Mode.LOCAL, "List the files of the audit record"),
+    Route("POST", BLOCK_PATH + "/{index}", Right.MASTER, block, Mode.LOCAL, "Give entries of the audit record"),
+)  # fmt: skip

@@ -1,0 +1,329 @@
+"""/v1/hosts, /v1/groups, /v1/load, /v1/ps: the workstations, and their settings."""
+
+from __future__ import annotations
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from depalma.api.context import Api, now
+from depalma.api.permissions import check_job
+from depalma.api.problems import Problem, bad_field, shown
+from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.routes.jobs import find_job
+from depalma.api.routes.users import known_person, require_people_known
+from depalma.api.schemas import (
+    DrainToBegin,
+    GroupChanged,
+    GroupHosts,
+    GroupList,
+    HostChange,
+    HostList,
+    HostToAdd,
+    LoadList,
+    OwnerChange,
+    PauseToBegin,
+)
+from depalma.leader.change_notifier import HOSTS
+from depalma.model import HostView, LoadHistory
+from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
+from depalma.state.commands import (
+    AddHost,
+    AddToGroup,
+    Applied,
+    DrainHost,
+    PauseHost,
+    RemoveGroup,
+    RemoveHost,
+    SetGroup,
+    SetHost,
+    SetHostPerson,
+    SetOwner,
+    UndrainHost,
+    UnpauseHost,
+)
+from depalma.state.handlers.groups import members
+from depalma.state.handlers.validation import bad_range
+from depalma.state.hosts import Host
+from depalma.state.queries.views import host_view
+
+#: How long hosts may take to answer: together with the rest of the request, less than a second.
+ASK_S = 0.8
+HISTORY_S = 3600.0  #: what agents keep
+MAX_DEADLINE_S = 366 * 86_400.0
+_ADD = BodyDecoder(HostToAdd)
+_CHANGE = BodyDecoder(HostChange)
+_DRAIN = BodyDecoder(DrainToBegin)
+_PAUSE = BodyDecoder(PauseToBegin)
+_HOSTS = BodyDecoder(GroupHosts)
+_OWNER = BodyDecoder(OwnerChange)
+
+
+def view_of(api: Api, host: Host) -> HostView:
+    """Returns a host with its load and last contact, which only the leader knows."""
+    sessions = api.services.sessions
+    view = host_view(api.state, host, sessions.load_of(host.name), sessions.last_seen_s(host.name))
+    return replace(view, problems=sessions.health.problems_of(host.name))
+
+
+async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the hosts."""
+    return api.reply(request, HostList([view_of(api, host) for host in api.state.hosts.values()]))
+
+
+def find_host(api: Api, name: str) -> Host:
+    """Returns the host of a name. Errors: Problem unknown_host."""
+    host = api.state.hosts.get(name)
+    if host is None:
+        names = ", ".join(list(api.state.hosts)[:20]) or "none"
+        raise Problem("unknown_host", f"there is no host {shown(name)}; there are: {names}")
+    return host
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a host; with `until`, waits until it is drained."""
+    name = request.match_info["host"]
+    find_host(api, name)
+    if query_choice(request, "until", ("drained",)):
+
+        def ready() -> bool:
+            host = api.state.hosts.get(name)
+            return host is None or host.drain is None or host.drain.done_at is not None
+
+        await api.wait_until(ready, (HOSTS,), query_wait_s(request))
+    return api.reply(request, view_of(api, find_host(api, name)))
+
+
+def _hosts_by_group(api: Api) -> dict[str, list[Host]]:
+    found: dict[str, list[Host]] = {}
+    for host in api.state.hosts.values():
+        for group in host.groups:
+            found.setdefault(group, []).append(host)
+    return dict(sorted(found.items()))
+
+
+def _group(name: str, hosts: list[Host]) -> GroupView:
+    free = sum(max(0, int(host.slots - host.used)) for host in hosts if host.takes_work)
+    return GroupView(name, tuple(host.name for host in hosts), sum(host.slots for host in hosts), free)
+
+
+async def groups(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the groups, with their hosts and free slots."""
+    return api.reply(request, GroupList([_group(name, hosts) for name, hosts in _hosts_by_group(api).items()]))
+
+
+async def group(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a group."""
+    name, by_group = request.match_info["group"], _hosts_by_group(api)
+    if name not in by_group:
+        names = ", ".join(list(by_group)[:20]) or "none"
+        raise Problem("unknown_group", f"there is no group {shown(name)}; there are: {names}")
+    return api.reply(request, _group(name, by_group[name]))
+
+
+async def load(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows the measured load of every host or of one; with `history`, also that of the last minutes."""
+    name, last = request.query.get("host"), request.query.get("history")
+    last_s = None if last is None else duration_s(last, "history", most_s=HISTORY_S)
+    hosts = list(api.state.hosts.values()) if name is None else [find_host(api, name)]
+    views = [view_of(api, host) for host in hosts]
+    histories: dict[str, LoadHistory] = {}
+    missing: list[str] = []
+    if last_s is not None:
+        names = [view.name for view in views]
+        histories, missing = await api.services.sessions.queries.load_history(names, last_s, ASK_S)
+    rows = [HostLoad(v.name, v.state, v.slots, v.running, v.load, histories.get(v.name)) for v in views]
+    return api.reply(request, LoadList(rows, missing))
+
+
+async def processes(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the processes of tasks, as their hosts report them."""
+    text = request.query.get("job")
+    job = find_job(api, text).id if text is not None else None
+    if job is not None:
+        check_job(api.caller, Right.OUTPUT, api.state.jobs[job])
+    host = find_host(api, request.query["host"]).name if "host" in request.query else ""
+    found, missing = await api.services.sessions.queries.processes(job, ASK_S, host)
+    return api.reply(request, Processes(tuple(found), tuple(missing)))
+
+
+async def add(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds a host; its agent may connect before or after."""
+    wanted: HostToAdd = _ADD.decode(request, await api.body(request))
+    _check_labels(wanted.labels)
+    applied = await api.execute(
+        AddHost(
+            idempotency_key(request), wanted.name, wanted.groups, wanted.labels, wanted.priority, wanted.slots,
+            wanted.gpus, now(), from_file=False, resources=wanted.resources,
+        )
+    )  # fmt: skip
+    return _host(api, request, wanted.name, applied, status=201, headers={"Location": f"/v1/hosts/{wanted.name}"})
+
+
+async def change(api: Api, request: web.Request) -> web.StreamResponse:
+    """Changes the given settings of a host."""
+    name = request.match_info["host"]
+    wanted: HostChange = _CHANGE.decode(request, await api.body(request))
+    labels = {key: value for key, value in wanted.labels.items() if value is not None}
+    _check_labels(labels)
+    dropped = tuple(key for key, value in wanted.labels.items() if value is None)
+    if wanted.person:
+        known_person(api, wanted.person, "person")  # before anything else is changed
+    key, applied = idempotency_key(request), Applied(None, api.state.version)
+    if wanted.person is None or wanted != HostChange(person=wanted.person):
+        numbers = wanted.priority, wanted.slots, wanted.gpus
+        applied = await api.execute(
+            SetHost(key, name, now(), wanted.groups, *numbers, labels, dropped, wanted.resources)
+        )
+    if wanted.person is not None and api.state.people.by_name:
+        applied = await api.execute(SetHostPerson(key, name, wanted.person, now()))
+    return _host(api, request, name, applied)
+
+
+async def set_owner(api: Api, request: web.Request) -> web.StreamResponse:
+    """Changes the given settings of a host's owner policy."""
+    name = request.match_info["host"]
+    wanted: OwnerChange = _OWNER.decode(request, await api.body(request))
+    changes = {field: value for field, value in msgspec.structs.asdict(wanted).items() if value is not msgspec.UNSET}
+    return _host(api, request, name, await api.execute(SetOwner(idempotency_key(request), name, changes, now())))
+
+
+async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes the owner policy of a host."""
+    name = request.match_info["host"]
+    return _host(api, request, name, await api.execute(SetOwner(idempotency_key(request), name, {}, now(), anew=True)))
+
+
+async def remove(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes a host."""
+    name, by = request.match_info["host"], request.query.get("by", "")
+    applied = await api.execute(RemoveHost(idempotency_key(request), name, query_flag(request, "force"), now(), by))
+    assert isinstance(applied.value, int)
+    return api.reply(request, HostRemoval(not applied.value, applied.value), version=applied.version)
+
+
+async def drain(api: Api, request: web.Request) -> web.StreamResponse:
+    """Stops giving work to a host."""
+    name = request.match_info["host"]
+    wanted: DrainToBegin = _DRAIN.decode(request, await api.body(request) or b"{}")
+    deadline_at = None
+    if wanted.deadline_s is not None:
+        if wrong := bad_range("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
+            raise Problem(wrong.code, wrong.message)
+        deadline_at = now() + wanted.deadline_s
+    applied = await api.execute(DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by))
+    return _host(api, request, name, applied)
+
+
+async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
+    """Gives a host work again."""
+    name = request.match_info["host"]
+    return _host(api, request, name, await api.execute(UndrainHost(idempotency_key(request), name, now())))
+
+
+async def pause(api: Api, request: web.Request) -> web.StreamResponse:
+    """Has a host make way as if its owner were there."""
+    name = request.match_info["host"]
+    wanted: PauseToBegin = _PAUSE.decode(request, await api.body(request) or b"{}")
+    if wrong := bad_range("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
+        raise Problem(wrong.code, wrong.message)
+    await require_people_known(api)
+    at = now()
+    until = None if wanted.for_s is None else at + wanted.for_s
+    return _host(api, request, name, await api.execute(PauseHost(idempotency_key(request), name, until, at, wanted.by)))
+
+
+async def unpause(api: Api, request: web.Request) -> web.StreamResponse:
+    """Ends the pause that a host got through the masters."""
+    name = request.match_info["host"]
+    await require_people_known(api)
+    return _host(api, request, name, await api.execute(UnpauseHost(idempotency_key(request), name, now())))
+
+
+def _host(
+    api: Api,
+    request: web.Request,
+    name: str,
+    applied: Applied,
+    *,
+    status: int = 200,
+    headers: dict[str, str] | None = None,
+) -> web.StreamResponse:
+    view = view_of(api, find_host(api, name))
+    return api.reply(request, view, status=status, version=applied.version, headers=headers)
+
+
+def _check_labels(labels: dict[str, str]) -> None:
+    for key in labels:
+        if not key or "=" in key or not key.isprintable():
+            raise bad_field("labels", key, "names that are not empty and have no '='")
+
+
+async def set_group(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sets the hosts of a group."""
+    wanted: GroupHosts = _HOSTS.decode(request, await api.body(request))
+    name = request.match_info["group"]
+    return _group_changed(
+        api, request, name, await api.execute(SetGroup(idempotency_key(request), name, wanted.hosts, now()))
+    )
+
+
+async def add_to_group(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds hosts to a group."""
+    wanted: GroupHosts = _HOSTS.decode(request, await api.body(request))
+    name = request.match_info["group"]
+    applied = await api.execute(AddToGroup(idempotency_key(request), name, wanted.hosts, now()))
+    return _group_changed(api, request, name, applied)
+
+
+async def remove_group(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes hosts from a group, or the whole group."""
+    name, listed = request.match_info["group"], request.query.get("hosts")
+    hosts = tuple(listed.split(",")) if listed is not None else ()
+    applied = await api.execute(RemoveGroup(idempotency_key(request), name, hosts, query_flag(request, "force"), now()))
+    return _group_changed(api, request, name, applied)
+
+
+def _group_changed(api: Api, request: web.Request, name: str, applied: Applied) -> web.StreamResponse:
+    assert isinstance(applied.value, int)
+    answer = GroupChanged(members(api.state, name), applied.value)
+    return api.reply(request, answer, version=applied.version)
+
+
+ROUTES = (
+    Route("GET", "/v1/hosts", Right.VIEW, listing, Mode.READ, "List the hosts", query=READ_QUERY, returns=HostList),
+    Route("GET", "/v1/hosts/{host}", Right.VIEW, show, Mode.READ, "Show a host, or wait until it is drained",
+          query=READ_QUERY | {"until"}, returns=HostView),
+    Route("GET", "/v1/groups", Right.VIEW, groups, Mode.READ, "List the groups", query=READ_QUERY, returns=GroupList),
+    Route("GET", "/v1/groups/{group}", Right.VIEW, group, Mode.READ, "Show a group", query=READ_QUERY,
+          returns=GroupView),
+    Route("GET", "/v1/load", Right.VIEW, load, Mode.READ, "Show the load of hosts, now or also of the last minutes",
+          query=READ_QUERY | {"host", "history"}, returns=LoadList),
+    Route("GET", "/v1/ps", Right.OUTPUT, processes, Mode.READ,
+          "Show the processes of tasks, as their hosts report them", query=READ_QUERY | {"job", "host"},
+          returns=Processes),
+    Route("POST", "/v1/hosts", Right.ADMIN, add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView, status=201),
+    Route("PATCH", "/v1/hosts/{host}", Right.ADMIN, change, Mode.WRITE,
+          "Change groups, labels, priority, slots, GPUs or the person of a host", body=_CHANGE, returns=HostView),
+    Route("DELETE", "/v1/hosts/{host}", Right.ADMIN, remove, Mode.WRITE, "Remove a host",
+          query=frozenset({"force", "by"}), returns=HostRemoval),
+    Route("POST", "/v1/hosts/{host}/drain", Right.HOST, drain, Mode.WRITE, "Stop giving work to a host", body=_DRAIN,
+          returns=HostView),
+    Route("POST", "/v1/hosts/{host}/undrain", Right.HOST, undrain, Mode.WRITE, "Give a host work again",
+          returns=HostView),
+    Route("POST", "/v1/hosts/{host}/pause", Right.HOST, pause, Mode.WRITE, "Have the tasks of a host make way at once",
+          body=_PAUSE, returns=HostView),
+    Route("POST", "/v1/hosts/{host}/unpause", Right.HOST, unpause, Mode.WRITE, "End the pause of a host",
+          returns=HostView),
+    Route("PATCH", "/v1/hosts/{host}/owner", Right.HOST, set_owner, Mode.WRITE, "Change the owner policy of a host",
+          body=_OWNER, returns=HostView),
+    Route("DELETE", "/v1/hosts/{host}/owner", Right.HOST, reset_owner, Mode.WRITE, "Remove the owner policy of a host",
+          returns=HostView),
+    Route("PUT", "/v1/groups/{group}", Right.ADMIN, set_group, Mode.WRITE, "Set the hosts of a group", body=_HOSTS,
+          returns=GroupChanged),
+    Route("POST", "/v1/groups/{group}/hosts", Right.ADMIN, add_to_group, Mode.WRITE, "Add hosts to a group",
+          body=_HOSTS, returns=GroupChanged),
+    Route("DELETE", "/v1/groups/{group}", Right.ADMIN, remove_group, Mode.WRITE,
+          "Remove hosts from a group, or the whole group", query=frozenset({"force", "hosts"}), returns=GroupChanged),
+)  # fmt: skip

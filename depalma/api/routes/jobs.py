@@ -1,0 +1,183 @@
+"""/v1/jobs: submit jobs, show them, wait for them, cancel them."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from depalma.api.context import Api, now
+from depalma.api.permissions import permitted_spec
+from depalma.api.problems import Problem, bad_field, shown
+from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
+from depalma.api.routes.job_listing import MAX_PAGE
+from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
+from depalma.api.stored_names import spec_as_stored
+from depalma.api.submission import prepare_items, prepare_spec
+from depalma.leader.dry_run import trial
+from depalma.leader.task_failures import with_failures
+from depalma.model import JobSpec, JobView
+from depalma.model.policy_views import TrialView
+from depalma.model.wire import SESSION_HEADER
+from depalma.scheduler.forecast import start_lines
+from depalma.scheduler.foreign_load import busy_lines
+from depalma.scheduler.preemption import ending_lines
+from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
+from depalma.state.handlers.validation import bad_spec
+from depalma.state.jobs import Job
+from depalma.state.queries.explanation import why as explain_waiting
+from depalma.state.queries.placement_reasons import explain
+from depalma.state.queries.views import job_view
+from depalma.state.queue.dependencies import bad_jobs_after
+
+_SPEC = BodyDecoder(JobSpec)
+_ADD = BodyDecoder(TasksToAdd)
+_CANCEL = BodyDecoder(JobsToCancel)
+
+
+def find_job(api: Api, text: str) -> Job:
+    """Returns the job with an id, or the caller's newest for `last`.
+
+    Errors: Problem unknown_job, bad_field; ForgottenJob.
+    """
+    jobs = api.state.jobs
+    if text == "last":
+        if (last := api.access.last_job()) is None:
+            raise Problem("unknown_job", f"last: there is no job {'of yours ' if jobs else ''}yet")
+        return last
+    job_id = integer(text, "job", least=1)
+    job = jobs.get(job_id)
+    if job is None:
+        raise (
+            ForgottenJob(job_id) if job_id < api.state.next_job else Problem("unknown_job", f"there is no job {job_id}")
+        )
+    return job
+
+
+async def submit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Creates a job."""
+    spec: JobSpec = _SPEC.decode(request, await api.body(request))
+    job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
+    headers = {"Location": f"/v1/jobs/{job_id}"}
+    return api.reply(request, JobCreated(job_id), status=201, version=version, headers=headers)
+
+
+async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
+    """Returns the id of the caller's job, and a version that has it. Its results go to the session's stream."""
+    spec = await prepare_spec(spec, api.services.blobs)
+    applied = await api.execute(SubmitJob(request_id, spec, now()))
+    assert isinstance(applied.value, int)
+    if session:
+        api.streams.attach(session, applied.value)
+    return applied.value, applied.version
+
+
+async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
+    """Predicts where and when a job would start, without submitting it."""
+    spec = permitted_spec(_SPEC.decode(request, await api.body(request)), api.caller, request)
+    if wrong := bad_spec(spec):
+        raise Problem(wrong.code, wrong.message)
+    if not -1 <= spec.code_index <= api.state.code_index:
+        raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
+    services = api.services
+    await services.barrier()
+    spec = spec_as_stored(spec, api.state)
+    if wrong := bad_jobs_after(api.state, spec):
+        raise Problem(wrong.code, wrong.message)
+    return api.reply(request, trial(api.state, services.free_capacity(), services.rates.mean_s, spec, now()))
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a job; with `until`, waits until it has started or ended."""
+    job_id = find_job(api, request.match_info["job"]).id
+    until = query_choice(request, "until", ("final", "started"))
+    if until:
+
+        def ready() -> bool:
+            job = api.state.jobs.get(job_id)
+            return job is None or job.is_final or (until == "started" and job.started_at is not None)
+
+        await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
+    view, version = job_view(api.state, find_job(api, str(job_id))), api.state.version
+    (view,) = await with_failures(api.state, api.services.blobs, [view])
+    return api.reply(request, view, version=version)
+
+
+async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows a job that the state has forgotten."""
+    return api.reply(request, archived_view(api, job))
+
+
+async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds tasks to an open job."""
+    job_id = integer(request.match_info["job"], "job", least=1)
+    added: TasksToAdd = _ADD.decode(request, await api.body(request))
+    first, version = await add_to(api, job_id, added, idempotency_key(request))
+    return api.reply(request, TasksAdded(first), version=version)
+
+
+async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> tuple[int, int]:
+    """Returns the index of the first of the tasks, and a version that has them. `execute` checks whose job it is."""
+    arguments = await prepare_items(added.arguments, added.count, api.services.blobs)
+    applied = await api.execute(AddTasks(request_id, job_id, arguments, added.count, now()))
+    assert isinstance(applied.value, int)
+    return applied.value, applied.version
+
+
+async def close(api: Api, request: web.Request) -> web.StreamResponse:
+    """Closes an open job: it gets no more tasks."""
+    job_id = integer(request.match_info["job"], "job", least=1)
+    applied = await api.execute(CloseJob(idempotency_key(request), job_id, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
+    """Cancels all named jobs, or none if one of them is unknown."""
+    wanted: JobsToCancel = _CANCEL.decode(request, await api.body(request))
+    if not wanted.jobs:
+        raise Problem("bad_field", "jobs: none given; allowed: one or more job ids")
+    if len(wanted.jobs) > MAX_PAGE:
+        raise bad_field("jobs", f"{len(wanted.jobs)} ids", f"up to {MAX_PAGE} in one request")
+    if len(wanted.by) > 200:
+        raise bad_field("by", shown(wanted.by), "up to 200 characters")
+    applied = await api.execute(CancelJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
+    live = applied.value
+    assert isinstance(live, tuple | list)
+    return api.reply(request, JobsCancelled(list(live)), version=applied.version)
+
+
+async def why(api: Api, request: web.Request) -> web.StreamResponse:
+    """Explains the state of a job: what it waits for, or how it ended."""
+    job = find_job(api, request.match_info["job"])
+    lines = explain_waiting(api.state, job)
+    services = api.services
+    if (capacity := services.free_capacity()) and job.queued and not job.is_final:  # what only the leader knows
+        lines += busy_lines(capacity) if job.ready else ()
+        lines[2:2] = start_lines(api.state, capacity, services.rates.mean_s, job, now())
+    if job.queued and (paused := services.sessions.review.pause_reason(job.id)):
+        lines.insert(1, paused)
+    lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
+    return api.reply(request, Lines(lines))
+
+
+async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Explains how a forgotten job ended."""
+    return api.reply(request, Lines([*explain(api.state, job, None), archive_line(api, job)]))
+
+
+ROUTES = (
+    Route("POST", "/v1/jobs", Right.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
+          status=201),
+    Route("POST", "/v1/trials", Right.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
+          body=_SPEC, returns=TrialView),
+    Route("POST", "/v1/jobs/cancel", Right.STEER, cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL,
+          returns=JobsCancelled),
+    Route("GET", "/v1/jobs/{job}", Right.VIEW, or_archived(show, show_archived), Mode.READ,
+          "Show a job, or wait for it", query=READ_QUERY | {"until"}, returns=JobView),
+    Route("POST", "/v1/jobs/{job}/tasks", Right.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job", body=_ADD,
+          returns=TasksAdded),
+    Route("POST", "/v1/jobs/{job}/close", Right.STEER, close, Mode.WRITE, "Close an open job: it gets no more tasks",
+          returns=Empty),
+    Route("GET", "/v1/jobs/{job}/explain", Right.VIEW, or_archived(why, why_archived), Mode.READ,
+          "Explain the state of a job", query=READ_QUERY, returns=Lines),
+)  # fmt: skip

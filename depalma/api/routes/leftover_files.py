@@ -1,0 +1,50 @@
+"""/v1/jobs/{job}/folders and /v1/tasks/{task}/left-files: where tasks ran, and the files that their hosts keep."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import query_choice, query_integer
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.routes.archived_jobs import or_archived
+from depalma.api.routes.jobs import find_job
+from depalma.api.routes.logs import ASK_S, MAX_LOG_BYTES
+from depalma.api.routes.tasks import find_task, no_logs
+from depalma.event_loop import in_slices
+from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX, JobFolders
+from depalma.state.queries.views import task_view
+from depalma.state.queries.working_directories import folders_of
+
+
+async def folders(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows where the tasks of a job run, and what they have left."""
+    return api.reply(request, await in_slices(folders_of(find_job(api, request.match_info["job"]))))
+
+
+async def read(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns a piece of the list of an attempt's files, or of their bytes."""
+    job, index = find_task(api, request.match_info["task"])
+    task = task_view(api.state, job, index)
+    stream = LEFT_INDEX if query_choice(request, "part", ("index", "bytes"), "index") == "index" else LEFT_BYTES
+    number, offset = query_integer(request, "attempt", task.attempt), query_integer(request, "offset", 0)
+    host = next((one.host for one in task.attempts if one.number == number and one.finished_at is not None), "")
+    if not host:
+        raise Problem("log_unavailable", f"task {task.id} has no attempt {number} that has ended on a host")
+    known = api.state.hosts.get(host)
+    ask, patient = api.services.sessions.queries.output, known is not None and known.state not in ("lost", "down")
+    answer = await ask(host, (job.id, index, number), stream, offset, MAX_LOG_BYTES, ASK_S, patient=patient)
+    if answer is None or answer.error:
+        why = answer.error if answer is not None else "it does not answer; ask again when it is back"
+        raise Problem("log_unavailable", f"the files of task {task.id} on host {host}: {why}")
+    ended = "true" if offset + len(answer.data) >= answer.size_bytes else "false"
+    return web.Response(body=answer.data, headers={"Content-Type": "application/octet-stream", "Depalma-Ended": ended})
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/folders", Right.OUTPUT, folders, Mode.READ,
+          "Show where tasks ran and what they left", query=READ_QUERY, returns=JobFolders),
+    Route("GET", "/v1/tasks/{task}/left-files", Right.OUTPUT, or_archived(read, no_logs), Mode.READ,
+          "Read the files left in a scratch folder", query=READ_QUERY | {"part", "attempt", "offset"}),
+)  # fmt: skip

@@ -1,0 +1,195 @@
+"""/v1/tasks/{id}/logs: the output of attempts, from their hosts, or the tail that the masters keep."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import NamedTuple
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import query_choice, query_integer, query_wait_s
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.routes.archived_jobs import or_archived
+from depalma.api.routes.tasks import find_task, no_logs
+from depalma.blobs.service import UnknownBlob
+from depalma.model import FINAL_STATES, TaskView
+from depalma.model.output_lines import Search
+from depalma.model.output_tail import AttemptTail, OutputTail, unpack
+from depalma.state.queries.views import task_view
+
+#: Most output bytes in one response; larger pieces would delay the agent's other frames.
+MAX_LOG_BYTES = 1024 * 1024
+#: How long an agent may take to answer.
+ASK_S = 5.0
+#: A waiting request asks the host again after the first pause, which grows to the second while there is no output.
+_POLL_S = (0.05, 0.25)
+
+
+class OutputPiece(NamedTuple):
+    """A part of an attempt's output."""
+
+    data: bytes
+    ended: bool  #: nothing follows
+    offset: int  #: of the first byte; beyond the requested one if earlier output is not kept
+    kept: bool = False  #: it comes from the masters, as the host cannot be reached
+    note: str = ""  #: what is missing, and why
+    size_bytes: int = 0  #: of the whole output so far
+    complete: bool = False  #: the attempt writes no more
+    found: tuple[list[tuple[int, str]], int] | None = None  #: instead of data, if the host searched: lines, next offset
+
+
+async def logs(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns output of an attempt from an offset on."""
+    job, index = find_task(api, request.match_info["task"])
+    stream = query_choice(request, "stream", ("stdout", "stderr"), "stdout")
+    number = query_integer(request, "attempt", 0)
+    offset = query_integer(request, "offset", 0)
+    limit = query_integer(request, "limit", MAX_LOG_BYTES, least=1, most=MAX_LOG_BYTES)
+    reader = OutputReader(api, job.id, index, number, stream)
+    piece = await reader.read(offset, limit, query_wait_s(request))
+    headers = {
+        "Content-Type": "application/octet-stream",
+        "Depalma-Attempt": str(reader.attempt),
+        "Depalma-Next-Offset": str(piece.offset + len(piece.data)),
+        "Depalma-Ended": "true" if piece.ended else "false",
+        "Depalma-Index": str(api.state.version),
+    }
+    if piece.kept:
+        headers["Depalma-Kept"] = str(piece.offset)
+    if piece.note:
+        headers["Depalma-Note"] = piece.note.encode("ascii", "replace").decode()
+    return web.Response(body=piece.data, headers=headers)
+
+
+class OutputReader:
+    """One request for output: finds the attempt and asks its host until there is something to return."""
+
+    def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str) -> None:
+        self._api = api
+        self._job = job
+        self._index = index
+        self._stream = stream
+        self._requested = attempt  #: 0: the last one
+        self.attempt = attempt
+
+    async def read(self, offset: int, limit: int, wait_s: float, search: Search | None = None) -> OutputPiece:
+        """Returns the next output. Errors: Problem log_unavailable, unknown_task, no_leader."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + wait_s
+        pause_s = _POLL_S[0]
+        while True:
+            view = self._view()
+            self.attempt = self._requested or view.attempt
+            host = _host_of(view, self.attempt)
+            if not host:
+                if view.state in FINAL_STATES:
+                    return OutputPiece(b"", True, offset, complete=True)  # it never ran and never will
+            else:
+                piece = await self._piece(host, offset, limit, search)
+                if piece.data or piece.ended or not wait_s:
+                    return piece
+            left_s = deadline - loop.time()
+            if left_s <= 0:
+                return OutputPiece(b"", False, offset)
+            before = self._progress()
+            # New output does not change the state, so the host of a running task is asked again after a pause.
+            await self._api.wait_until(
+                partial(self._has_changed, before), (("job", self._job),), min(left_s, pause_s) if host else left_s
+            )
+            pause_s = min(2 * pause_s, _POLL_S[1])
+
+    def _progress(self) -> tuple[str, int] | None:
+        job = self._api.state.jobs.get(self._job)
+        return None if job is None else (job.state_of(self._index), job.last_attempt(self._index))
+
+    def _has_changed(self, before: tuple[str, int] | None) -> bool:
+        return self._progress() != before
+
+    def _view(self) -> TaskView:
+        job, index = find_task(self._api, f"{self._job}.{self._index}")
+        view = task_view(self._api.state, job, index)
+        if self._requested > view.attempt:
+            detail = f"task {view.id} has no attempt {self._requested}; its last is {view.attempt}"
+            raise Problem("log_unavailable", detail)
+        return view
+
+    @property
+    def _where(self) -> str:
+        return f"{self._stream} of task {self._job}.{self._index}, attempt {self.attempt}"
+
+    async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
+        """Asks the host; if it cannot answer and the attempt has ended, returns what the masters keep."""
+        ref = (self._job, self._index, self.attempt)
+        known = self._api.state.hosts.get(host)
+        here = known is not None and known.state not in ("lost", "down")
+        patient = here and self._is_over()  # the host has all of the output, and may just be reconnecting
+        ask = self._api.services.sessions.queries.output
+        output = await ask(host, ref, self._stream, offset, limit, ASK_S, patient=patient, search=search)
+        if output is not None and not output.error:
+            ended = output.ended and offset + len(output.data) >= output.size_bytes
+            found = None if output.hits is None else (list(output.hits), output.searched_to)
+            return OutputPiece(output.data, ended, offset, False, "", output.size_bytes, output.ended, found)
+        if output is not None:
+            problem, there = f"host {host} says: {output.error}", f"host {host} says: {output.error}"
+        else:
+            problem = "does not answer now" if here else "is lost" if known is not None else "is not in the cluster"
+            problem, there = f"host {host} {problem}", f"is on host {host}, which {problem}"
+        if not self._is_over():
+            raise Problem("log_unavailable", f"{self._where} {there}")
+        return await self._kept(problem, offset, limit)
+
+    def _is_over(self) -> bool:
+        job = self._api.state.jobs.get(self._job)
+        live = job.running.get(self._index) if job is not None else None
+        return live is None or live.number != self.attempt
+
+    async def _kept(self, problem: str, offset: int, limit: int) -> OutputPiece:
+        """Returns what the masters keep. Errors: Problem log_unavailable."""
+        job, index = find_task(self._api, f"{self._job}.{self._index}")
+        state, found = job.end_of(index, self.attempt)
+        if found is None and state == "lost":
+            text = "and the attempt was lost before its output was saved; it can be read if the host comes back"
+            raise Problem("log_unavailable", f"{self._where}: {problem}, {text}")
+        if found is None:
+            return OutputPiece(
+                b"", True, offset, True, f"{self._where}: {problem}, and the masters have none of its output", 0, True
+            )
+        if found.lost:
+            raise Problem("log_unavailable", f"{self._where}: {problem}, and its tail was not saved: {found.lost}")
+        data, begin = (await self._tail(found)).of(self._stream)
+        start = max(begin, min(offset, begin + len(data)))
+        some = data[start - begin : start - begin + limit]
+        note = ""
+        if start > offset:
+            whole = begin + len(data)
+            note = f"{self._where}: only the last {len(data)} of {whole} bytes are kept: {problem}"
+        return OutputPiece(some, start + len(some) == begin + len(data), start, True, note, begin + len(data), True)
+
+    async def _tail(self, found: OutputTail) -> AttemptTail:
+        try:
+            data = found.inline or await self._api.services.blobs.item(found.digest, found.item)
+            return unpack(data)
+        except (UnknownBlob, ValueError, IndexError, OSError) as error:
+            raise Problem(
+                "log_unavailable", f"{self._where}: its tail was saved but cannot be read: {error}"
+            ) from error
+
+
+def _host_of(view: TaskView, attempt: int) -> str:
+    if attempt == view.attempt and view.host:
+        return view.host
+    found = next((one.host for one in view.attempts if one.number == attempt), "")
+    if attempt and not found and attempt < view.attempt:
+        raise Problem("log_unavailable", f"attempt {attempt} of task {view.id} is no longer in its history")
+    return found
+
+
+_LOG_QUERY = READ_QUERY | {"stream", "attempt", "offset", "limit"}
+
+ROUTES = (
+    Route("GET", "/v1/tasks/{task}/logs", Right.OUTPUT, or_archived(logs, no_logs), Mode.READ, "Read output of a task",
+          query=_LOG_QUERY),
+)  # fmt: skip

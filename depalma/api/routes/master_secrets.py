@@ -1,0 +1,121 @@
+"""/internal/secrets: a running master tells of its certificate, and takes new secrets (deploy/rotation.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import hmac
+import logging
+import tempfile
+from pathlib import Path
+
+import aiohttp
+import msgspec
+from aiohttp import web
+
+from depalma.api.context import Api, now
+from depalma.api.problems import Problem, bad_field
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Right, Route
+from depalma.api.schemas import Empty
+from depalma.config import Secrets, load_secrets
+from depalma.consensus import tls
+from depalma.errors import ConfigError
+from depalma.model import MasterAddress
+from depalma.model.identity import MasterCertificate
+from depalma.security import preissued_certificates, secret_files
+from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, Authority, CertificateFiles
+from depalma.security.cross_signing import authorities_in
+from depalma.security.secret_files import NewSecrets
+from depalma.security.tokens import master_token
+from depalma.security.trust import verifying
+
+log = logging.getLogger(__name__)
+
+_PATH = "/internal/secrets"
+_NEW = BodyDecoder(NewSecrets)
+_TIMEOUT = aiohttp.ClientTimeout(total=1.0)
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns what is public of this master's certificate."""
+    return api.reply(request, await asyncio.to_thread(_own_certificate, api))
+
+
+async def certificate_of(api: Api, master: MasterAddress) -> MasterCertificate | None:
+    """Returns what a master says of its certificate; None if it does not answer in time, or is too old."""
+    services = api.services
+    if master.id == services.master_id:
+        return await asyncio.to_thread(_own_certificate, api)
+    headers = {"Authorization": f"Bearer {master_token(services.secrets.raft_secret)}"}
+    try:
+        async with api.forwarder.http().get(
+            services.config.url(master) + _PATH, headers=headers, timeout=_TIMEOUT, ssl=verifying(services.trust)
+        ) as answer:
+            return msgspec.json.decode(await answer.read(), type=MasterCertificate)
+    except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
+        return None
+
+
+def _own_certificate(api: Api) -> MasterCertificate:
+    services = api.services
+    files = CertificateFiles.of(services.secrets.folder, services.config.cluster, services.master_id)
+    expires_at = now() + services.replica.certificate_seconds_left()
+    try:
+        until, authorities = (
+            preissued_certificates.lasts_until(files.member.read_bytes()),
+            authorities_in(files.authority_pem()),
+        )
+    except (OSError, ValueError):
+        until, authorities = 0.0, []
+    hashes = tuple(hashlib.sha256(each).hexdigest() for each in authorities)
+    return MasterCertificate(services.master_id, expires_at, max(until, expires_at), hashes)
+
+
+async def replace(api: Api, request: web.Request) -> web.StreamResponse:
+    """Replaces files of this master's secrets; returns when the API uses them, and nobody is in by the old ones."""
+    services, listener = api.services, api.listener
+    if request.scheme != "https" or listener is None:
+        raise Problem("tls_needed", f"{request.path} needs https")
+    new: NewSecrets = _NEW.decode(request, await api.body(request))
+    before = services.secrets
+    if not hmac.compare_digest(NewSecrets.of(new.files, before.raft_secret).proof.encode(), new.proof.encode()):
+        raise Problem("not_authorised", "the new secrets are not signed with this master's raft.secret")
+    allowed = secret_files.files_of_master(services.master_id)
+    if not new.files.keys() <= set(allowed):
+        raise bad_field("files", sorted(new.files), ", ".join(allowed))
+    try:
+        after = await asyncio.to_thread(_install, new.files, before.folder, services.config.cluster, services.master_id)
+        await listener.reload()
+    except (ConfigError, OSError) as error:
+        raise Problem("rejected", f"master {services.master_id} cannot use the new secrets: {error}") from error
+    log.warning("%s replaced, at the request of %s", ", ".join(new.files), request.remote)
+    if new.is_last:
+        services.secrets = after
+        services.blobs.set_token(master_token(after.raft_secret))
+        api.authentication.disconnect_agents()  # so that they learn of it now
+        if after != before:
+            listener.disconnect_all(but=request.transport)
+    return api.reply(request, Empty())
+
+
+def _install(files: dict[str, bytes], folder: Path, cluster: str, master_id: str) -> Secrets:
+    """Writes the files if the master could start with them. Errors: ConfigError, OSError."""
+    with tempfile.TemporaryDirectory(dir=folder, prefix=".trial-") as made:
+        trial = Path(made)
+        for name in secret_files.files_of_master(master_id):
+            if name in files or (folder / name).exists():
+                (trial / name).touch(0o600)
+                (trial / name).write_bytes(files[name] if name in files else (folder / name).read_bytes())
+        secrets = load_secrets(trial, master_id)
+        tls.load(CertificateFiles.of(trial, cluster, master_id), master_id)
+        if files.keys() & {HOSTS_FILE, HOSTS_KEY_FILE}:
+            Authority.load(trial, HOSTS_FILE, HOSTS_KEY_FILE)
+    secret_files.replace_files(folder, files)
+    return msgspec.structs.replace(secrets, folder=folder)
+
+
+ROUTES = (
+    Route("GET", _PATH, Right.MASTER, show, Mode.LOCAL, "Show this master's certificate", returns=MasterCertificate),
+    Route("PUT", _PATH, Right.MASTER, replace, Mode.LOCAL, "Replace secrets of this master", body=_NEW, returns=Empty),
+)

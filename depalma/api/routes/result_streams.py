@@ -1,0 +1,338 @@
+"""/v1/results: streams the results of tasks to clients as soon as they are committed.
+
+Changes of a job wake its stream, which writes one batch for each changed job: under load many results share a frame,
+and an idle stream costs one keep-alive a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from aiohttp import web
+
+from depalma.api.caller import CALLER
+from depalma.api.context import Api
+from depalma.api.permissions import check_job
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
+from depalma.api.route import Mode, Right, Route
+from depalma.api.services import Services
+from depalma.consensus import Action
+from depalma.eager import EagerWriter
+from depalma.leader.change_notifier import LEADER
+from depalma.model.wire import (
+    BATCH_BYTES,
+    BATCH_RESULTS,
+    KEEP_ALIVE,
+    KEEP_ALIVE_S,
+    RETRIED,
+    ResultBatch,
+    ResultsRequest,
+    TaskResult,
+    frame,
+)
+from depalma.state.commands import FinishTasks
+from depalma.state.jobs import Job
+from depalma.state.queries.foresight import success
+
+#: A client that does not read for this long is disconnected.
+STUCK_S = 60.0
+MAX_JOBS = 100_000
+_REQUEST = BodyDecoder(ResultsRequest)
+
+
+class CompletionStreams:
+    """The open result streams of this master, by client session."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._by_session: dict[str, CompletionStream] = {}
+        self._open: set[CompletionStream] = set()
+        self._by_job: dict[int, CompletionStream] = {}  #: the one that began to follow it last
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def open(self, session: str, cursors: Mapping[int, int]) -> CompletionStream:
+        """Returns a new stream; ends an older one of the same session."""
+        stream = CompletionStream(self._services, cursors, self._by_job)
+        self._open.add(stream)
+        if session:
+            older = self._by_session.get(session)
+            if older is not None:
+                older.close()
+            self._by_session[session] = stream
+        return stream
+
+    def forget(self, session: str, stream: CompletionStream) -> None:
+        """Drops a stream that ended."""
+        stream.close()
+        self._open.discard(stream)
+        if self._by_session.get(session) is stream:
+            del self._by_session[session]
+
+    def attach(self, session: str, job: int) -> bool:
+        """Adds a new job to the stream of the caller's session; returns whether there is one here."""
+        stream = self._by_session.get(CALLER.get().scoped(session))
+        if stream is None:
+            return False
+        stream.add_new(job)
+        return True
+
+    def foresee(self, command: FinishTasks) -> Action | None:
+        """Returns what writes the result of a lone call to its stream, once the command is committed."""
+        stream = self._by_job.get(command.reports[0].job)
+        return None if stream is None else stream.foresee(command)
+
+    def close(self) -> None:
+        """Ends all streams."""
+        for stream in self._open:
+            stream.close()
+
+
+class CompletionStream:
+    """Streams the results of some jobs, in order of completion, from a cursor in each job on."""
+
+    def __init__(self, services: Services, cursors: Mapping[int, int], by_job: dict[int, CompletionStream]) -> None:
+        self._services = services
+        self._by_job = by_job
+        self._caller = CALLER.get()
+        self._hub = services.notifier
+        self._jobs: dict[int, int] = {}  #: job → cursor
+        self._begun: set[int] = set()  #: jobs that have had a batch
+        self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
+        self._unsubscribe: dict[int, Callable[[], None]] = {}
+        self._foreseen = b""  #: frames that were made before their commands were applied, and are committed
+        self._writer = EagerWriter()
+        self._keep_alive: asyncio.TimerHandle | None = None
+        self._closed = False
+        self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
+        for job, cursor in cursors.items():
+            self.add(job, cursor)
+
+    def add(self, job: int, cursor: int) -> None:
+        """Adds a job of which the reader has the first `cursor` results."""
+        if job not in self._jobs:
+            self._follow(job, cursor)
+            self._changed(job)
+
+    def add_new(self, job_id: int) -> None:
+        """Adds a job that the reader has just submitted: a first batch without results waits for the next write."""
+        job = self._services.machine.state.jobs.get(job_id)
+        if job is None or job.is_final or len(job.finished_order) or job_id in self._jobs:
+            self.add(job_id, 0)
+        else:
+            self._follow(job_id, 0)
+            self._changed_jobs[job_id] = None
+
+    def foresee(self, command: FinishTasks) -> Action | None:
+        """See CompletionStreams."""
+        if (after := success(self._services.machine.state, command)) is None:
+            return None
+        job, (report,), cursor = after.job, command.reports, len(after.job.finished_order)
+        if self._jobs.get(job.id) != cursor or not self._caller.may_read(job):
+            return None
+        ending = report.exit_code, report.signal, "", report.result, command.host, report.attempt, report.error_code
+        results = (TaskResult(report.task, "succeeded", *ending),)
+        batch = ResultBatch(job.id, cursor + 1, results, after.state, after.is_final)
+        return partial(self._write_ahead, batch, frame(batch))
+
+    def _write_ahead(self, batch: ResultBatch, data: bytes) -> None:
+        self._advance(batch)
+        self._foreseen += data
+        self._writer.write_now()
+
+    def _follow(self, job: int, cursor: int) -> None:
+        self._jobs[job] = cursor
+        if not self._closed:
+            self._by_job[job] = self
+            self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
+
+    def _unfollow(self, job: int) -> None:
+        if (unsubscribe := self._unsubscribe.pop(job, None)) is not None:
+            unsubscribe()
+        if self._by_job.get(job) is self:
+            del self._by_job[job]
+
+    def close(self) -> None:
+        """Ends the stream at its next step."""
+        self._closed = True
+        self._writer.wake()
+        self._unsubscribe_leader()
+        for job in list(self._unsubscribe):
+            self._unfollow(job)
+
+    async def run(self, response: web.StreamResponse, *, follow: bool) -> None:
+        """Writes frames until closed, or, without `follow`, until all present results are written.
+
+        Errors: ConnectionError when the reader is gone or does not read.
+        """
+        try:
+            async with asyncio.timeout(None) as stuck:
+                self._begin_period(stuck)
+                write = partial(self._write, response, stuck)
+                await self._writer.serve(
+                    write, lambda: self._closed or not (follow or self._changed_jobs or self._foreseen)
+                )
+        except TimeoutError:
+            raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
+        finally:
+            if self._keep_alive is not None:
+                self._keep_alive.cancel()
+
+    async def _write(self, response: web.StreamResponse, stuck: asyncio.Timeout) -> None:
+        if self._closed:
+            return
+        data = self._collect()
+        if self._keep_alive is None:
+            self._begin_period(stuck)
+            data = data or KEEP_ALIVE
+        if data:
+            await response.write(data)
+        if self._changed_jobs:
+            self._writer.wake()
+            await asyncio.sleep(0)  # lets other work run even if this reader takes everything at once
+
+    def _begin_period(self, stuck: asyncio.Timeout) -> None:
+        """Timers are set once a period, not for each result: they cost more than the write."""
+        loop = asyncio.get_running_loop()
+        self._keep_alive = loop.call_later(KEEP_ALIVE_S, self._period_ended)
+        stuck.reschedule(loop.time() + KEEP_ALIVE_S + STUCK_S)
+
+    def _period_ended(self) -> None:
+        self._keep_alive = None
+        self._writer.wake()
+
+    def _changed(self, job: int) -> None:
+        self._changed_jobs[job] = None
+        if len(self._jobs) == 1:
+            self._writer.write_now()
+        else:
+            self._writer.wake()  # more of them may have changed in this tick
+
+    def _leader_changed(self) -> None:
+        if not self._services.replica.is_leader:
+            self.close()
+
+    def _collect(self) -> bytes:
+        """Returns frames for changed jobs, up to about the size of one batch."""
+        frames, self._foreseen = [self._foreseen], b""
+        room = BATCH_BYTES
+        while self._changed_jobs and room > 0:
+            job = next(iter(self._changed_jobs))
+            del self._changed_jobs[job]
+            batch = self._batch(job, room)
+            if batch is not None:
+                frames.append(frame(batch))
+                room -= len(frames[-1])
+        return b"".join(frames)
+
+    def _batch(self, job_id: int, room: int) -> ResultBatch | None:
+        """Returns the next batch of a job, or None if there is nothing new. A job with more results stays marked."""
+        cursor = self._jobs.get(job_id)
+        if cursor is None:
+            return None
+        job = self._services.machine.state.jobs.get(job_id)
+        if job is None or not self._caller.may_read(job):  # it may have been named before it was submitted
+            self._drop(job_id)
+            return ResultBatch(job_id, cursor, (), "unknown", True)
+        results = _results(job, cursor, room)
+        cursor += len(results)
+        more = cursor < len(job.finished_order)
+        final = job.is_final and not more
+        if not results and not final and job_id in self._begun:
+            return None
+        if more:
+            self._changed_jobs[job_id] = None
+        batch = ResultBatch(job_id, cursor, tuple(results), job.state(), final)
+        self._advance(batch)
+        return batch
+
+    def _advance(self, batch: ResultBatch) -> None:
+        """Notes that a batch goes to the reader."""
+        if batch.final:
+            self._drop(batch.job)
+        else:
+            self._jobs[batch.job] = batch.cursor
+            self._begun.add(batch.job)
+
+    def _drop(self, job: int) -> None:
+        del self._jobs[job]
+        self._begun.discard(job)
+        self._changed_jobs.pop(job, None)
+        self._unfollow(job)
+
+
+def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:
+    order = job.finished_order
+    results: list[TaskResult] = []
+    for place in range(cursor, min(len(order), cursor + BATCH_RESULTS)):
+        index = order[place]
+        if not order.counts_at(place):
+            results.append(TaskResult(index, RETRIED))
+            continue
+        done = job.outcome(index)
+        assert done is not None, f"task {job.id}.{index} is in the order of completion without an outcome"
+        payload = done.result
+        results.append(
+            TaskResult(
+                index,
+                done.state,
+                done.exit_code,
+                done.signal,
+                done.error,
+                payload,
+                done.host,
+                done.attempt,
+                done.error_code,
+            )
+        )
+        room -= 48 + len(done.error) + (len(payload.inline) + len(payload.digest) if payload is not None else 0)
+        if room <= 0:
+            break
+    return results
+
+
+async def stream(api: Api, request: web.Request) -> web.StreamResponse:
+    """Streams results as frames until the client disconnects, or, without `follow`, until it has all."""
+    wanted: ResultsRequest = _REQUEST.decode(request, await api.body(request))
+    if len(wanted.session) > MAX_KEY_CHARACTERS or not wanted.session.isprintable():
+        raise bad_field("session", wanted.session, f"up to {MAX_KEY_CHARACTERS} printable characters")
+    if len(wanted.cursors) > MAX_JOBS:
+        raise bad_field("cursors", f"{len(wanted.cursors)} jobs", f"up to {MAX_JOBS}")
+    cursors = {integer(job, "cursors", least=1): cursor for job, cursor in wanted.cursors.items()}
+    for job, cursor in cursors.items():
+        if cursor < 0:
+            raise bad_field(f"cursors.{job}", cursor, "0 or more")
+    # Without it, a new leader could report a job as unknown that it has not applied yet.
+    await api.services.barrier()
+    for known in filter(None, map(api.state.jobs.get, cursors)):
+        check_job(api.caller, Right.OUTPUT, known)
+    session = wanted.session and api.caller.scoped(wanted.session)
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
+    response.enable_chunked_encoding()
+    results = api.streams.open(session, cursors)
+    try:
+        await response.prepare(request)
+        await results.run(response, follow=wanted.follow)
+        await response.write_eof()
+    except ConnectionError:
+        pass  # the reader went away; it reconnects with its cursors, here or elsewhere
+    finally:
+        api.streams.forget(session, results)
+    return response
+
+
+ROUTES = (
+    Route(
+        "POST",
+        "/v1/results",
+        Right.OUTPUT,
+        stream,
+        Mode.LEADER,
+        "Stream results as tasks end (frames of wire.py)",
+        body=_REQUEST,
+    ),
+)

@@ -1,0 +1,109 @@
+"""Revoking a host, new credentials for the others, and /v1/trust, which `doctor` reads."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+
+from aiohttp import web
+
+from depalma.api.context import Api, now
+from depalma.api.master_status import require_known
+from depalma.api.problems import Problem, shown
+from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_flag, read_body
+from depalma.api.route import PUBLIC_BODY_BYTES, READ_QUERY, Mode, Right, Route
+from depalma.api.routes.joining import authority_bundle, host_certificate
+from depalma.api.routes.master_secrets import certificate_of
+from depalma.leader.known_masters import known_masters
+from depalma.leader.renamed_hosts import doubled
+from depalma.model.identity import HostRevoked, TrustView
+from depalma.model.isolation import Isolation
+from depalma.security.joining import CredentialsAnswer, CredentialsRequest
+from depalma.security.tokens import token_hash
+from depalma.state.commands import RevokeHost
+from depalma.state.hosts import Host
+
+_CREDENTIALS = BodyDecoder(CredentialsRequest)
+_LATELY_S = 7 * 86_400.0
+
+
+async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shuts a host out, and replaces the agents' common token unless it is certain that the host never had it."""
+    await require_known(api, RevokeHost)
+    name, state = request.match_info["host"], api.state
+    host, force = state.hosts.get(name), query_flag(request, "force")
+    is_known = host is not None or name in state.removed or name in state.revocations.hosts
+    if not (is_known or force):
+        raise Problem("unknown_host", f"there is no host {shown(name)}; if it was removed before, force")
+    keys = Isolation.of(host.facts.limits).keys if host is not None and host.facts is not None else ()
+    jobs = sorted(host.by_job) if host is not None else []
+    has_own = host is not None and host.identity.joined and not host.from_file
+    token = "" if has_own else token_hash(api.authentication.common_token())
+    applied = await api.execute(RevokeHost(idempotency_key(request), name, token, now()))
+    others = [each for each in _hosts(api) if applied.value and not each.identity.joined]
+    answer = HostRevoked(
+        host=name,
+        token_replaced=bool(applied.value),
+        left_behind=[each.name for each in others if not _has_key(api, each)],
+        changed_lately=[each.name for each in others if each.identity.key_changed_at > now() - _LATELY_S],
+        keys=list(keys),
+        jobs=jobs,
+    )
+    return api.reply(request, answer, version=applied.version)
+
+
+async def credentials(api: Api, request: web.Request) -> web.StreamResponse:
+    """Gives its present credentials to a host that proves itself by its host key."""
+    asked: CredentialsRequest = _CREDENTIALS.decode(request, await read_body(request, PUBLIC_BODY_BYTES))
+    await api.services.barrier()
+    certificate = ""
+    if _proven(api, asked).identity.joined and asked.certificate_request:
+        certificate = await host_certificate(api, asked.host, asked.certificate_request)
+    authority = (await authority_bundle(api)).decode()
+    joined = _proven(api, asked).identity.joined  # again: it may have been revoked meanwhile
+    token = api.authentication.token_of(asked.host) if joined else api.authentication.common_token()
+    return api.reply(request, CredentialsAnswer(token, authority, certificate))
+
+
+def _proven(api: Api, asked: CredentialsRequest) -> Host:
+    hashed, host = token_hash(asked.key), api.state.hosts.get(asked.host)
+    if hashed in api.state.revocations.keys:
+        raise Problem("not_authorised", f"host {shown(asked.host)} was revoked")
+    if host is None or host.removing or not hmac.compare_digest(host.identity.key_hash.encode(), hashed.encode()):
+        advice = "bring it the present agent.token (depalmactl cluster up), or invite it again"
+        raise Problem("not_authenticated", f"the cluster does not know this machine as {shown(asked.host)}; {advice}")
+    return host
+
+
+async def trust(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns certificates, revocations, and hosts whose identity needs attention."""
+    masters = known_masters(api.state, api.services.config)
+    certificates = await asyncio.gather(*(certificate_of(api, master) for master in masters))
+    hosts, revocations = _hosts(api), api.state.revocations
+    view = TrustView(
+        certificates=[each for each in certificates if each is not None],
+        revoked=sorted(set(revocations.hosts) - {host.name for host in hosts}),
+        revoked_tokens=list(revocations.tokens),
+        without_key=[host.name for host in hosts if host.facts is not None and not _has_key(api, host)],
+        clones=api.services.sessions.clones(),
+        doubled=doubled(hosts),
+    )
+    return api.reply(request, view)
+
+
+def _hosts(api: Api) -> list[Host]:
+    return [host for _, host in sorted(api.state.hosts.items()) if not host.removing]
+
+
+def _has_key(api: Api, host: Host) -> bool:
+    return bool(host.identity.key_hash) and host.identity.key_hash not in api.state.revocations.keys
+
+
+ROUTES = (
+    Route("GET", "/v1/trust", Right.VIEW, trust, Mode.READ, "Show certificates, revoked hosts and clones",
+          query=READ_QUERY, returns=TrustView),
+    Route("POST", "/v1/hosts/{host}/revoke", Right.ADMIN, revoke, Mode.WRITE, "Shut a stolen host out",
+          query=frozenset({"force"}), returns=HostRevoked),
+    Route("POST", "/v1/agent/credentials", Right.ANYBODY, credentials, Mode.WRITE,
+          "Fetch the credentials of a host with its host key", body=_CREDENTIALS, returns=CredentialsAnswer),
+)  # fmt: skip

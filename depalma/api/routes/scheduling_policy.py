@@ -1,0 +1,122 @@
+"""/v1/order, /v1/limits, /v1/quotas, /v1/shares: fair share between users, and limits on running tasks."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from depalma.api.context import Api, now
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.schemas import Empty, LimitToSet, OrderChange, QuotaToSet, ShareToSet
+from depalma.model.policy_views import LimitView, OrderView, QuotaView, ShareView
+from depalma.state.commands import SetLimit, SetOrder, SetQuota, SetShare
+from depalma.state.queue.concurrency_limits import KINDS
+from depalma.state.queue.quotas import Amounts
+from depalma.state.queue.resource_requests import shown
+
+_LIMIT = BodyDecoder(LimitToSet)
+_QUOTA = BodyDecoder(QuotaToSet)
+_SHARE = BodyDecoder(ShareToSet)
+_ORDER = BodyDecoder(OrderChange)
+
+
+def _shown(amounts: Amounts) -> Amounts:
+    return {name: shown(name, number) for name, number in amounts.items()}
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows limits, quotas, the shares of users, and the settings of fair share."""
+    state = api.state
+    limits = [
+        LimitView(kind=kind, name=name, limit=limit, tasks=state.limits.live(kind, name, state.shares))
+        for kind in KINDS
+        for name, limit in sorted(state.limits.of_kind(kind).items())
+    ]
+    quotas = [
+        QuotaView(kind=kind, name=name, most=most, used=_shown(state.quotas.used.get((kind, name), {})))
+        for (kind, name), most in sorted(state.quotas.most.items())
+    ]
+    at = now()
+    users = [
+        ShareView(
+            user=user.name,
+            weight=user.weight,
+            usage_s=state.shares.usage_at(user, at),
+            slots=user.slots,
+            tasks=user.tasks,
+            waiting=sum(len(line.jobs) for line in state.ready.queues_of(user)),
+        )
+        for user in sorted(state.shares.by_user.values(), key=lambda each: each.name)
+    ]
+    view = OrderView(half_life_s=state.shares.half_life_s, age_s=state.age_s, limits=limits, users=users, quotas=quotas)
+    return api.reply(request, view)
+
+
+async def change(api: Api, request: web.Request) -> web.StreamResponse:
+    """Changes the settings of fair share."""
+    wanted: OrderChange = _ORDER.decode(request, await api.body(request))
+    applied = await api.execute(SetOrder(idempotency_key(request), now(), wanted.half_life_s, wanted.age_s))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def set_limit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sets a limit."""
+    wanted: LimitToSet = _LIMIT.decode(request, await api.body(request))
+    return await _limit(api, request, wanted.limit)
+
+
+async def remove_limit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes a limit."""
+    return await _limit(api, request, None)
+
+
+async def _limit(api: Api, request: web.Request, limit: int | None) -> web.StreamResponse:
+    kind, name = request.match_info["kind"], request.match_info["name"]
+    if kind not in KINDS:
+        raise bad_field("kind", kind, ", ".join(KINDS))
+    applied = await api.execute(SetLimit(idempotency_key(request), kind, name, limit, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def set_quota(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sets a quota; replaces all of an earlier one."""
+    wanted: QuotaToSet = _QUOTA.decode(request, await api.body(request))
+    return await _quota(api, request, wanted.most)
+
+
+async def remove_quota(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes a quota."""
+    return await _quota(api, request, None)
+
+
+async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) -> web.StreamResponse:
+    kind, name = request.match_info["kind"], request.match_info["name"]
+    if kind not in KINDS:
+        raise bad_field("kind", kind, ", ".join(KINDS))
+    applied = await api.execute(SetQuota(idempotency_key(request), kind, name, most, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def set_share(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sets the weight of a user."""
+    wanted: ShareToSet = _SHARE.decode(request, await api.body(request))
+    user = request.match_info["user"]
+    applied = await api.execute(SetShare(idempotency_key(request), user, wanted.weight, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+ROUTES = (
+    Route("GET", "/v1/order", Right.VIEW, show, Mode.READ, "Show limits, shares and ageing", query=READ_QUERY,
+          returns=OrderView),
+    Route("PATCH", "/v1/order", Right.ADMIN, change, Mode.WRITE, "Change the half-life of usage, and ageing",
+          body=_ORDER, returns=Empty),
+    Route("PUT", "/v1/limits/{kind}/{name}", Right.ADMIN, set_limit, Mode.WRITE,
+          "Limit the tasks of a tag, a user or a group", body=_LIMIT, returns=Empty),
+    Route("DELETE", "/v1/limits/{kind}/{name}", Right.ADMIN, remove_limit, Mode.WRITE, "Remove a limit", returns=Empty),
+    Route("PUT", "/v1/quotas/{kind}/{name}", Right.ADMIN, set_quota, Mode.WRITE,
+          "Limit the resources that tasks of a tag, a user or a group use together", body=_QUOTA, returns=Empty),
+    Route("DELETE", "/v1/quotas/{kind}/{name}", Right.ADMIN, remove_quota, Mode.WRITE, "Remove a quota", returns=Empty),
+    Route("PUT", "/v1/shares/{user}", Right.ADMIN, set_share, Mode.WRITE, "Set the weight of a user", body=_SHARE,
+          returns=Empty),
+)  # fmt: skip

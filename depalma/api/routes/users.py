@@ -1,0 +1,259 @@
+"""/v1/users and /v1/whoami: people, their roles and their tokens."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Mapping
+
+from aiohttp import web
+from msgspec import Struct
+
+from depalma.api.context import Api, now
+from depalma.api.master_status import master_statuses, require_known
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem, bad_field
+from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.consensus import ConsensusError
+from depalma.model.users import VALID_S, Identity, NewToken, TokenView, UserRemoval, UserView
+from depalma.security.tokens import personal_token, token_hash
+from depalma.state.commands import (
+    AddPerson,
+    AddToken,
+    CommandRejected,
+    NoteTokenUses,
+    RemovePerson,
+    RevokeTokens,
+    SetPerson,
+)
+from depalma.state.handlers.users import TOKEN_ID, bad_person_name, find_person, schedules_of
+from depalma.state.users import Person
+
+log = logging.getLogger(__name__)
+
+MAX_VALID_S = 100 * VALID_S
+NOTE_USES_S = 3600.0
+
+
+class UserToAdd(Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    role: str = "user"
+    submits_for: tuple[str, ...] = ()
+    valid_s: float = VALID_S
+
+
+class UserChange(Struct, frozen=True, forbid_unknown_fields=True):
+    """What is not given stays."""
+
+    role: str | None = None
+    submits_for: tuple[str, ...] | None = None
+
+
+class TokenToAdd(Struct, frozen=True, forbid_unknown_fields=True):
+    valid_s: float = VALID_S
+
+
+class UserList(Struct, frozen=True):
+    users: list[UserView]
+
+
+class TokensRevoked(Struct, frozen=True):
+    revoked: list[str]  #: their ids
+
+
+_ADD, _CHANGE, _TOKEN = BodyDecoder(UserToAdd), BodyDecoder(UserChange), BodyDecoder(TokenToAdd)
+
+
+async def whoami(api: Api, request: web.Request) -> web.StreamResponse:
+    """Says what the caller's token stands for."""
+    caller = api.caller
+    identity = Identity(
+        name=caller.name,
+        role=caller.role,
+        proven=caller.proven,
+        kind=caller.kind,
+        token=caller.token,
+        expires_at=caller.expires_at,
+        others=caller.others,
+        submits_for=caller.submits_for,
+        hosts=_hosts_by_person(api).get(caller.name, ()) if caller.is_in_person else (),
+        has_people=bool(api.state.people.by_name),
+    )
+    return api.reply(request, identity)
+
+
+async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the people by name; for all but administrators, only the caller."""
+    uses, hosts = await _latest_uses(api), _hosts_by_person(api)
+    people = [person for name, person in sorted(api.state.people.by_name.items()) if _is_in_charge(api, name)]
+    return api.reply(request, UserList([_view(person, hosts, uses) for person in people]))
+
+
+async def add(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds a person; the response has their first token."""
+    wanted: UserToAdd = _ADD.decode(request, await api.body(request))
+    key, name = idempotency_key(request), await _name_for_log(api, wanted.name)
+    command = AddPerson(key, name, wanted.role, wanted.submits_for, *_token_fields(api, key, wanted.valid_s))
+    return await _give_token(api, request, command)
+
+
+async def add_token(api: Api, request: web.Request) -> web.StreamResponse:
+    """Makes a further token."""
+    wanted: TokenToAdd = _TOKEN.decode(request, await api.body(request) or b"{}")
+    key, name = idempotency_key(request), await _name_for_log(api, request.match_info["user"])
+    return await _give_token(api, request, AddToken(key, name, *_token_fields(api, key, wanted.valid_s)))
+
+
+def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, float]:
+    """Returns id, hash, end and begin of a new token."""
+    if not 0 < valid_s <= MAX_VALID_S:
+        raise bad_field("valid_s", valid_s, "more than 0 seconds, up to 100 years")
+    token_id, at = secrets.token_hex(6), now()
+    return token_id, token_hash(personal_token(api.services.secrets.raft_secret, token_id, key)), at + valid_s, at
+
+
+async def _give_token(api: Api, request: web.Request, command: AddPerson | AddToken) -> web.StreamResponse:
+    applied = await api.execute(command)
+    token_id = f"{applied.value:012x}"  # of the first request, if this one repeats it
+    person = api.state.people.by_token.get(token_id)
+    if person is None or person.name != command.name:
+        raise Problem(
+            "rejected", "this Idempotency-Key was used for a token that is revoked or another's; take a new one"
+        )
+    token = personal_token(api.services.secrets.raft_secret, token_id, command.request)
+    expires_at = person.tokens[token_id].expires_at
+    made = NewToken(name=person.name, role=person.role, id=token_id, token=token, expires_at=expires_at)
+    return api.reply(request, made, status=201, version=applied.version)
+
+
+async def change(api: Api, request: web.Request) -> web.StreamResponse:
+    """Changes the role of a person, or for whom they submit."""
+    wanted: UserChange = _CHANGE.decode(request, await api.body(request))
+    name = await _name_for_log(api, request.match_info["user"])
+    applied = await api.execute(SetPerson(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
+    view = _view(known_person(api, name), _hosts_by_person(api), api.authentication.used_at)
+    return api.reply(request, view, version=applied.version)
+
+
+async def remove(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes a person; the response names their jobs, which go on, and their schedules, which are gone."""
+    name = await _name_for_log(api, request.match_info["user"])
+    schedules = schedules_of(api.state, name)
+    applied = await api.execute(RemovePerson(idempotency_key(request), name, now()))
+    jobs = (job for job in api.state.jobs.values() if name in (job.spec.user, job.submitted_by) and not job.is_final)
+    left = UserRemoval(tuple(job.id for job in jobs), schedules)
+    return api.reply(request, left, version=applied.version)
+
+
+async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
+    """Revokes one token of a person, or all."""
+    name, token_id = request.match_info["user"], request.query.get("id")
+    if not _is_in_charge(api, name):
+        raise refusal("you may revoke only your own tokens; ask an administrator")
+    if token_id is not None and not TOKEN_ID.fullmatch(token_id):  # not quoted: it may be the token itself
+        raise Problem("bad_field", "id: allowed: the 12 digits and letters that `depalmactl user ls` shows")
+    applied = await api.execute(RevokeTokens(idempotency_key(request), await _name_for_log(api, name), token_id, now()))
+    assert isinstance(applied.value, tuple | list)
+    return api.reply(request, TokensRevoked([f"{number:012x}" for number in applied.value]), version=applied.version)
+
+
+def _is_in_charge(api: Api, name: str) -> bool:
+    caller = api.caller
+    return caller.role == "admin" or (caller.is_in_person and caller.name == name)
+
+
+async def _name_for_log(api: Api, name: str) -> str:
+    """Returns the name, if a command about that person may be proposed. Errors: Problem."""
+    if wrong := bad_person_name("name", name):
+        raise Problem(wrong.code, wrong.message)
+    await require_people_known(api)
+    return name
+
+
+async def require_people_known(api: Api) -> None:
+    """Returns if the masters know the commands about people and their hosts. Errors: Problem old_masters."""
+    if not api.state.people.by_name:  # later, a master that does not answer must not delay a revocation
+        await require_known(api, AddPerson)
+
+
+def _hosts_by_person(api: Api) -> dict[str, tuple[str, ...]]:
+    found: dict[str, list[str]] = {}
+    for host in api.state.hosts.values():
+        found.setdefault(host.person, []).append(host.name)
+    return {person: tuple(hosts) for person, hosts in found.items()}
+
+
+def known_person(api: Api, name: str, field: str = "name") -> Person:
+    """Returns the person of a name. Errors: Problem unknown_user, bad_field."""
+    person = find_person(api.state, name, field)
+    if isinstance(person, CommandRejected):
+        raise Problem(person.code, person.message)
+    return person
+
+
+def _view(person: Person, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, float]) -> UserView:
+    tokens = tuple(
+        TokenView(
+            id=one.id, created_at=one.created_at, expires_at=one.expires_at, used_at=uses.get(one.id, one.used_at)
+        )
+        for one in person.tokens.values()
+    )
+    return UserView(
+        name=person.name,
+        role=person.role,
+        submits_for=person.submits_for,
+        hosts=hosts.get(person.name, ()),
+        created_at=person.created_at,
+        tokens=tokens,
+    )
+
+
+# ---------------------------------------------------------------- when tokens were last used
+
+
+async def _latest_uses(api: Api) -> dict[str, float]:
+    """Returns the uses of tokens that any master has seen and the state does not have yet."""
+    uses: dict[str, float] = {}
+    for status in await master_statuses(api):
+        for token_id, at in status.token_uses.items():
+            person = api.state.people.by_token.get(token_id)
+            if person is not None and at > uses.get(token_id, person.tokens[token_id].used_at or 0.0):
+                uses[token_id] = at
+    return uses
+
+
+async def note_uses(api: Api) -> None:
+    """Puts the last uses of all tokens into one entry of the log, if this master leads and there are new ones."""
+    known, authentication = api.state.people.by_token, api.authentication
+    authentication.used_at = {token_id: at for token_id, at in authentication.used_at.items() if token_id in known}
+    if known and api.leads and (uses := await _latest_uses(api)):
+        try:
+            await api.services.execute(NoteTokenUses(uses, now()))
+        except ConsensusError as error:
+            log.info("the last uses of tokens are left to the next leader: %s", error)
+
+
+async def keep_noting_uses(api: Api) -> None:
+    """Notes uses once an hour, until it is cancelled."""
+    while True:
+        await asyncio.sleep(NOTE_USES_S)
+        await note_uses(api)
+
+
+ROUTES = (
+    Route("GET", "/v1/whoami", Right.VIEW, whoami, Mode.READ, "Show what the token stands for", query=READ_QUERY,
+          returns=Identity),
+    Route("GET", "/v1/users", Right.SELF, listing, Mode.READ, "List people and their tokens", query=READ_QUERY,
+          returns=UserList),
+    Route("POST", "/v1/users", Right.ADMIN, add, Mode.WRITE, "Add a person; the token is shown only once", body=_ADD,
+          returns=NewToken, status=201),
+    Route("PATCH", "/v1/users/{user}", Right.ADMIN, change, Mode.WRITE, "Change the rights of a person", body=_CHANGE,
+          returns=UserView),
+    Route("DELETE", "/v1/users/{user}", Right.ADMIN, remove, Mode.WRITE, "Remove a person", returns=UserRemoval),
+    Route("POST", "/v1/users/{user}/tokens", Right.ADMIN, add_token, Mode.WRITE,
+          "Make a further token; it is shown only once", body=_TOKEN, returns=NewToken, status=201),
+    Route("DELETE", "/v1/users/{user}/tokens", Right.SELF, revoke, Mode.WRITE, "Revoke one token of a person, or all",
+          query=frozenset({"id"}), returns=TokensRevoked),
+)  # fmt: skip

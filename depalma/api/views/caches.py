@@ -1,0 +1,121 @@
+"""What views remember between requests, so that asking again costs only what has changed. Empty while nobody asks."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Generic, NamedTuple, TypeVar
+
+from aiohttp import web
+
+from depalma.event_loop import in_slices
+from depalma.jobarchive.archive import JobArchive
+from depalma.jobarchive.matches import ArchivedMatches
+from depalma.leader.change_notifier import Key
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Job
+from depalma.state.queries.failure_groups import FailureGroups
+from depalma.state.queries.job_matches import JobMatches, JobSearch
+from depalma.state.queries.job_statistics import JobFigures
+
+K = TypeVar("K")
+V = TypeVar("V")
+KEEP_S = 30.0
+_MAX_ENTRIES = 100
+#: A job takes some 160 bytes in a search, a task up to 48 in the figures of its job.
+_MAX_JOBS = 600_000
+_MAX_TASKS = 4_000_000
+
+
+class _Recent(Generic[K, V]):
+    """Values that were used in the last KEEP_S; the least recent ones go while the rest are too large together."""
+
+    def __init__(self, size_of: Callable[[V], int], most: int) -> None:
+        self.values: dict[K, V] = {}
+        self._timers: dict[K, asyncio.TimerHandle] = {}
+        self._size_of = size_of
+        self._most = most
+
+    def use(self, key: K, value: V) -> None:
+        if self.values.get(key) is not value:
+            while len(self.values) >= _MAX_ENTRIES or sum(map(self._size_of, self.values.values())) > self._most:
+                self._drop(next(iter(self.values)))
+        if key in self.values:
+            self._drop(key)
+        self.values[key] = value
+        self._timers[key] = asyncio.get_running_loop().call_later(KEEP_S, self._drop, key)
+
+    def _drop(self, key: K) -> None:
+        del self.values[key]
+        self._timers.pop(key).cancel()
+
+
+@dataclass(slots=True)
+class JobCache:
+    """What was computed of one job."""
+
+    figures: JobFigures
+    failures: FailureGroups = field(default_factory=FailureGroups)
+    grouping: asyncio.Lock = field(default_factory=asyncio.Lock)
+    arguments: dict[int, str] = field(default_factory=dict)  #: of the examples of failures
+
+
+class _Archived(NamedTuple):
+    matches: ArchivedMatches
+    size: int
+    version: object  #: of the archive when it was searched
+    good_until: float  #: even if that changes, as a busy cluster forgets jobs all the time
+
+
+class Caches:
+    """The caches of one master."""
+
+    def __init__(self) -> None:
+        self._searches: _Recent[JobSearch, JobMatches] = _Recent(len, _MAX_JOBS)
+        self._jobs: _Recent[int, JobCache] = _Recent(lambda cache: cache.figures.rows, _MAX_TASKS)
+        self._archived: _Recent[JobSearch, _Archived] = _Recent(lambda each: each.size, _MAX_JOBS)
+        self._changed: set[Key] = set()
+        self.unpacking = asyncio.Semaphore(2)  #: archives are read in threads that blobs need too
+
+    def changed(self, keys: Collection[Key]) -> None:
+        """Notes changes of the state."""
+        if self._searches.values:
+            self._changed.update(keys)
+
+    async def matches(self, state: ClusterState, search: JobSearch) -> JobMatches:
+        """Returns the jobs that match now; some may have changed, or be gone, if that took more than a slice."""
+        changed = [key[1] for key in self._changed if key[0] == "job" and len(key) == 2]
+        self._changed.clear()
+        for each in self._searches.values.values():
+            each.stale += changed
+        found = self._searches.values.get(search)
+        if found is None or found.state is not state:
+            found = JobMatches(state, search)
+        self._searches.use(search, found)
+        await in_slices(found.update())
+        return found
+
+    async def archived(self, state: ClusterState, archive: JobArchive, search: JobSearch) -> ArchivedMatches:
+        """Returns the archived jobs that match; of a large archive, as of up to a minute ago. Errors: ArchivePaused."""
+        found, jobs = self._archived.values.get(search), archive.status().jobs
+        version = state.next_job - len(state.jobs), jobs
+        if found is None or (found.version != version and time.monotonic() >= found.good_until):
+            matches = await archive.matches(search)
+            good_until = time.monotonic() + min(60, jobs // 2_000)
+            found = _Archived(matches, sum(map(len, matches.keys.values())), version, good_until)
+        self._archived.use(search, found)
+        return found.matches
+
+    async def of_job(self, job: Job) -> JobCache:
+        """Returns the cache of a job, its figures up to date."""
+        cache = self._jobs.values.get(job.id)
+        if cache is None or not cache.figures.is_of(job):
+            cache = JobCache(JobFigures(job))
+        self._jobs.use(job.id, cache)
+        await in_slices(cache.figures.update())
+        return cache
+
+
+CACHES: web.AppKey[Caches] = web.AppKey("caches", Caches)

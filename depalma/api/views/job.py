@@ -1,0 +1,113 @@
+"""/v1/jobs/{job}/map, timeline, usage and failures: all tasks of a job at a glance."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from depalma.api.context import Api, now
+from depalma.api.request_parsing import query_integer
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.routes.tasks import find_task
+from depalma.api.views.caches import CACHES, JobCache
+from depalma.api.views.call_text import MAX_CHARACTERS, call_text
+from depalma.api.views.parameters import LAST_MOMENT, number_of, with_job
+from depalma.event_loop import in_slices
+from depalma.leader.task_failures import FailureReader
+from depalma.model import MAX_TASKS
+from depalma.model.job_views import FailedTask, FailureGroup, Failures, JobUsage, TaskArgument, TaskMap, Timeline
+from depalma.state.jobs import Job
+from depalma.state.queries.task_map import task_map
+
+#: Failures that one request puts into groups: a tenth of a second for calls, more for commands.
+FAILURES_AT_ONCE = 5_000
+_GROUPS = 20
+_ARGUMENT_BYTES = 256 * 1024
+
+
+@with_job
+async def states(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Counts the states of a job's tasks in cells."""
+    first, count = query_integer(request, "first", 0), query_integer(request, "count", MAX_TASKS, least=1)
+    cells = query_integer(request, "cells", 1_000, least=1, most=10_000)
+    return api.reply(request, await in_slices(task_map(job, first, count, cells)))
+
+
+@with_job
+async def timeline(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows how many tasks of a job waited, ran and ended over time."""
+    since, until = number_of(request.query, "since", 0.0), number_of(request.query, "until", LAST_MOMENT)
+    bins = query_integer(request, "bins", 300, least=2, most=4_000)
+    cache = await request.app[CACHES].of_job(job)
+    return api.reply(request, await in_slices(cache.figures.timeline(since, until, bins, now())))
+
+
+@with_job
+async def usage(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows what the finished tasks of a job have used."""
+    return api.reply(request, (await request.app[CACHES].of_job(job)).figures.usage())
+
+
+@with_job
+async def failures(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows the failed tasks of a job, grouped by their message."""
+    cache = await request.app[CACHES].of_job(job)
+    groups = []
+    async with cache.grouping:
+        reader = FailureReader(api.services.blobs)
+        await _group(reader, job, cache)
+        for group in cache.failures.largest(_GROUPS):
+            for index, _ in group.examples:
+                if index not in cache.arguments:
+                    cache.arguments[index] = await _argument(reader, job, index)
+                    await asyncio.sleep(0)
+            examples = [FailedTask(f"{job.id}.{index}", host, cache.arguments[index]) for index, host in group.examples]
+            hosts = dict(group.hosts.most_common(5))
+            groups.append(
+                FailureGroup(group.number, group.message, group.state, group.count, hosts, group.error, examples)
+            )
+    total = len(cache.figures.failed_tasks)
+    other = total - sum(group.count for group in groups)
+    return api.reply(request, Failures(total, other, total - cache.failures.count, groups))
+
+
+async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
+    groups = cache.failures
+    for index in cache.figures.failed_tasks[groups.count : groups.count + FAILURES_AT_ONCE]:
+        record = job.outcome(index)
+        # All that a command says about its failure is in its output.
+        if record is not None and record.tail is not None and job.spec.kind == "command" and not record.error_code:
+            groups.add(index, record, await reader.stderr(record.tail) or "", await _argument(reader, job, index))
+        else:
+            groups.add(index, record)
+        if not groups.count % 50:
+            await asyncio.sleep(0)
+
+
+async def argument(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows the argument of a task, shortened."""
+    reader = FailureReader(api.services.blobs)
+    return api.reply(request, TaskArgument(await _argument(reader, *find_task(api, request.match_info["task"]))))
+
+
+async def _argument(reader: FailureReader, job: Job, index: int) -> str:
+    data = await reader.argument(job, index, _ARGUMENT_BYTES) or b""
+    if job.spec.kind == "function" and data:
+        return call_text(data)
+    text = data.decode(errors="replace")
+    return text[:MAX_CHARACTERS] + "…" * (len(text) > MAX_CHARACTERS)
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/map", Right.VIEW, states, Mode.READ, "Count the states of a job's tasks in cells",
+          query=READ_QUERY | {"first", "count", "cells"}, returns=TaskMap),
+    Route("GET", "/v1/jobs/{job}/timeline", Right.VIEW, timeline, Mode.READ, "Show a job's tasks over time, in bins",
+          query=READ_QUERY | {"since", "until", "bins"}, returns=Timeline),
+    Route("GET", "/v1/jobs/{job}/usage", Right.VIEW, usage, Mode.READ, "Show what a job's tasks have used",
+          query=READ_QUERY, returns=JobUsage),
+    Route("GET", "/v1/jobs/{job}/failures", Right.OUTPUT, failures, Mode.READ, "Group a job's failures by message",
+          query=READ_QUERY, returns=Failures),
+    Route("GET", "/v1/tasks/{task}/argument", Right.OUTPUT, argument, Mode.READ, "Show the argument of a task",
+          query=READ_QUERY, returns=TaskArgument),
+)  # fmt: skip

@@ -1,0 +1,90 @@
+"""/v1/tasks/{task}/output: windows of lines anywhere in an attempt's output, and a search that runs on its host."""
+
+from __future__ import annotations
+
+import time
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import MAX_INTEGER, query_choice, query_flag, query_integer
+from depalma.api.route import Mode, Right, Route
+from depalma.api.routes.archived_jobs import or_archived
+from depalma.api.routes.logs import MAX_LOG_BYTES, OutputReader
+from depalma.api.routes.tasks import find_task, no_logs
+from depalma.api.views.parameters import PAGE_QUERY, text_of
+from depalma.model import output_lines
+from depalma.model.job_views import Line, OutputHits, OutputWindow
+
+#: A search that has found nothing for so long answers with how far it came.
+SEARCH_S = 1.0
+
+
+def _reader(api: Api, request: web.Request) -> OutputReader:
+    job, index = find_task(api, request.match_info["task"])
+    stream = query_choice(request, "stream", ("stdout", "stderr"), "stdout")
+    # Fixed now: all reads of one request must be of the same attempt.
+    return OutputReader(api, job.id, index, query_integer(request, "attempt", 0) or job.last_attempt(index), stream)
+
+
+async def window(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the lines from `offset` on, those up to `before`, or the last ones."""
+    limit = query_integer(request, "limit", 32 * 1024, least=16, most=MAX_LOG_BYTES)
+    offset, before = query_integer(request, "offset", -1), query_integer(request, "before", MAX_INTEGER)
+    if offset >= 0 and "before" in request.query:
+        raise bad_field("before", before, "either `offset` or `before`")
+    reader = _reader(api, request)
+    whole = await reader.read(0, 0, 0.0)
+    end = min(before, whole.size_bytes)
+    start = max(whole.offset, min(offset, end) if offset >= 0 else end - limit)
+    piece = await reader.read(start, min(limit, end - start), 0.0) if start < end else whole._replace(offset=start)
+    if offset >= 0:
+        data, start = output_lines.first_lines(piece.data, cut=start + limit < end), piece.offset
+    else:
+        data = output_lines.last_lines(piece.data, cut=start > whole.offset)
+        start = piece.offset + len(piece.data) - len(data)
+    answer = OutputWindow(
+        attempt=reader.attempt,
+        offset=start,
+        end=start + len(data),
+        size_bytes=whole.size_bytes,
+        first=whole.offset,
+        ended=whole.complete,
+        note=whole.note,
+        lines=output_lines.numbered(data, start),
+    )
+    return api.reply(request, answer)
+
+
+async def search(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the next lines that have a text, as soon as there are some."""
+    case, limit = query_flag(request, "case"), query_integer(request, "limit", 100, least=1, most=1_000)
+    offset, reader = query_integer(request, "offset", 0), _reader(api, request)
+    text = text_of(request.query, "q", is_name=False)
+    if not text or "\n" in text:
+        raise bad_field("q", text, "the text to look for, on one line")
+    wanted = text.encode(errors="replace"), case, limit
+    deadline = time.monotonic() + SEARCH_S
+    hits: list[Line]
+    while True:
+        piece = await reader.read(offset, MAX_LOG_BYTES, 0.0, wanted)
+        if piece.found is not None:
+            hits, offset = piece.found
+        else:  # what the masters keep, or an agent that cannot search
+            last = piece.offset + len(piece.data) >= piece.size_bytes
+            hits, offset = output_lines.search(piece.data, piece.offset, wanted, last=last)
+        if hits or offset >= piece.size_bytes or time.monotonic() > deadline:
+            following = offset if offset < piece.size_bytes else None
+            return api.reply(request, OutputHits(hits, following, piece.size_bytes, piece.note))
+
+
+_QUERY = PAGE_QUERY | {"stream", "attempt"}
+
+ROUTES = (
+    Route("GET", "/v1/tasks/{task}/output", Right.OUTPUT, or_archived(window, no_logs), Mode.READ,
+          "Read lines of a task's output, from its end or any other place", query=_QUERY | {"before"},
+          returns=OutputWindow),
+    Route("GET", "/v1/tasks/{task}/output/search", Right.OUTPUT, or_archived(search, no_logs), Mode.READ,
+          "Search a task's output on its host", query=_QUERY | {"q", "case"}, returns=OutputHits),
+)  # fmt: skip

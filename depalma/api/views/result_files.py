@@ -1,0 +1,117 @@
+"""/v1/jobs/{job}/files, /v1/tasks/{task}/files and /file: what tasks have left as their outputs, file by file."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Generator, Iterator
+from functools import lru_cache
+from itertools import islice
+from pathlib import Path
+
+from aiohttp import web
+
+from depalma import archive
+from depalma.api.context import Api
+from depalma.api.problems import Problem, shown
+from depalma.api.request_parsing import query_integer
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.routes.tasks import find_task
+from depalma.api.views.caches import CACHES
+from depalma.api.views.parameters import with_job
+from depalma.event_loop import in_slices
+from depalma.files import task_files
+from depalma.model.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
+from depalma.state.jobs import Job
+from depalma.state.task_states import QUEUED
+
+MAX_FILES = 1_000
+
+
+@with_job
+async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Lists the tasks of a job that have left files."""
+    after, limit = (
+        query_integer(request, "after", -1, least=-1),
+        query_integer(request, "limit", 50, least=1, most=1000),
+    )
+    has_any = job.spec.outputs and job.id in api.state.jobs
+    found = await in_slices(_with_outputs(job, after, limit + 1)) if has_any else []
+    return api.reply(request, JobFiles(found[:limit], len(found) > limit))
+
+
+def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list[TaskOutputs]]:
+    found: list[TaskOutputs] = []
+    begun = len(job.states.rstrip(bytes([QUEUED]))) - job.done.bulk_count
+    for index in range(max(job.first, after + 1), job.first + begun):
+        if (record := job.outcome(index)) is not None and record.outputs is not None:
+            found.append(TaskOutputs(f"{job.id}.{index}", index, record.outputs.size_bytes))
+            if len(found) == most:
+                break
+        yield
+    return found
+
+
+async def _packed(api: Api, request: web.Request) -> bytes | Path | None:
+    job, index = find_task(api, request.match_info["task"])
+    record = job.outcome(index)
+    if record is None or record.outputs is None:
+        return None
+    return record.outputs.inline or await api.services.blobs.fetch(record.outputs.digest)
+
+
+async def of_task(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the files that a task has left."""
+    packed = await _packed(api, request)
+    async with request.app[CACHES].unpacking:
+        files = await asyncio.to_thread(_listing, packed) if packed else []
+    return api.reply(request, TaskFiles(files[:MAX_FILES], len(files) > MAX_FILES))
+
+
+@lru_cache(maxsize=16)
+def _listing(packed: bytes | Path) -> list[ResultFile]:
+    try:
+        files = islice(archive.files_in(packed, task_files.LIMITS), MAX_FILES + 1)
+        return [ResultFile(name, size_bytes) for name, size_bytes, _ in files]
+    except archive.ArchiveError as error:
+        raise _damaged(error) from error
+
+
+async def file(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the bytes of one file."""
+    chunks = _chunks(await _packed(api, request), request.query.get("name", ""))
+    async with request.app[CACHES].unpacking:
+        chunk = await asyncio.to_thread(next, chunks, b"")
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+    await response.prepare(request)
+    try:
+        while chunk and request.method == "GET":
+            await response.write(chunk)
+            chunk = await asyncio.to_thread(next, chunks, b"")
+    except Problem as problem:
+        raise ConnectionResetError(problem.detail) from problem  # a part must not pass for the whole
+    return response
+
+
+def _chunks(packed: bytes | Path | None, wanted: str) -> Iterator[bytes]:
+    try:
+        for name, _, chunks in archive.files_in(packed, task_files.LIMITS) if packed else ():
+            if name == wanted:
+                yield from chunks
+                return
+    except archive.ArchiveError as error:
+        raise _damaged(error) from error
+    raise Problem("not_found", f"name: the task has left no file {shown(wanted)}; …/files lists them")
+
+
+def _damaged(error: archive.ArchiveError) -> Problem:
+    return Problem("result_gone", f"the files of the task cannot be read: {error}")
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/files", Right.OUTPUT, of_job, Mode.READ, "List the tasks that have left files",
+          query=READ_QUERY | {"after", "limit"}, returns=JobFiles),
+    Route("GET", "/v1/tasks/{task}/files", Right.OUTPUT, of_task, Mode.READ, "List the files that a task has left",
+          query=READ_QUERY, returns=TaskFiles),
+    Route("GET", "/v1/tasks/{task}/file", Right.OUTPUT, file, Mode.READ, "Read one file that a task has left",
+          query=READ_QUERY | {"name"}),
+)  # fmt: skip

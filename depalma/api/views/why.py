@@ -1,0 +1,147 @@
+"""/v1/queue and /v1/jobs/{job}/why: whose turn it is, why a job waits, and what other requests would change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from copy import copy
+from heapq import merge
+from itertools import chain, islice, takewhile
+from typing import Any
+
+from aiohttp import web
+
+from depalma.api.context import Api, now
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import MAX_INTEGER, integer
+from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.views.job_search import job_rows
+from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
+from depalma.event_loop import in_slices
+from depalma.model.job_views import QueuePage, WhyWaiting
+from depalma.scheduler import foreign_load
+from depalma.scheduler.forecast import Forecast, Forecaster
+from depalma.state.cluster_state import ClusterState
+from depalma.state.handlers.validation import bad_spec
+from depalma.state.jobs import Job
+from depalma.state.queries.explanation import needs_line
+from depalma.state.queries.obstacles import obstacles
+from depalma.state.queries.placement_reasons import waiting_reason
+from depalma.state.queries.queue_position import position_lines
+from depalma.state.queue.eligibility import room_of_gang
+from depalma.state.queue.quotas import holders_of
+from depalma.state.queue.ready_jobs import UserQueues
+from depalma.state.queue.resource_requests import request_of
+
+_WHAT_IF = ("memory_bytes", "cpus", "gpus", "group", "priority", "timeout_s", "start_at")
+_AHEAD = 10
+
+
+def _in_turn(state: ClusterState) -> Iterator[UserQueues]:
+    """Yields the queues by priority, and within one by how little of their shares the users have had."""
+    for priority in state.ready.priorities():
+        users = state.ready.levels[priority].queues_by_user.values()
+        yield from sorted(users, key=lambda each: (each.usage.key, each.usage.number))
+
+
+def _ids(queues: UserQueues) -> Iterator[int]:
+    return iter(merge(*(queue.jobs for _, queue in queues.heads)))
+
+
+async def queue(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the jobs with a task that may start, in the order of this moment."""
+    page = page_of(request)
+    ids = islice(chain.from_iterable(map(_ids, _in_turn(api.state))), page.start, page.stop)
+    return api.reply(request, QueuePage(api.state.ready.jobs, page.start, job_rows(api, ids)))
+
+
+def _ahead(state: ClusterState, job: Job, tried: Job) -> tuple[int, list[int]]:
+    """Returns how many other jobs come before the job as it is tried, and the first of them."""
+    usage = state.shares.by_user.get(job.spec.user)
+    own = (-tried.spec.priority, *((usage.key, usage.number) if usage is not None else (0.0, MAX_INTEGER)))
+    total = -1 if job.ready and tried.spec.priority < job.spec.priority else 0  # it is not ahead of itself
+    first: list[int] = []
+    for queues in _in_turn(state):
+        turn = (-queues.level.priority, queues.usage.key, queues.usage.number)
+        if turn > own:
+            break
+        below = job.id if turn == own else MAX_INTEGER
+        total += sum(queue.jobs.rank(below) for _, queue in queues.heads)
+        first += islice(filter(job.id.__ne__, takewhile(below.__gt__, _ids(queues))), _AHEAD - len(first))
+    return total, first
+
+
+def _tried(job: Job, request: web.Request) -> Job:
+    """Returns a copy of the job that asks for what the query says; the state knows nothing of it."""
+    query = request.query
+    changes: dict[str, Any] = {}
+    for name in query.keys() & set(_WHAT_IF):
+        if name == "group":
+            changes[name] = text_of(query, name)
+        elif name in ("memory_bytes", "priority"):
+            changes[name] = integer(query[name], name, least=-MAX_INTEGER * (name == "priority"))
+        else:
+            changes[name] = number_of(query, name, 0.0, "a number, 0 or more")
+    if not changes:
+        return job
+    tried = copy(job)
+    tried.change_spec(changes)
+    if wrong := bad_spec(tried.spec):
+        raise Problem(wrong.code, wrong.message)
+    tried.request, tried.queue = request_of(tried.spec, job.code_index), None
+    tried.asleep = tried.spec.start_at > now()
+    return tried
+
+
+def _starting(state: ClusterState, job: Job) -> int:
+    hosts, holders = state.hosts.values(), holders_of(job)
+    bounds = [
+        job.queued - job.blocked,
+        max(min(room_of_gang(way, hosts)[0], state.quotas.room(holders, way)) for way in job.request.variants),
+        job.spec.max_running - len(job.running) if job.spec.max_running else job.queued,
+    ]
+    if (usage := state.shares.by_user.get(job.spec.user)) is not None:
+        bounds.append(state.limits.room_of(job, usage))
+    return max(0, min(bounds) - min(bounds) % (job.request.gang or 1))
+
+
+@with_job
+async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Says why a job waits; with other requests in the query, what would be if it had those."""
+    tried, state, at = _tried(job, request), api.state, now()
+    waits, offers = job.queued > 0, api.services.free_capacity()
+    forecast = Forecast(None, "it has no task that waits")
+    review = api.services.sessions.review
+    failing = review.pauses.hosts_of(job.id)
+    offers = {name: offer for name, offer in offers.items() if name not in failing}
+    if waits:
+        forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)
+    ahead_total, ahead = _ahead(state, job, tried) if waits else (0, [])
+    least = foreign_load.least(offer.foreign for offer in offers.values())
+    reduced = {
+        name: foreign_load.allowed(each.slots, each.foreign, least) for name, each in offers.items() if each.foreign
+    }
+    answer = WhyWaiting(
+        job=job.id,
+        state=tried.state(),
+        waiting=job.queued,
+        reason="" if job.is_final else waiting_reason(state, tried) or review.pause_reason(job.id),
+        needs=needs_line(tried).removeprefix("needs: "),
+        asked={name: getattr(tried.spec, name) for name in _WHAT_IF},
+        what_if=tried is not job,
+        ahead_total=ahead_total,
+        ahead=job_rows(api, ahead),
+        position=position_lines(state, tried) if job.ready and tried.spec.priority >= job.spec.priority else [],
+        starting=_starting(state, tried) if forecast.at is not None and forecast.at <= at else 0,
+        starts_about=forecast.at and round(forecast.at),
+        forecast=forecast.why,
+        obstacles=await in_slices(obstacles(state, tried.request, reduced, failing)) if waits else [],
+    )
+    return api.reply(request, answer)
+
+
+ROUTES = (
+    Route("GET", "/v1/queue", Right.VIEW, queue, Mode.READ, "List the waiting jobs in the order of their turn",
+          query=PAGE_QUERY, returns=QueuePage),
+    Route("GET", "/v1/jobs/{job}/why", Right.VIEW, why, Mode.READ, "Say why a job waits, or try other requests",
+          query=READ_QUERY | set(_WHAT_IF), returns=WhyWaiting),
+)  # fmt: skip

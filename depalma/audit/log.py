@@ -1,0 +1,221 @@
+"""One master's audit record: writes what the state hands over, completes it from the other masters, and searches it.
+
+Writing is in no hurry, as the log and the snapshots hold the latest entries and hand them over again after a crash.
+Errors of the files never stop a master: they are logged, and named in the answer to every search.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from depalma.audit.files import BLOCK_VERSIONS, AuditFiles, BlockFile, merged
+from depalma.event_loop import sleep_aligned
+from depalma.jobarchive.peers import Peers
+from depalma.model.users import AuditPage, AuditView
+from depalma.state.audit import KEEP_ENTRIES, AuditEntry
+from depalma.state.printable_text import moment
+
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+
+FILES_PATH = "/internal/audit/files"
+BLOCK_PATH = "/internal/audit/block"
+KEEP_S = 366 * 86_400.0
+#: Entries are written after this time, or when so many wait: far fewer than a snapshot holds.
+_WRITE_S, _WRITE_ENTRIES = 30.0, KEEP_ENTRIES // 5
+#: Most entries that wait in memory while the files cannot be written.
+_MAX_UNWRITTEN = 200_000
+#: Files are compared with those of the other masters this often; sooner, and ever later, while one does not answer.
+_COMPARE_S = 3600.0
+#: One page of a search reads no more files than this, however little it finds.
+_BLOCKS_A_PAGE = 32
+
+
+class AuditQuery(Struct, frozen=True, kw_only=True):
+    """Which entries are wanted."""
+
+    after: int = 0
+    since: float = 0.0
+    until: float = math.inf
+    person: str | None = None
+    action: str = ""  #: its beginning
+    limit: int = 1000
+
+    def matches(self, entry: AuditEntry) -> bool:
+        """Returns whether an entry is one of them."""
+        return (
+            entry.index > self.after
+            and self.since <= entry.at < self.until
+            and self.person in (None, entry.person)
+            and entry.action.startswith(self.action)
+        )
+
+
+class AuditArchive:
+    """The record in a folder of a master. Use it on the event loop; the files have a thread of their own."""
+
+    def __init__(self, folder: Path, peers: Peers) -> None:
+        self._folder = folder
+        self._peers = peers
+        self._thread = ThreadPoolExecutor(1, "audit")
+        self._files: AuditFiles | None = None
+        self._unwritten: list[AuditEntry] = []
+        self._writing = asyncio.Lock()
+        self._problem = ""
+        self._dropped = 0
+        self._compare_at = 0.0
+        self._behind = False  #: a snapshot may have skipped entries, and no other master has been asked since
+
+    def take(self, entries: list[AuditEntry], *, restored: bool = False) -> None:
+        """Takes the entries of applied commands; `restored`: a snapshot came before them."""
+        self._unwritten += entries
+        if restored:
+            self._behind, self._compare_at = True, 0.0
+
+    async def run(self) -> None:
+        """Writes, completes and trims the record until it is cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_writing())
+            group.create_task(self._keep_comparing())
+
+    async def close(self) -> None:
+        """Writes what waits, and ends the thread."""
+        await self.write()
+        await asyncio.to_thread(self._thread.shutdown)
+
+    async def search(self, query: AuditQuery) -> AuditPage:
+        """Returns a page of entries. Errors: OSError."""
+        unwritten = self._unwritten.copy()
+        page = await self._with_files(lambda files: _search(files, unwritten, query))
+        if page.notes:
+            self._compare_at = 0.0
+        if self._problem:
+            page.notes.append(self._problem)
+        if self._dropped:
+            page.notes.append(f"{self._dropped} entries could not be written; they are fetched if a master has them")
+        if self._behind and self._peers.peers():
+            page.notes.append("this master is still comparing its record with those of the others; ask again")
+        return page
+
+    async def names(self) -> list[BlockFile]:
+        """Returns the names of the files, for another master. Errors: OSError."""
+        await self.write()
+        return await self._with_files(AuditFiles.names)
+
+    async def block(self, block: int) -> list[AuditEntry]:
+        """Returns the written entries of a block, for another master. Errors: OSError."""
+        return await self._with_files(lambda files: files.read(block))
+
+    async def write(self) -> None:
+        """Writes the entries that wait, if the disk allows."""
+        async with self._writing:
+            entries = self._unwritten.copy()
+            if not entries:
+                return
+            try:
+                await self._with_files(lambda files: files.add(entries))
+            except OSError as error:
+                if not self._problem:
+                    log.error("the audit record cannot be written to %s: %s", self._folder, error)
+                self._problem = f"the record cannot be written, and new entries wait in memory: {error}"
+                self._dropped += max(0, len(self._unwritten) - _MAX_UNWRITTEN)
+                del self._unwritten[:-_MAX_UNWRITTEN]
+            else:
+                self._problem = ""
+                del self._unwritten[: len(entries)]
+
+    async def compare(self) -> bool:
+        """Removes what is too old, and fetches what other masters have more; returns whether all of them answered."""
+        oldest = time.time() - KEEP_S
+        try:
+            await self._with_files(lambda files: files.drop_before(oldest))
+        except OSError as error:
+            log.warning("old entries of the audit record cannot be removed: %s", error)
+        return all(await asyncio.gather(*(self._fetch_from(peer, oldest) for peer in self._peers.peers())))
+
+    async def _fetch_from(self, peer: str, oldest: float) -> bool:
+        listed = await self._peers.ask_peer(peer, FILES_PATH, b"")
+        if listed is None:
+            return False
+        try:
+            theirs = msgspec.msgpack.decode(listed, type=set[BlockFile]).difference(await self.names())
+            for block in sorted({file.block for file in theirs if file.last_at >= oldest}):
+                if not await self._fetch_block(peer, block):
+                    return False
+        except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
+            log.warning("the audit record cannot be completed from master %s: %s", peer, error)
+            return False
+        self._behind = False
+        return True
+
+    async def _fetch_block(self, peer: str, block: int) -> bool:
+        data = await self._peers.ask_peer(peer, f"{BLOCK_PATH}/{block}", b"")
+        if data is None:
+            return False
+        await self._with_files(lambda files: files.mend(block, msgspec.msgpack.decode(data, type=list[AuditEntry])))
+        return True
+
+    async def _keep_writing(self) -> None:
+        written_at = time.monotonic()
+        while True:
+            await sleep_aligned()
+            many = len(self._unwritten) >= _WRITE_ENTRIES and not self._problem
+            if many or time.monotonic() - written_at >= _WRITE_S:
+                await self.write()
+                written_at = time.monotonic()
+
+    async def _keep_comparing(self) -> None:
+        retry_s = 1.0
+        while True:
+            await sleep_aligned(1.0)
+            if time.monotonic() < self._compare_at:
+                continue
+            self._compare_at = time.monotonic() + _COMPARE_S
+            if await self.compare():
+                retry_s = 1.0
+            else:
+                self._compare_at = min(self._compare_at, time.monotonic() + retry_s)
+                retry_s = min(2 * retry_s, _COMPARE_S)
+
+    async def _with_files(self, work: Callable[[AuditFiles], T]) -> T:
+        def run() -> T:
+            self._files = self._files or AuditFiles(self._folder)
+            return work(self._files)
+
+        return await asyncio.get_running_loop().run_in_executor(self._thread, run)
+
+
+def _search(files: AuditFiles, unwritten: list[AuditEntry], query: AuditQuery) -> AuditPage:
+    def is_wanted(file: BlockFile) -> bool:
+        later = (file.block + 1) * BLOCK_VERSIONS > query.after + 1
+        return later and query.since <= file.last_at and file.first_at < query.until
+
+    blocks = sorted({file.block for file in files.names() if is_wanted(file)})
+    found: list[AuditEntry] = []
+    following: int | None = None
+    for number, block in enumerate(blocks):
+        if number == _BLOCKS_A_PAGE or len(found) > query.limit:
+            following = block * BLOCK_VERSIONS - 1
+            unwritten = [entry for entry in unwritten if entry.index <= following]
+            break
+        found += filter(query.matches, files.read(block))
+    found = merged(found, filter(query.matches, unwritten))
+    if len(found) > query.limit:
+        following = last = found[query.limit - 1].index
+        found = [entry for entry in found if entry.index <= last]
+    notes = [
+        f"entries from {moment(file.first_at)} to {moment(file.last_at)} may be missing: their file is damaged, and no "
+        "other master has sent it yet"
+        for file in sorted(filter(is_wanted, files.damaged))
+    ]
+    return AuditPage([AuditView(*msgspec.structs.astuple(entry)) for entry in found], following, notes)

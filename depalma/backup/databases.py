@@ -1,0 +1,81 @@
+"""The archive and the history as bytes for backups, and back. Everything blocks.
+
+The archive comes in blocks of ids, whose names change with their contents: a backup reads only those that it lacks.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import zlib
+from collections.abc import Container, Iterable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import msgspec
+
+from depalma.errors import DepalmaError
+from depalma.history.database import HistoryDatabase
+from depalma.jobarchive.database import Database, Dropped
+from depalma.jobarchive.record import Record
+
+_BLOCK_IDS = 2_000
+_ALL_BYTES = 1 << 62
+
+
+class DatabaseFailed(DepalmaError):
+    """A file cannot be read or written; the message names it."""
+
+
+def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str, bytes | None]]:
+    """Yields the name of each block, with its bytes unless it is `known`. Errors: DatabaseFailed."""
+    path = directory / Database.FILE
+    if not path.exists():
+        return
+    with _errors_of(path), closing(Database(path, read_only=True)) as database:
+        for first, count, ends in database.blocks(_BLOCK_IDS):
+            if (name := f"{first}-{count}-{ends}") in known:
+                yield name, None
+            else:
+                yield name, _packed(database.records(first, first + _BLOCK_IDS - 1, _BLOCK_IDS, _ALL_BYTES))
+        yield "dropped", _packed(database.dropped())
+
+
+def import_archive(directory: Path, blocks: Iterable[bytes]) -> None:
+    """Adds blocks to the archive of a master that does not run. Errors: DatabaseFailed."""
+    path, decoder = directory / Database.FILE, msgspec.msgpack.Decoder(list[Record] | Dropped)
+    with _errors_of(path), closing(Database(path)) as database:
+        for block in blocks:
+            found = decoder.decode(zlib.decompress(block))
+            if isinstance(found, Dropped):
+                database.note_dropped(found)
+            else:
+                database.write(found)
+
+
+def export_history(directory: Path) -> bytes | None:
+    """Returns the history as of one moment; None if there is none. Errors: DatabaseFailed."""
+    path = directory / HistoryDatabase.FILE
+    if not path.exists():
+        return None
+    with _errors_of(path), closing(sqlite3.connect(path)) as source, closing(sqlite3.connect(":memory:")) as copy:
+        source.backup(copy)
+        return zlib.compress(copy.serialize(), 1)
+
+
+def import_history(directory: Path, data: bytes) -> None:
+    """Gives a master that does not run this history, unless it has one. Errors: OSError."""
+    path = directory / HistoryDatabase.FILE
+    if not path.exists():
+        path.write_bytes(zlib.decompress(data))
+
+
+def _packed(value: list[Record] | Dropped) -> bytes:
+    return zlib.compress(msgspec.msgpack.encode(value), 1)
+
+
+@contextmanager
+def _errors_of(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise DatabaseFailed(f"{path}: {error}") from error

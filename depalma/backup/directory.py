@@ -1,0 +1,195 @@
+"""A folder with the backups of one master. Everything blocks; one process at a time may write.
+
+```
+NAME.backup     a manifest, as JSON in gzip; written last, so a backup is there completely or not at all
+files/DIGEST    what manifests name, shared between them
+```
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import gzip
+import hashlib
+import io
+import os
+import shutil
+import zlib
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import IO
+from urllib.parse import quote
+
+import msgspec
+
+from depalma.backup.errors import Damaged
+from depalma.backup.manifest import Manifest
+from depalma.jobarchive.files import RESERVE_BYTES
+
+#: In a master's own folder.
+FOLDER = "backups"
+ENDING = ".backup"
+_CHUNK_BYTES = 1 << 20
+#: A sync of much more would hold up the syncs of the log on the same disk, and look like a hang on a slow one.
+_SYNC_CHUNKS = 16
+
+
+def copy_name(cluster: str, master_id: str) -> str:
+    """Returns the name of a master's folder in the second place."""
+    return quote(f"{cluster}-{master_id}", safe="")
+
+
+def read_manifest(path: Path) -> Manifest:
+    """Errors: Damaged, OSError."""
+    try:
+        return msgspec.json.decode(gzip.decompress(path.read_bytes()), type=Manifest)
+    except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise Damaged(f"{path} is damaged: {error}") from error
+
+
+class BackupFolder:
+    """`progress` is called whenever the disk has done something. Errors of all methods: OSError."""
+
+    def __init__(
+        self, root: Path, progress: Callable[[], None] = lambda: None, *, reserve_bytes: int = 2 * RESERVE_BYTES
+    ) -> None:
+        self.root = root
+        self.progress = progress
+        self._files = root / "files"
+        self._reserve_bytes = reserve_bytes
+
+    def create(self) -> None:
+        """Creates the folder, but none above it: that one may be a disk that is not mounted."""
+        for folder in (self.root, self._files):
+            folder.mkdir(mode=0o700, exist_ok=True)
+
+    def path(self, digest: str) -> Path:
+        """Returns where a file is, or would be."""
+        return self._files / digest
+
+    def manifests(self) -> list[Manifest]:
+        """Returns the backups whose manifests are sound, newest first."""
+        found = []
+        for path in self._manifest_files():
+            with contextlib.suppress(Damaged):
+                found.append(read_manifest(path))
+        return sorted(found, key=lambda manifest: manifest.order, reverse=True)
+
+    def size(self, digest: str) -> int | None:
+        """Returns the length of a file; None if it is not here."""
+        self.progress()
+        try:
+            return self.path(digest).stat().st_size
+        except FileNotFoundError:
+            return None
+
+    def is_sound(self, digest: str) -> bool:
+        """Returns whether a file is here and matches its digest."""
+        return self._matches(self.path(digest), digest)
+
+    def add(self, source: IO[bytes], expected: str = "") -> str:
+        """Stores a file, reads it back, and returns its digest. Errors: also Damaged, if that is not `expected`."""
+        new = self._files / f"new-{os.getpid()}"
+        try:
+            digest = self._write(new, iter(lambda: source.read(_CHUNK_BYTES), b""))
+            if expected not in ("", digest):
+                raise Damaged(f"the file {expected} does not match its checksum")
+            new.replace(self.path(digest))
+        finally:
+            new.unlink(missing_ok=True)
+        return digest
+
+    def add_bytes(self, data: bytes) -> str:
+        """Stores bytes, unless they are here, and returns their digest."""
+        digest = hashlib.sha256(data).hexdigest()
+        return digest if self.is_sound(digest) else self.add(io.BytesIO(data))
+
+    def link(self, source: Path, digest: str) -> bool:
+        """Adds a file that never changes, without a second copy if possible; returns False if it is gone or damaged."""
+        if self.size(digest) is not None:
+            return True
+        if not self._matches(source, digest):
+            return False
+        try:
+            os.link(source, self.path(digest))
+        except OSError:  # another file system, or one without links
+            with source.open("rb") as file:
+                self.add(file, digest)
+        return True
+
+    def commit(self, manifest: Manifest) -> None:
+        """Makes a backup of files that are here."""
+        new = self._files / f"new-{os.getpid()}"
+        self._write(new, [gzip.compress(msgspec.json.encode(manifest), 1)])
+        _sync(self._files)
+        new.replace(self.root / f"{manifest.name}{ENDING}")
+        _sync(self.root)
+
+    def keep_only(self, manifests: Iterable[Manifest]) -> None:
+        """Deletes all other backups, and the files that these do not name."""
+        by_name = {manifest.name: manifest for manifest in manifests}
+        for path in self._manifest_files():
+            if path.stem not in by_name:
+                path.unlink()
+        _sync(self.root)
+        for name in set(os.listdir(self._files)).difference(*(manifest.sizes for manifest in by_name.values())):
+            if not name.startswith("."):  # NFS keeps deleted files that are still open under such names
+                self.path(name).unlink()
+                self.progress()
+
+    def scrub(self, part: int, parts: int) -> None:
+        """Reads one of `parts` parts of the files, and deletes the damaged ones, so that they are saved again."""
+        for name in os.listdir(self._files):
+            if zlib.crc32(os.fsencode(name)) % parts == part and len(name) == 64 and not self.is_sound(name):
+                self.path(name).unlink(missing_ok=True)
+
+    def check_room(self) -> None:
+        """Returns if the disk has more room than is left to the log and the archive, which may be on it too."""
+        if (free_bytes := shutil.disk_usage(self.root).free) < self._reserve_bytes:
+            words = f"{free_bytes >> 20} MiB are free, and backups leave {self._reserve_bytes >> 20} MiB"
+            raise OSError(errno.ENOSPC, f"the disk is full: {words}; make room")
+
+    def _manifest_files(self) -> list[Path]:
+        return [path for path in self.root.iterdir() if path.suffix == ENDING]
+
+    def _write(self, path: Path, chunks: Iterable[bytes]) -> str:
+        found = hashlib.sha256()
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            for number, chunk in enumerate(chunks, 1):
+                self.check_room()
+                file.write(chunk)
+                found.update(chunk)
+                if number % _SYNC_CHUNKS == 0:
+                    os.fsync(file.fileno())
+                self.progress()
+            file.flush()
+            os.fsync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # it is read back from the disk itself
+        if not self._matches(path, found.hexdigest()):
+            raise OSError(errno.EIO, "the disk does not return what was written; check it")
+        return found.hexdigest()
+
+    def _matches(self, path: Path, digest: str) -> bool:
+        found = hashlib.sha256()
+        try:
+            with path.open("rb") as file:
+                while chunk := file.read(_CHUNK_BYTES):
+                    found.update(chunk)
+                    self.progress()
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.EIO):
+                raise
+            return False
+        return found.hexdigest() == digest
+
+
+def _sync(folder: Path) -> None:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # some network file systems cannot sync folders
+            raise
+    finally:
+        os.close(descriptor)

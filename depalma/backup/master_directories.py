@@ -1,0 +1,289 @@
+"""Creates the directories of masters from a saved snapshot, or from the files of one surviving master."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from msgspec import Struct, structs
+
+from depalma import __version__
+from depalma.backup.errors import DirectoryOccupied, converted_errors
+from depalma.backup.secrets_removal import NO_STATE_HASH
+from depalma.backup.snapshot_inspection import Loaded, load
+from depalma.blobs.attached import attachments_of, table_at
+from depalma.blobs.backup import CHUNK_BYTES, BlobWriter, chunks_of
+from depalma.blobs.store import BlobStore
+from depalma.config import ClusterConfig
+from depalma.consensus import recovery
+from depalma.consensus.disk import FileDisk
+from depalma.consensus.identity import ReplicaIdentity
+from depalma.consensus.snapshot_format import Header
+from depalma.errors import DepalmaError
+from depalma.state.cluster_state import ClusterState
+from depalma.state.machine import ClusterStateMachine
+from depalma.state.snapshot.new_cluster import NUMBERS_JUMP, blobs_of
+
+#: The folders of the log and of the blobs in a master's directory.
+_RAFT, _BLOBS = "raft", "blobs"
+_BLOB_LIMIT_BYTES = 1 << 62
+
+
+class PreparedDirectory(Struct, frozen=True, kw_only=True):
+    """A master's directory that was created."""
+
+    id: str
+    directory: str
+    moved_aside: str  #: where the previous contents are now; empty = there were none
+    blobs_missing: tuple[str, ...]  #: referenced by the state, but not there
+
+
+class RestoreResult(Struct, frozen=True, kw_only=True):
+    """What `restore` did."""
+
+    masters: tuple[PreparedDirectory, ...]
+    index: int
+    term: int
+    requeued: int  #: attempts that were running when the snapshot was taken
+    next_job: int
+
+
+class RecoverResult(Struct, frozen=True, kw_only=True):
+    """What `recover` did, or would do. Commands are numbered from 1 in the order of the log."""
+
+    id: str
+    directory: str
+    committed_to: int  #: the last command that this master knew to be committed
+    kept_to: int  #: the last command in its log; those in between are kept, whether they were acknowledged or not
+    lost_from: int  #: acknowledged commands from this number on, if any, are lost
+    last_entry: int  #: index of the last log entry
+    term: int  #: the last term that this master knew
+    saved: str = ""  #: the file from which the other masters of the cluster file are restored
+    founded: RestoreResult | None = None
+
+
+class Additions(Struct, frozen=True):
+    """What a backup has besides its snapshot."""
+
+    blobs: dict[str, Path] = {}
+    newest_version: int = 0  #: that the cluster is known to have reached, perhaps after other restores
+    amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
+
+
+_NO_ADDITIONS = Additions()
+
+
+def load_whole(file: Path) -> Loaded:
+    """Returns a saved file that can be restored. Errors: Damaged, DepalmaError, OSError."""
+    loaded = load(file)
+    if loaded.machine.state_hash == NO_STATE_HASH:
+        raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
+    return loaded
+
+
+def restore(
+    file: Path, config: ClusterConfig, ids: Sequence[str], *, force: bool, additions: Additions = _NO_ADDITIONS
+) -> RestoreResult:
+    """Creates the directories of these masters so that they start with the state of a saved file.
+
+    With `force`, existing contents are moved aside; blobs stay where they are. Each directory is replaced completely or
+    not at all. Errors: Damaged, DirectoryOccupied (nothing was changed), DepalmaError, OSError.
+    """
+    loaded = load_whole(file)
+    for master_id in ids:
+        _check_free(_raft_folder(config, master_id), force)
+    blobs = partial(_copied, file, loaded, additions.blobs)
+    return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", blobs, additions)
+
+
+def has_state(config: ClusterConfig, master_id: str) -> bool:
+    """Returns whether a master has run in its directory. Errors: OSError."""
+    return recovery.has_state(_raft_folder(config, master_id))
+
+
+def set_aside(config: ClusterConfig, master_id: str) -> str:
+    """Moves a master's log away, if there is one, and returns where to. Errors: DirectoryOccupied, OSError."""
+    folder = _raft_folder(config, master_id)
+    if not folder.exists():
+        return ""
+    with _held(folder):
+        return str(folder.rename(tempfile.mkdtemp(prefix=f"{_RAFT}.before-replace-{_stamp()}-", dir=folder.parent)))
+
+
+def examine(config: ClusterConfig, master_id: str) -> RecoverResult:
+    """Returns what `recover` would do. Errors: as `recover`."""
+    return _examine(config, master_id)[0]
+
+
+def recover(config: ClusterConfig, master_id: str) -> RecoverResult:
+    """Starts the cluster of the cluster file anew, with the state that one master has on its disk.
+
+    Everything in its log is kept; its old files are moved aside. Errors: DirectoryOccupied, DepalmaError for damaged
+    files or an empty directory, OSError.
+    """
+    found, machine, header = _examine(config, master_id)
+    saved = ""
+    if len(config.masters) > 1:
+        saved = str(_save(Path(found.directory), machine, header))
+    founded = _found(config, [master_id], machine, header, "before-recover", lambda: iter(()))
+    return structs.replace(found, saved=saved, founded=founded)
+
+
+def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path:
+    """Saves the state, with the blobs that are here, for the other masters."""
+    saved = directory / f"recovered-{_stamp()}.snap"
+    recovery.write_file(saved, header, machine.snapshot())
+    store = BlobStore(directory / _BLOBS)
+    try:
+        with saved.open("ab") as file:
+            writer = BlobWriter(file)
+            for digest in sorted(_named(machine, store)):
+                if (size_bytes := store.size(digest)) is not None:
+                    writer.add(digest, size_bytes, _read(store.path(digest)))
+            writer.finish()
+            file.flush()
+            os.fsync(file.fileno())
+    finally:
+        store.close()
+    return saved
+
+
+def _named(machine: ClusterStateMachine, store: BlobStore) -> set[str]:
+    return blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
+
+
+def _read(path: Path) -> Iterator[bytes]:
+    with path.open("rb") as file:
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk
+
+
+def _examine(config: ClusterConfig, master_id: str) -> tuple[RecoverResult, ClusterStateMachine, Header]:
+    folder = _raft_folder(config, master_id)
+    if not recovery.has_state(folder):
+        raise DepalmaError(f"{folder} holds no state of a master, so there is nothing to recover; check --id and `dir`")
+    machine = ClusterStateMachine()
+    with _held(folder) as disk, converted_errors():
+        contents = recovery.read_directory(disk, machine)
+    header = Header(contents.last_index, contents.term, contents.sequence, config.cluster, __version__)
+    found = RecoverResult(
+        id=master_id,
+        directory=str(folder.parent),
+        committed_to=contents.committed,
+        kept_to=contents.sequence,
+        lost_from=contents.sequence + 1,
+        last_entry=contents.last_index,
+        term=contents.term,
+    )
+    return found, machine, header
+
+
+def _found(
+    config: ClusterConfig,
+    ids: Sequence[str],
+    machine: ClusterStateMachine,
+    header: Header,
+    suffix: str,
+    blobs: Callable[[], Iterator[tuple[str, Iterator[bytes]]]],
+    additions: Additions = _NO_ADDITIONS,
+) -> RestoreResult:
+    """Creates the masters' directories. The result depends on the state only, so masters that are restored on different
+    machines match."""
+    requeued, founding = 0, header
+    # Once more for each restore since the state was saved: that cluster's terms and job ids are used up too.
+    for _ in range(1 + max(0, round((additions.newest_version - machine.state.version) / NUMBERS_JUMP))):
+        requeued += machine.begin_anew("the cluster began anew with a saved state")
+        founding = recovery.new_cluster_header(founding, cluster=config.cluster, sequence=machine.state.version)
+    if additions.amend is not None:
+        additions.amend(machine.state)
+    return RestoreResult(
+        masters=tuple(_prepare(config, master_id, founding, machine, suffix, blobs()) for master_id in ids),
+        index=founding.index,
+        term=founding.term,
+        requeued=requeued,
+        next_job=machine.state.next_job,
+    )
+
+
+# ---------------------------------------------------------------- one directory
+
+
+def _raft_folder(config: ClusterConfig, master_id: str) -> Path:
+    return config.master(master_id).directory / _RAFT
+
+
+def _check_free(folder: Path, force: bool) -> None:
+    if not folder.exists():
+        return
+    with _held(folder):
+        pass
+    if recovery.has_state(folder) and not force:
+        raise DirectoryOccupied(
+            f"{folder} already has the state of a master; --force moves it aside and continues. Nothing was changed"
+        )
+
+
+@contextmanager
+def _held(folder: Path) -> Iterator[FileDisk]:
+    with converted_errors(), recovery.locked(folder) as disk:
+        yield disk
+
+
+def _prepare(
+    config: ClusterConfig,
+    master_id: str,
+    founding: Header,
+    machine: ClusterStateMachine,
+    suffix: str,
+    blobs: Iterable[tuple[str, Iterator[bytes]]],
+) -> PreparedDirectory:
+    """Creates one master's directory. Blobs first, so that the state never references missing ones."""
+    directory = config.master(master_id).directory
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine))
+    with _held(directory / _RAFT), converted_errors():
+        aside = recovery.create_directory(
+            directory / _RAFT,
+            ReplicaIdentity(master_id, config.cluster),
+            founding,
+            machine.snapshot(),
+            aside=f"{suffix}-{_stamp()}",
+        )
+    return PreparedDirectory(
+        id=master_id, directory=str(directory), moved_aside=str(aside or ""), blobs_missing=tuple(sorted(missing))
+    )
+
+
+async def _store(folder: Path, blobs: Iterable[tuple[str, Iterator[bytes]]], machine: ClusterStateMachine) -> set[str]:
+    """Copies blobs into a master's folder; returns the referenced ones that are still missing."""
+    store = BlobStore(folder)
+    try:
+        for digest, chunks in blobs:
+            if store.size(digest) is None:
+                await store.put(_stream(chunks), digest, _BLOB_LIMIT_BYTES)
+        return {digest for digest in _named(machine, store) if store.size(digest) is None}
+    finally:
+        store.close()
+
+
+async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    for chunk in chunks:
+        yield chunk
+
+
+def _copied(file: Path, loaded: Loaded, others: dict[str, Path]) -> Iterator[tuple[str, Iterator[bytes]]]:
+    with file.open("rb") as opened:
+        for blob in loaded.blobs:
+            yield blob.digest, chunks_of(opened, blob)
+    for digest, path in others.items():
+        yield digest, _read(path)
+
+
+def _stamp() -> str:
+    return time.strftime("%Y%m%d-%H%M%S")

@@ -1,0 +1,130 @@
+"""Reads a saved snapshot, and summarises its contents."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from types import MappingProxyType
+from typing import BinaryIO
+
+from msgspec import Struct
+
+from depalma.backup.errors import Damaged
+from depalma.blobs.attached import attachments_of, table_at, table_in_file
+from depalma.blobs.backup import BackupDamaged, StoredBlob, check, read_blobs
+from depalma.consensus import SnapshotDamaged, SnapshotTooNew
+from depalma.consensus.recovery import SavedSnapshot, read_file
+from depalma.errors import DepalmaError
+from depalma.model.attachments import Table
+from depalma.state.machine import ClusterStateMachine
+from depalma.state.snapshot.new_cluster import blobs_of
+
+_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost")
+
+
+class Inspection(Struct, frozen=True, kw_only=True):
+    """Summary of a saved snapshot whose checksums are all correct."""
+
+    file: str
+    size_bytes: int
+    format: int
+    cluster: str
+    release: str
+    index: int  #: the last log entry that it includes
+    term: int  #: that entry's
+    commands: int  #: number of the last command that it includes
+    version: int
+    state_hash: str
+    jobs: dict[str, int]  #: by state
+    tasks: dict[str, int]  #: by state
+    hosts: dict[str, int]  #: by state
+    code_index: int
+    blobs_named: int  #: referenced by jobs, results and code entries
+    blobs_included: int
+    blob_bytes: int  #: of those included
+    blobs_missing: tuple[str, ...]  #: referenced, but not included
+
+
+class Loaded(Struct):
+    """A saved snapshot that was read completely."""
+
+    saved: SavedSnapshot
+    machine: ClusterStateMachine
+    blobs: tuple[StoredBlob, ...]
+
+
+def load(path: Path) -> Loaded:
+    """Returns the state and the blobs of a saved file, after checking all of it. Errors: Damaged, OSError."""
+    machine = ClusterStateMachine()
+    with _damage_of(path):
+        saved = read_file(path, machine)
+        with path.open("rb") as file:
+            return Loaded(saved, machine, tuple(_checked(file, saved.end)))
+
+
+def inspect(path: Path, beside: Mapping[str, Path] = MappingProxyType({})) -> Inspection:
+    """Returns the summary of a saved snapshot; `beside`: blobs in files of their own. Errors: Damaged, OSError."""
+    loaded = load(path)
+    saved, state = loaded.saved, loaded.machine.state
+    tasks: Counter[str] = Counter()
+    for job in state.jobs.values():
+        counts = job.counts()
+        tasks.update({field: getattr(counts, field) for field in _TASK_FIELDS})
+    offsets = {blob.digest: blob.offset for blob in loaded.blobs}
+    with path.open("rb") as file:
+
+        def table(digest: str) -> Table:
+            if digest in beside:
+                return table_at(beside[digest])
+            return table_in_file(file, offsets[digest]) if digest in offsets else ()
+
+        attached = attachments_of(state, table)
+    named, included = blobs_of(state) | attached, {*offsets, *beside}
+    return Inspection(
+        file=str(path),
+        size_bytes=os.stat(path).st_size,
+        format=saved.format,
+        cluster=saved.header.cluster,
+        release=saved.header.release,
+        index=saved.header.index,
+        term=saved.header.term,
+        commands=saved.header.sequence,
+        version=state.version,
+        state_hash=loaded.machine.state_hash,
+        jobs=_sorted(Counter(job.state() for job in state.jobs.values())),
+        tasks=_sorted(tasks),
+        hosts=_sorted(Counter(host.shown_state for host in state.hosts.values())),
+        code_index=state.code_index,
+        blobs_named=len(named),
+        blobs_included=len(included),
+        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs) + sum(map(os.path.getsize, beside.values())),
+        blobs_missing=tuple(sorted(named - included)),
+    )
+
+
+def _sorted(counts: Counter[str]) -> dict[str, int]:
+    return {word: counts[word] for word in sorted(counts) if counts[word]}
+
+
+def _checked(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
+    for blob in read_blobs(file, offset):
+        check(file, blob)
+        yield blob
+
+
+@contextmanager
+def _damage_of(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except SnapshotTooNew as error:
+        raise DepalmaError(
+            f"{path} has format {error.found}; this release reads formats up to {error.known}: "
+            "use the release that wrote it, or a newer one"
+        ) from error
+    except SnapshotDamaged as error:
+        raise Damaged(f"{path} is damaged: {error.what}. Take another copy of it; nothing was changed") from error
+    except BackupDamaged as error:
+        raise Damaged(f"{path} is damaged: {error}. Take another copy of it; nothing was changed") from error

@@ -1,0 +1,39 @@
+"""Who runs this client, and what to tell them when their token ends soon (model/credential_headers.py)."""
+
+from __future__ import annotations
+
+import contextlib
+import getpass
+import os
+import time
+from urllib.parse import quote
+
+
+def logins() -> str:
+    """Returns the value of LOGIN_HEADER: the account's name by the environment, and by the system if that differs."""
+    names = []
+    with contextlib.suppress(ImportError, KeyError, OSError):
+        names.append(getpass.getuser())
+    try:
+        import pwd
+
+        names.append(pwd.getpwuid(os.getuid()).pw_name)
+    except KeyError:
+        names.append(str(os.getuid()))
+    except ImportError:  # Windows
+        names.append(os.environ.get("USERNAME") or os.environ.get("USER", ""))
+    return ",".join(quote(name[:200], safe="", errors="replace") for name in dict.fromkeys(names))
+
+
+def expiry_warning(expires: str) -> str:
+    """Returns what to tell the user about a value of EXPIRES_HEADER."""
+    is_time = expires.isdecimal() and len(expires) <= 10
+    when = time.strftime("at %Y-%m-%d %H:%M UTC", time.gmtime(int(expires))) if is_time else "soon"
+    return f"your token expires {when}; ask an administrator for a new one (depalmactl user token NAME)"
+
+
+def log_warning(text: str) -> None:
+    """Logs it: a Python warning would end programs that take warnings for errors."""
+    import logging
+
+    logging.getLogger("depalma").warning("%s", text)

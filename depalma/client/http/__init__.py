@@ -1,0 +1,1 @@
+"""How the client speaks HTTP: which master to ask, connections, and responses."""

@@ -1,0 +1,304 @@
+"""HTTP for threads: keep-alive connections, and the loop that drives an `Exchange`."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import socket
+import threading
+import time
+from io import BufferedReader
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from depalma.client.http import sockets, websocket
+from depalma.client.http.response import HttpResponse
+from depalma.client.http.transport import Endpoints, Exchange, Request, Response, SendTo, Wait
+from depalma.errors import ConfigError, DepalmaError, NoLeader
+
+if TYPE_CHECKING:
+    from depalma.security.trust import Trust
+
+NEEDS_AUTHORITY = "https needs the certificate of the cluster's authority: give ca=… or --ca, or set DEPALMA_CA"
+#: Idle connections kept per master.
+KEPT_PER_MASTER = 8
+#: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
+_JOIN_BYTES = 256 * 1024
+#: What a server that closed an idle connection looks like from here: most likely the request was not processed.
+_STALE = (ConnectionResetError, BrokenPipeError)
+FAILURES = (OSError,)
+_REQUEST_LINE = re.compile(r"[!-~]+ [!-~]+")
+
+
+class HttpConnection:
+    """One connection, opened by its first request. Errors of all methods: FAILURES."""
+
+    def __init__(self, host: str, port: int, trust: Trust | None, timeout_s: float) -> None:
+        self.sock: socket.socket | None = None
+        self._address = host, port
+        self._trust = trust
+        self._timeout_s = timeout_s
+        self._reader: BufferedReader | None = None
+        self._method = ""
+        name = host if host.isascii() else host.encode("idna").decode()
+        self._host = f"[{name.partition('%')[0]}]" if ":" in name else name
+        if port != (443 if trust else 80):
+            self._host += f":{port}"
+
+    @classmethod
+    def to(cls, url: str, trust: Trust | None, *, timeout_s: float) -> HttpConnection:
+        """Returns a connection to a base URL, not yet opened. Errors: ConfigError, if it could not be verified."""
+        parts = urlsplit(url)
+        if parts.scheme != "https":
+            return cls(parts.hostname or "", parts.port or 80, None, timeout_s)
+        if trust is None:
+            raise ConfigError(f"{url}: {NEEDS_AUTHORITY}")
+        return cls(parts.hostname or "", parts.port or 443, trust, timeout_s)
+
+    def connect(self) -> socket.socket:
+        """Connects; with https, returns after the other side has proved to be a master."""
+        if self._trust is None:
+            return self._connect()
+        import ssl  # not for plain http; a Trust has imported it
+
+        trusted = self._trust.pem
+        try:
+            return self._connect()
+        except ssl.SSLCertVerificationError:
+            self._trust.follow(f"https://{self._host}")
+            if self._trust.pem == trusted:
+                raise
+        return self._connect()
+
+    def _connect(self) -> socket.socket:
+        sock = sockets.connect(*self._address, self._timeout_s)
+        try:
+            if self._trust is not None:
+                self._trust.refresh()
+                sock = self._trust.context.wrap_socket(sock)
+        except BaseException:
+            sock.close()
+            raise
+        self.sock, self._reader = sock, sock.makefile("rb")
+        return sock
+
+    def request(self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None) -> None:
+        """Sends a request. Errors also: ValueError for a path or a header that would be read as something else."""
+        if not _REQUEST_LINE.fullmatch(f"{method} {path}"):
+            raise ValueError(f"{method} {path!r}: a path must be ASCII without spaces; percent-encode the rest")
+        fields = {"Host": self._host, "Accept-Encoding": "identity", **(headers or {})}
+        if body or method in ("POST", "PUT", "PATCH"):
+            fields["Content-Length"] = str(len(body))
+        head = "\r\n".join([f"{method} {path} HTTP/1.1", *map(": ".join, fields.items()), "", ""]).encode("latin-1")
+        if not head.count(b"\n") == head.count(b"\r") == len(fields) + 2:
+            raise ValueError("a header of the request, or the token, contains a line break")
+        sock, self._method = self.sock or self.connect(), method
+        for data in (head + body,) if len(body) <= _JOIN_BYTES else (head, body):
+            if len(data) > sockets.LITTLE_BYTES:
+                sockets.send_large(sock, data)
+            else:
+                sock.sendall(data)
+
+    def getresponse(self) -> HttpResponse:
+        """Returns the response to the last request, its body unread."""
+        assert self._reader is not None
+        return HttpResponse(self._reader, self._method)
+
+    def exchange(self, request: Request, headers: dict[str, str]) -> HttpResponse:
+        """Sends the request and returns the response, its body unread."""
+        self.request(request.method, request.path, request.body, headers)
+        return self.getresponse()
+
+    def upgrade(self, path: str, headers: dict[str, str], timeout_s: float) -> HttpResponse:
+        """Asks for a WebSocket. After a response of status 101 the connection is good for `ask` only."""
+        (self.sock or self.connect()).settimeout(timeout_s)
+        self.request("GET", path, headers=headers | websocket.upgrade_headers())
+        return self.getresponse()
+
+    def ask(self, message: bytes) -> bytes:
+        """Sends a message over the WebSocket and returns the next one that comes."""
+        assert self.sock is not None
+        assert self._reader is not None
+        websocket.send(self.sock, message)
+        return websocket.receive(self._reader)
+
+    def close(self) -> None:
+        """Closes the connection, if it is open."""
+        for part in (self._reader, self.sock):
+            if part is not None:
+                part.close()
+        self._reader = self.sock = None
+
+
+class HttpStream:
+    """An endless response: `read` it until it ends; `stop` from any thread ends it."""
+
+    def __init__(self, url: str, answer: Response, connection: HttpConnection, response: HttpResponse) -> None:
+        self.url = url  #: of the master that serves it
+        self.answer = answer
+        self._connection = connection
+        self._response = response
+        self._socket = connection.sock
+
+    def read(self) -> bytes:
+        """Returns the next bytes, none at the end. Errors: TimeoutError and other FAILURES."""
+        return self._response.read_piece()
+
+    def read_timeout(self, seconds: float) -> None:
+        """Sets how long a read may wait."""
+        if self._socket is not None:
+            self._socket.settimeout(seconds)
+
+    def stop(self) -> None:
+        """Makes a read in another thread return."""
+        try:
+            if self._socket is not None:
+                # The socket below TLS: the reading thread sees the end of the stream, not a broken TLS object.
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+        except OSError:  # it was closed in the same moment
+            return
+
+    def close(self) -> None:
+        """Frees the connection; for the reading thread."""
+        self._connection.close()
+
+
+class ConnectionPool:
+    """All connections of one client. Thread-safe; a forked child starts with none of its parent's."""
+
+    def __init__(self, endpoints: Endpoints, token: str, *, deadline_s: float, trust: Trust | None = None) -> None:
+        self.endpoints = endpoints
+        self.trust = trust
+        self.deadline_s = deadline_s
+        self.token = token
+        # Re-entrant: the garbage collector may close a client at any point of a thread.
+        self._lock = threading.RLock()
+        self._idle: dict[str, list[HttpConnection]] = {}
+        self._process = os.getpid()
+        self.is_closed = False
+        self._stale: tuple[type[OSError], ...] = _STALE
+        if trust is not None:
+            import ssl
+
+            self._stale += ssl.SSLEOFError, ssl.SSLZeroReturnError
+        if not "".join(endpoints.urls).isascii():
+            codecs.lookup("idna")  # or a thread imports it when it connects, and a fork meanwhile inherits the lock
+
+    def call(self, request: Request, *, deadline_s: float | None = None) -> Response:
+        """Returns the cluster's response. Errors: NoLeader after the deadline, Rejected."""
+        return self.carry(self.exchange(request, deadline_s=self.deadline_s if deadline_s is None else deadline_s))
+
+    def call_once(self, request: Request, *, deadline_s: float) -> Response:
+        """The same, but gives up when each master was asked."""
+        answer = self._drive(self.exchange(request, deadline_s=deadline_s), again=False)
+        assert isinstance(answer, Response)
+        return answer
+
+    def exchange(self, request: Request, *, deadline_s: float) -> Exchange:
+        """Returns an exchange that starts now, for `carry`."""
+        return Exchange(self.endpoints, request, now=time.monotonic(), deadline_s=deadline_s)
+
+    def carry(self, exchange: Exchange) -> Response:
+        """Runs an exchange and returns the response. Errors: NoLeader after the deadline, Rejected."""
+        answer = self._drive(exchange)
+        assert isinstance(answer, Response)
+        return answer
+
+    def open_stream(self, request: Request, *, deadline_s: float) -> HttpStream:
+        """Returns the endless response of the leader. Errors: NoLeader, Rejected."""
+        stream = self._drive(self.exchange(request, deadline_s=deadline_s))
+        assert isinstance(stream, HttpStream)
+        return stream
+
+    def _drive(self, exchange: Exchange, *, again: bool = True) -> Response | HttpStream:
+        while True:
+            if self.is_closed:
+                raise DepalmaError("the client is closed")
+            step = exchange.next(time.monotonic())
+            if isinstance(step, Wait):
+                if not again:
+                    raise NoLeader
+                time.sleep(step.seconds)
+                continue
+            try:
+                headers = {**dict(exchange.headers), "Authorization": f"Bearer {self.token}"}
+                result = self._send(step, exchange.request, headers, exchange)
+            except FAILURES as error:
+                exchange.failed(step, error, time.monotonic())
+                continue
+            answer = result.answer if isinstance(result, HttpStream) else result
+            if exchange.answered(step, answer, time.monotonic()):
+                return result
+
+    def _send(
+        self, attempt: SendTo, request: Request, headers: dict[str, str], exchange: Exchange
+    ) -> Response | HttpStream:
+        connection = self.take(attempt.url)
+        reused = connection is not None
+        while True:
+            if connection is None:
+                connection = HttpConnection.to(attempt.url, self.trust, timeout_s=attempt.timeout_s)
+            elif connection.sock is not None and connection.sock.gettimeout() != attempt.timeout_s:
+                connection.sock.settimeout(attempt.timeout_s)
+            try:
+                return self._converse(connection, attempt, request, headers)
+            except self._stale:
+                connection.close()
+                if not reused:
+                    raise
+                exchange.unanswered()  # or the master did it, and died before it could answer
+                connection, reused = None, False
+            except BaseException:
+                connection.close()
+                raise
+
+    def _converse(
+        self, connection: HttpConnection, attempt: SendTo, request: Request, headers: dict[str, str]
+    ) -> Response | HttpStream:
+        response = connection.exchange(request, headers)
+        if request.stream and response.status < 300:
+            return HttpStream(attempt.url, Response(response.status, response.headers), connection, response)
+        answer = Response(response.status, response.headers, response.read())
+        if response.will_close:
+            connection.close()
+        else:
+            self.put(attempt.url, connection)
+        return answer
+
+    def take(self, url: str) -> HttpConnection | None:
+        """Returns an idle connection, if there is one: of a master, or of a WebSocket there."""
+        with self._lock:
+            if self._process != os.getpid():
+                self._idle.clear()
+                self._process = os.getpid()
+            idle = self._idle.get(url)
+            return idle.pop() if idle else None
+
+    def put(self, url: str, connection: HttpConnection) -> None:
+        """Keeps an idle connection, or closes it."""
+        with self._lock:
+            idle = self._idle.setdefault(url, [])
+            if not self.is_closed and len(idle) < KEPT_PER_MASTER:
+                idle.append(connection)
+                return
+        connection.close()
+
+    def refuse(self) -> None:
+        """Ends calls in progress at their next step, and refuses new ones."""
+        self.is_closed = True
+
+    def close(self) -> None:
+        """Refuses calls and closes the idle connections."""
+        self.refuse()
+        with self._lock:
+            idle, self._idle = self._idle, {}
+        for connections in idle.values():
+            for connection in connections:
+                connection.close()
+
+    def after_fork(self) -> None:
+        """Makes the copy in a forked child usable: the lock may have been held by a thread that is not there."""
+        self._lock = threading.RLock()
+        self._idle = {}
+        self._process = os.getpid()

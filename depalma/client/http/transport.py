@@ -1,0 +1,352 @@
+"""One call to the cluster, whichever master answers it: what to send next and when to give up. No I/O here.
+
+`Exchange` is driven by `connections.py` (threads) and `aio.py` (asyncio): they ask `next` for the next step, do it, and
+report the outcome. All attempts of one call carry the same Idempotency-Key, so that a write whose response was lost is
+not done twice.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+from depalma.client.credentials import expiry_warning, log_warning, logins
+from depalma.errors import DepalmaError, NoLeader, Rejected
+from depalma.model.credential_headers import LOGIN_HEADER
+
+JSON = "application/json"
+MSGPACK = "application/msgpack"
+BYTES = "application/octet-stream"
+
+#: Pause after all masters were tried in vain: doubles from the first to the last value.
+BACKOFF_S = (0.02, 0.5)
+#: A master that could not be reached is not taken for the leader, whoever says so, for this long.
+AVOID_S = 0.4
+#: How long the first attempt may stay unanswered before another master is asked; later ones wait longer.
+#: Short, because a frozen leader looks like this, and cheap when wrong, because all attempts carry one key.
+ATTEMPT_S = 1.0
+#: Slowest upload that is still waited for.
+UPLOAD_BYTES_PER_S = 4_000_000.0
+#: Answers that mean "try again": the outcome is unknown, or there is nobody to decide.
+_RETRY_STATUS = frozenset({429, 502, 503, 504})
+UNTRUSTED = "not to be trusted: "
+#: What is known of the effect of a write that found no leader.
+NOT_DONE = "nothing was changed"
+MAYBE_DONE = "whether it was done is not known"
+#: Code of a refusal: the write may have been done, so long ago that the masters no longer know.
+FORGOTTEN = "request_forgotten"
+#: Errors of connections on which nothing was sent.
+_NEVER_SENT = frozenset({errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH})
+#: msgspec decodes JSON faster than `json`, but a shorter text is not worth its import.
+_LONG_BYTES = 1024 * 1024
+_WRITES = frozenset({"POST", "PUT", "DELETE", "PATCH"})
+
+
+class Request(NamedTuple):
+    """One HTTP request, whichever master it goes to."""
+
+    method: str
+    path: str  #: with the query
+    body: bytes = b""
+    content_type: str = ""
+    accept: str = JSON
+    headers: tuple[tuple[str, str], ...] = ()
+    wait_s: float = 0.0  #: the server may block for so long on purpose
+    raw: bool = False  #: hand any answer below 500 to the caller instead of raising Rejected
+    stream: bool = False  #: a successful answer is an endless body that the caller reads
+    key: str = ""  #: idempotency key; made here if empty
+    #: newest known version before the key was first used; None: unknown, as the caller made the key
+    seen: int | None = None
+    maybe_done: bool = False  #: it was sent before with this key, with unknown outcome
+
+
+class Response(NamedTuple):
+    """The response of a master. Header names are in lower case."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes = b""
+
+    def json(self) -> Any:
+        """Returns the decoded body."""
+        is_packed = self.headers.get("content-type", "").startswith(MSGPACK)
+        if not is_packed and len(self.body) < _LONG_BYTES and "msgspec" not in sys.modules:
+            return json.loads(self.body) if self.body else {}
+        import msgspec
+
+        return msgspec.msgpack.decode(self.body) if is_packed else msgspec.json.decode(self.body)
+
+    def problem(self) -> dict[str, Any]:
+        """Returns the problem+json of a refusal (made up from the status if the body is something else)."""
+        try:
+            value = json.loads(self.body)
+        except (ValueError, RecursionError):
+            value = None
+        if not isinstance(value, dict):
+            text = self.body[:200].decode("utf-8", "replace")
+            value = {"title": f"HTTP {self.status}", "detail": text, "code": ""}
+        return value
+
+    @property
+    def master(self) -> str:
+        """The id of the master that answered."""
+        return self.headers.get("depalma-master", "")
+
+
+class SendTo(NamedTuple):
+    """Send the request to this master now."""
+
+    url: str
+    timeout_s: float
+
+
+class Wait(NamedTuple):
+    """Wait before asking again."""
+
+    seconds: float
+
+
+class Endpoints:
+    """The masters' base URLs, and which of them is believed to lead. Shared by all calls of a client.
+
+    Races between threads cost at most an attempt at the wrong master.
+    """
+
+    def __init__(self, urls: Sequence[str]) -> None:
+        if not urls:
+            raise ValueError("no master given")
+        self.urls = tuple(url.rstrip("/") for url in urls)
+        self._scheme = self.urls[0].partition("://")[0]
+        self.leader = ""
+        self.seen = 0  #: version of the state, as last reported by a master
+        self.logins = logins()
+        self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
+        self._configured = self.urls
+        self._masters = ""
+        self._preferred = 0
+        self._avoid_until: dict[str, float] = {}
+
+    def heard(self, url: str, headers: Mapping[str, str]) -> None:
+        """Notes that `url` answered, which master it names as leader, and the version of its state."""
+        self._avoid_until.pop(url, None)
+        if leader := headers.get("depalma-leader", ""):
+            self.leader = self._ours(leader)
+        if (expires := headers.get("depalma-token-expires")) and (warn := self.warn) is not None:
+            self.warn = None
+            warn(expiry_warning(expires))
+        index = headers.get("depalma-index", "")
+        if index.isascii() and index.isdigit():
+            self.seen = int(index)  # not the highest one: a cluster that was restored counts from an earlier one
+
+    def keyed(self, request: Request) -> Request:
+        """Returns a write with a key, and the version seen before; unchanged if it has a key."""
+        if request.key or request.method not in _WRITES:
+            return request
+        return request._replace(key=new_key(), seen=self.seen)
+
+    def learn(self, masters: str) -> None:
+        """Notes the URLs of the masters, as one of them reports them, separated by commas: they may change meanwhile.
+
+        Those given by the user are asked first.
+        """
+        if masters and masters != self._masters:
+            self._masters = masters
+            self.urls = tuple(dict.fromkeys([*self._configured, *map(self._ours, masters.split(","))]))
+
+    def _ours(self, url: str) -> str:
+        """Returns a base URL with the scheme given by the user, whatever masters report: after https nothing is sent in
+        plain text."""
+        return f"{self._scheme}://{url.rstrip('/').partition('://')[2]}"
+
+    def unreachable(self, url: str, now: float) -> None:
+        """Notes that `url` did not answer."""
+        self._avoid_until[url] = now + AVOID_S
+        if self.leader == url:
+            self.leader = ""
+        if self.urls[self._preferred % len(self.urls)] == url:
+            self._preferred += 1
+
+    def avoided(self, url: str, now: float) -> bool:
+        """Returns whether `url` failed a moment ago."""
+        return self._avoid_until.get(url, now) > now
+
+    def order(self, now: float) -> list[str]:
+        """Returns the masters to ask, best first: the leader, then those that answered last, then those that failed."""
+        start = self._preferred % len(self.urls)
+        urls = [*self.urls[start:], *self.urls[:start]]
+        if self.leader:
+            urls = [self.leader, *(url for url in urls if url != self.leader)]
+        return sorted(urls, key=lambda url: self.avoided(url, now))
+
+
+class Exchange:
+    """One call, from the first attempt to an answer or the deadline."""
+
+    def __init__(self, endpoints: Endpoints, request: Request, *, now: float, deadline_s: float) -> None:
+        self.request = endpoints.keyed(request)
+        self._endpoints = endpoints
+        self._upload_s = len(request.body) / UPLOAD_BYTES_PER_S
+        self._deadline = now + deadline_s + request.wait_s + self._upload_s
+        self._deadline_s = deadline_s
+        self._tried: set[str] = set()
+        self._pause_s = BACKOFF_S[0]
+        self._resume_at = 0.0
+        self._timeouts = 0
+        self._errors: dict[str, str] = {}
+        self._maybe_done = request.maybe_done  #: some attempt may have reached a leader
+
+    @property
+    def again(self) -> Request:
+        """The request for another exchange that continues this one after it failed."""
+        return self.request._replace(maybe_done=self._maybe_done)
+
+    @property
+    def headers(self) -> list[tuple[str, str]]:
+        """What to send with the next attempt."""
+        request = self.request
+        headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
+        if request.content_type:
+            headers.append(("Content-Type", request.content_type))
+        if request.key:
+            headers.append(("Idempotency-Key", request.key))
+        if request.seen is not None:
+            headers.append(("Depalma-Seen", str(request.seen)))
+        return headers
+
+    def next(self, now: float) -> SendTo | Wait:
+        """Returns the next step. Errors: NoLeader after the deadline, with the last error of each master.
+
+        One attempt is made in any case: a process that was stopped until the deadline has not tried any master yet.
+        """
+        if now >= self._deadline and self._errors:
+            raise NoLeader(self._failure())
+        if now < self._resume_at:
+            return Wait(min(self._resume_at, self._deadline) - now)
+        for url in self._endpoints.order(now):
+            if url not in self._tried:
+                self._tried.add(url)
+                return SendTo(url, self._attempt_timeout_s(now))
+        if all(self._errors.get(url, "").startswith(UNTRUSTED) for url in self._endpoints.urls):
+            raise NoLeader(f"no master proves to be one: {self._error_list()}")  # retrying cannot help
+        return self._back_off(now)
+
+    def answered(self, attempt: SendTo, answer: Response, now: float) -> bool:
+        """Takes a response; True = it is the final one. Errors: Rejected, DepalmaError (an error of the master)."""
+        self._endpoints.heard(attempt.url, answer.headers)
+        self._endpoints.learn(answer.headers.get("depalma-masters", ""))
+        status = answer.status
+        if status < 400:
+            return True
+        if status == 421 or status in _RETRY_STATUS:
+            problem = answer.problem()
+            self._errors[attempt.url] = f"{status} {problem.get('code') or problem.get('title', '')}"
+            self._maybe_done |= status != 421 and problem.get("code") != "no_leader"
+            if status == 429:
+                self._resume_at = now + min(float(problem.get("retry_after_s") or 0.0), BACKOFF_S[1])
+            self._look_elsewhere(attempt, now)
+            return False
+        error = refusal(answer)
+        if isinstance(error, Rejected) and error.code == FORGOTTEN and self._is_new():
+            self.request = self._endpoints.keyed(self.request._replace(key="", seen=None))
+            self._tried.discard(attempt.url)
+            return False
+        if self.request.raw and status < 500:
+            return True
+        raise error
+
+    def _is_new(self) -> bool:
+        """Returns whether a request that may have been done long ago, as far as the masters know, was not.
+
+        They assume so if its sender has not seen the cluster's state for long. No attempt before this one came through,
+        and the state has been seen since.
+        """
+        seen = self.request.seen
+        return seen is not None and not self._maybe_done and self._endpoints.seen > seen
+
+    def failed(self, attempt: SendTo, error: BaseException, now: float) -> None:
+        """Takes a connection that failed, or an attempt that was not answered in time."""
+        self._errors[attempt.url] = _describe(error)
+        self._maybe_done |= getattr(error, "errno", None) not in _NEVER_SENT
+        self._timeouts += isinstance(error, TimeoutError)
+        self._endpoints.unreachable(attempt.url, now)
+        leader = self._endpoints.leader
+        if leader and not self._endpoints.avoided(leader, now):
+            self._tried.discard(leader)
+
+    def unanswered(self) -> None:
+        """Notes that the request was sent and will be sent again: a later failure to connect does not mean it was not
+        done."""
+        self._maybe_done = True
+
+    def _look_elsewhere(self, attempt: SendTo, now: float) -> None:
+        """A new leader is asked at once; otherwise the next master, and after all of them a pause."""
+        leader = self._endpoints.leader
+        if leader and leader != attempt.url and not self._endpoints.avoided(leader, now):
+            if leader in self._errors:  # two masters that point at each other must not spin
+                self._back_off(now)
+            self._tried.discard(leader)
+
+    def _back_off(self, now: float) -> Wait:
+        pause = self._pause_s
+        self._pause_s = min(2 * pause, BACKOFF_S[1])
+        self._resume_at = now + pause
+        self._tried.clear()
+        return Wait(min(pause, max(0.0, self._deadline - now)))
+
+    def _attempt_timeout_s(self, now: float) -> float:
+        request = self.request
+        patience = ATTEMPT_S * (1 << min(self._timeouts, 4)) + request.wait_s
+        return max(0.05, min(patience + self._upload_s, self._deadline - now))
+
+    def _failure(self) -> str:
+        message = f"no master that leads answered within {self._deadline_s:g} s ({self._error_list()})"
+        if self.request.method in _WRITES:
+            message += f"; {MAYBE_DONE if self._maybe_done else NOT_DONE}"
+        return message
+
+    def _error_list(self) -> str:
+        return (
+            "; ".join(f"{url}: {description}" for url, description in self._errors.items()) or "none was asked in time"
+        )
+
+
+def _describe(error: BaseException) -> str:
+    ssl = sys.modules.get("ssl")  # a client of plain http does without it
+    if isinstance(error, TimeoutError):
+        return "no answer in time"
+    if isinstance(error, getattr(ssl, "SSLCertVerificationError", ())):
+        return f"{UNTRUSTED}{getattr(error, 'verify_message', '') or error}"
+    if getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
+        return "it does not speak TLS"
+    return str(getattr(error, "strerror", None) or error) or type(error).__name__
+
+
+def refusal(answer: Response) -> DepalmaError:
+    """Returns the exception for a problem+json response."""
+    problem = answer.problem()
+    text = str(problem.get("detail") or problem.get("title") or f"HTTP {answer.status}")
+    if answer.status >= 500:
+        return DepalmaError(f"the master failed: HTTP {answer.status}: {text}")
+    code = str(problem.get("code") or ("not_authorised" if answer.status in (401, 403) else "rejected"))
+    return Rejected(text, code=code)
+
+
+def new_key() -> str:
+    """Returns a fresh idempotency key."""
+    return os.urandom(16).hex()
+
+
+def with_query(path: str, params: Mapping[str, object]) -> str:
+    """Returns the path with a query of those params that are not None (True becomes 1, False is left out)."""
+    values = {k: 1 if v is True else v for k, v in params.items() if v is not None and v is not False}
+    return f"{path}?{urlencode(values)}" if values else path
+
+
+def segment(value: object) -> str:
+    """Returns a value quoted for use as one path segment."""
+    return quote(str(value), safe="")

@@ -1,0 +1,1 @@
+"""The methods that `Client` and `AsyncClient` share, a file for each subject."""

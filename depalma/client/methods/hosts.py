@@ -1,0 +1,143 @@
+"""Methods of both clients about hosts and groups."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, TypedDict, Unpack
+
+import msgspec
+
+from depalma.client.api_call import ApiCall, api_method
+from depalma.client.calls import SLICE_S, listed, send, typed
+from depalma.client.http.transport import segment, with_query
+from depalma.client.specs import login_name, texts
+from depalma.model import HostView
+from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
+
+
+class HostOptions(TypedDict, total=False):
+    """Settings of a host. One that is not given keeps its value, or has its default if the host is new."""
+
+    groups: Sequence[str]
+    labels: Mapping[str, str | None]  #: set one by one; None removes one (of a host that exists)
+    priority: int  #: tasks go to hosts of the highest priority first
+    slots: int  #: tasks at once; 0 = what its agent reports
+    gpus: int  #: 0 = what its agent reports
+    resources: Mapping[str, int]  #: countable resources, set one by one; 0 removes one
+    person: str  #: whose workstation it is (of a host that exists); empty = nobody's
+
+
+class HostMethods:
+    """Hosts and groups."""
+
+    @api_method
+    def hosts(self) -> ApiCall[list[HostView]]:
+        """Returns the hosts."""
+        return (yield from listed("/v1/hosts", "hosts", HostView))
+
+    @api_method
+    def host(self, name: str) -> ApiCall[HostView]:
+        """Returns one host. Errors: Rejected (unknown_host)."""
+        return (yield from typed(f"/v1/hosts/{segment(name)}", HostView))
+
+    @api_method
+    def add_host(self, name: str, **options: Unpack[HostOptions]) -> ApiCall[HostView]:
+        """Adds a host, before or after its agent first connects. Errors: Rejected (name_taken, bad_field)."""
+        return (yield from _changed("POST", "/v1/hosts", {"name": name, **_checked(options)}))
+
+    @api_method
+    def set_host(self, name: str, **options: Unpack[HostOptions]) -> ApiCall[HostView]:
+        """Changes the given settings, from the next placement on; running tasks are not affected."""
+        return (yield from _changed("PATCH", f"/v1/hosts/{segment(name)}", _checked(options)))
+
+    @api_method
+    def remove_host(self, name: str, *, force: bool = False) -> ApiCall[HostRemoval]:
+        """Removes a host. Errors: Rejected (host_busy) while it has running tasks, unless `force`: then it gets no more
+        tasks, and is removed once those that it has are surely dead; they run again elsewhere."""
+        path = with_query(f"/v1/hosts/{segment(name)}", {"force": force, "by": login_name()})
+        return msgspec.convert((yield from send("DELETE", path, None)), HostRemoval)
+
+    @api_method
+    def set_owner(self, /, name: str, **fields: float | str | bool | None) -> ApiCall[HostView]:
+        """Changes the host's OwnerPolicy, field by field. Errors: Rejected, nothing is changed."""
+        return (yield from _changed("PATCH", f"/v1/hosts/{segment(name)}/owner", fields))
+
+    @api_method
+    def drain_host(self, name: str, *, deadline_s: float | None = None, reason: str = "") -> ApiCall[HostView]:
+        """Stops new tasks from being placed on the host. Running tasks may finish; those that still run after
+        `deadline_s` are stopped and requeued."""
+        body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
+        return (yield from _changed("POST", f"/v1/hosts/{segment(name)}/drain", body))
+
+    @api_method
+    def wait_drained(self, name: str, timeout_s: float | None = None) -> ApiCall[HostView]:
+        """Returns when no task is left on the host, or its drain was cancelled. Errors: TimeoutError."""
+        deadline = None if timeout_s is None else time.monotonic() + timeout_s
+        while True:
+            slice_s = SLICE_S if deadline is None else max(0.0, min(SLICE_S, deadline - time.monotonic()))
+            params = {"wait": f"{slice_s:.3f}s", "until": "drained"}
+            view = yield from typed(f"/v1/hosts/{segment(name)}", HostView, params, slice_s)
+            if view.state != "draining" and not view.running:
+                return view
+            if deadline is not None and time.monotonic() >= deadline:
+                raise TimeoutError(f"host {name} is {view.state} after {timeout_s:g} s, with {view.running} tasks")
+
+    @api_method
+    def undrain_host(self, name: str) -> ApiCall[HostView]:
+        """Lets tasks be placed on the host again."""
+        return (yield from _changed("POST", f"/v1/hosts/{segment(name)}/undrain", None))
+
+    @api_method
+    def groups(self) -> ApiCall[list[GroupView]]:
+        """Returns the groups, with their hosts and slots."""
+        return (yield from listed("/v1/groups", "groups", GroupView))
+
+    @api_method
+    def set_group(self, name: str, hosts: Sequence[str]) -> ApiCall[list[str]]:
+        """Replaces the hosts of the group; returns them. Errors: Rejected (unknown_host), nothing is changed."""
+        return (yield from _members("PUT", f"/v1/groups/{segment(name)}", hosts))
+
+    @api_method
+    def add_to_group(self, name: str, hosts: Sequence[str]) -> ApiCall[list[str]]:
+        """Adds hosts to the group; returns all of its hosts."""
+        return (yield from _members("POST", f"/v1/groups/{segment(name)}/hosts", hosts))
+
+    @api_method
+    def remove_group(self, name: str, hosts: Sequence[str] = (), *, force: bool = False) -> ApiCall[list[str]]:
+        """Removes these hosts from the group, or all; returns those that are left.
+
+        Errors: Rejected (group_in_use) if none would be left and queued jobs name it, unless `force`.
+        """
+        query = {"force": force, "hosts": ",".join(texts("hosts", hosts)) or None}
+        return (yield from _members("DELETE", with_query(f"/v1/groups/{segment(name)}", query), None))
+
+    @api_method
+    def load(self, host: str | None = None, *, last_s: float | None = None) -> ApiCall[list[HostLoad]]:
+        """Returns the measured load of every host, or of one.
+
+        `last_s`: also the load history of so many seconds, 3600 at most, which the agents keep.
+        """
+        params = {"host": host, "history": None if last_s is None else f"{last_s:g}s"}
+        return (yield from listed("/v1/load", "hosts", HostLoad, params))
+
+    @api_method
+    def ps(self, job: int | None = None) -> ApiCall[Processes]:
+        """Returns the processes of running tasks as their hosts see them."""
+        return (yield from typed("/v1/ps", Processes, {"job": job}))
+
+
+def _members(method: str, path: str, hosts: Sequence[str] | None) -> ApiCall[list[str]]:
+    answer = yield from send(method, path, None if hosts is None else {"hosts": texts("hosts", hosts)})
+    return [str(name) for name in answer["hosts"]]
+
+
+def _changed(method: str, path: str, body: object) -> ApiCall[HostView]:
+    return msgspec.convert((yield from send(method, path, body)), HostView)
+
+
+def _checked(options: HostOptions) -> dict[str, Any]:
+    checked: dict[str, Any] = dict(options)
+    if "groups" in checked:
+        checked["groups"] = texts("groups", checked["groups"])
+    return checked

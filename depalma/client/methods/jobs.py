@@ -1,0 +1,224 @@
+"""Methods of both clients about submitted jobs and schedules, and of both handles of a job."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Protocol, Unpack
+
+import msgspec
+
+from depalma.client import calls, specs
+from depalma.client.api_call import ApiCall, api_method
+from depalma.client.http.transport import MSGPACK, Request, segment
+from depalma.client.job_results import JobResults
+from depalma.client.specs import JobOptions, login_name
+from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
+
+
+class HasId(Protocol):
+    """A handle of a job."""
+
+    id: int
+
+
+def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
+    """Returns the ids of jobs that are given as ids or handles. Errors: ValueError."""
+    ids: list[int] = []
+    for given in jobs:
+        number = getattr(given, "id", given)
+        if not isinstance(number, int) or isinstance(number, bool):
+            raise specs.bad_option("job", given, "ids (whole numbers) or handles of jobs, one after the other")
+        ids.append(number)
+    return ids
+
+
+class JobMethods:
+    """Changing submitted jobs, and schedules. Errors: Rejected (unknown_job), then nothing is changed."""
+
+    @api_method
+    def cancel(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+        """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
+        cancelled."""
+        return (yield from calls.cancel(ids_of(jobs)))
+
+    @api_method
+    def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:
+        """Cancels single tasks, named like `"42.7"`; the rest of their jobs goes on. Returns those that were not over.
+        Errors: Rejected (unknown_job, unknown_task), nothing is cancelled."""
+        return (yield from calls.cancel_tasks(specs.several("tasks", tasks, str)))
+
+    @api_method
+    def hold(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+        """Starts no further task of them; returns the ids of those that were not held. Running tasks go on."""
+        return (yield from calls.change("hold", ids_of(jobs)))
+
+    @api_method
+    def release(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+        """Ends `hold`; returns the ids of those that were held."""
+        return (yield from calls.change("release", ids_of(jobs)))
+
+    @api_method
+    def suspend(self, *jobs: int | HasId, reason: str = "") -> ApiCall[list[int]]:
+        """Stops the processes of their running tasks where they are (SIGSTOP), and starts no further task. Returns the
+        ids of those that were not suspended. Suspended time does not count towards a task's time limit."""
+        return (yield from calls.change("suspend", ids_of(jobs), {"reason": reason}))
+
+    @api_method
+    def resume(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+        """Ends `suspend`; returns the ids of those that were suspended."""
+        return (yield from calls.change("resume", ids_of(jobs)))
+
+    @api_method
+    def retry(self, *jobs: int | HasId) -> ApiCall[list[int]]:
+        """Runs the tasks again that failed, timed out or were lost; returns the ids of jobs that had some.
+
+        A handle that has already given results does not give the new ones: use its own `retry`, or a new handle.
+        Errors: Rejected (job_cancelled).
+        """
+        return (yield from calls.change("retry", ids_of(jobs)))
+
+    @api_method
+    def set_jobs(
+        self,
+        *jobs: int | HasId,
+        priority: int | None = None,
+        name: str | None = None,
+        tags: Sequence[str] | None = None,
+    ) -> ApiCall[list[int]]:
+        """Changes the given attributes of jobs that are not over; returns their ids. Running tasks stay where they
+        are."""
+        changes = {"priority": priority, "name": name, "tags": None if tags is None else specs.texts("tags", tags)}
+        return (yield from calls.change("set", ids_of(jobs), changes))
+
+    @api_method
+    def add_schedule(
+        self,
+        name: str,
+        /,
+        cron: str,
+        argv: Sequence[str],
+        *,
+        zone: str = "UTC",
+        catch_up: str = "one",
+        overlap: str = "run",
+        cwd: str = "",
+        array: int | str | None = None,
+        **options: Unpack[JobOptions],
+    ) -> ApiCall[ScheduleView]:
+        """Submits a command job at each tick of `cron`, exactly once, whichever master leads.
+
+        `catch_up`: after ticks that were missed while there was no leader: one job for all of them, one each (`all`),
+        or `none`. `overlap`: `skip` leaves a tick out while the last job is not over. Errors: Rejected (name_taken,
+        bad_field).
+        """
+        prepared = specs.command_job(argv, cwd=cwd, indices=array, options=options)
+        body = {
+            "name": name, "cron": cron, "job": (yield from calls.stored(prepared)), "zone": zone, "catch_up": catch_up,
+            "overlap": overlap, "by": login_name(),
+        }  # fmt: skip
+        answer = yield Request("POST", "/v1/schedules", msgspec.msgpack.encode(body), MSGPACK)
+        return msgspec.json.decode(answer.body, type=ScheduleView)
+
+    @api_method
+    def schedules(self) -> ApiCall[list[ScheduleView]]:
+        """Returns the schedules, by name."""
+        return (yield from calls.listed("/v1/schedules", "schedules", ScheduleView))
+
+    @api_method
+    def remove_schedule(self, name: str) -> ApiCall[None]:
+        """Removes a schedule; its jobs stay. Errors: Rejected (unknown_schedule)."""
+        yield from calls.send("DELETE", f"/v1/schedules/{segment(name)}", None)
+
+
+class JobHandleMethods:
+    """Methods of `JobHandle` and `AsyncJobHandle`."""
+
+    id: int
+    _count: int | None  #: how many tasks; None: to be asked for
+    _first: int  #: index of the first task
+    _results: JobResults | None = None
+    _view: JobView | None = None
+
+    @api_method
+    def tasks(self, state: str | None = None) -> ApiCall[list[TaskView]]:
+        """Returns its tasks, by index."""
+        return (yield from calls.tasks(self.id, state))
+
+    @api_method
+    def logs(self, index: int | None = None, stream: str = "stdout") -> ApiCall[str]:
+        """Returns the output of a task (default: the first); `stream` is stdout or stderr."""
+        if index is None:
+            index, _ = yield from self._indices()
+        return (yield from calls.log(f"{self.id}.{index}", stream)).decode("utf-8", "replace")
+
+    @api_method
+    def explain(self, index: int | None = None) -> ApiCall[list[str]]:
+        """Returns lines that say why the job (or one task) waits, ran where it ran, or failed."""
+        path = f"/v1/jobs/{self.id}" if index is None else f"/v1/tasks/{self.id}.{index}"
+        return [str(line) for line in (yield from calls.get(f"{path}/explain", {}))["lines"]]
+
+    @api_method
+    def cancel(self) -> ApiCall[bool]:
+        """Cancels the job; its running tasks are stopped. Returns False if it was over already."""
+        return self.id in (yield from calls.cancel([self.id]))
+
+    @api_method
+    def add(self, items: Iterable[Any]) -> ApiCall[int]:
+        """Adds a task for each item to an open job: an argument of the command, or of the function that was mapped.
+
+        Returns the index of the first. Errors: Rejected (job_closed).
+        """
+        view = yield from self._latest_view()
+        return (yield from calls.add_tasks(self.id, specs.packed_items(view.kind, items)))
+
+    @api_method
+    def close(self) -> ApiCall[None]:
+        """Closes an open job to further tasks: it ends when those that it has are over."""
+        yield from calls.close_job(self.id)
+        self._view = None
+
+    @api_method
+    def hold(self) -> ApiCall[bool]:
+        """Starts no further task of it. Returns False if it was held or over already."""
+        return self.id in (yield from calls.change("hold", [self.id]))
+
+    @api_method
+    def release(self) -> ApiCall[bool]:
+        """Ends `hold`. Returns False if it was not held."""
+        return self.id in (yield from calls.change("release", [self.id]))
+
+    @api_method
+    def suspend(self, reason: str = "") -> ApiCall[bool]:
+        """Stops its running tasks where they are, see `Client.suspend`. Returns False if it was suspended or over
+        already."""
+        return self.id in (yield from calls.change("suspend", [self.id], {"reason": reason}))
+
+    @api_method
+    def resume(self) -> ApiCall[bool]:
+        """Ends `suspend`. Returns False if it was not suspended."""
+        return self.id in (yield from calls.change("resume", [self.id]))
+
+    @api_method
+    def retry(self) -> ApiCall[bool]:
+        """Runs the tasks again that failed, timed out or were lost; this handle then waits for their new results.
+
+        Returns False if there were none. Errors: Rejected (job_cancelled).
+        """
+        if self.id not in (yield from calls.change("retry", [self.id])):
+            return False
+        self._results = self._view = None
+        return True
+
+    def _latest_view(self) -> ApiCall[JobView]:
+        return (yield from calls.job(self.id))
+
+    def _indices(self) -> ApiCall[tuple[int, int | None]]:
+        """Returns the first index and the number of tasks (None: more may be added)."""
+        if self._count is None:
+            view = yield from self._latest_view()
+            if view.open and view.state not in FINAL_STATES:
+                return 0, None
+            first = yield from calls.tasks(self.id, limit=1)
+            self._first = first[0].index if first else 0
+            self._count = view.tasks.total
+        return self._first, self._count

@@ -1,0 +1,79 @@
+"""Methods of both clients about webhooks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, TypedDict, Unpack
+
+import msgspec
+
+from depalma.client.api_call import ApiCall, api_method
+from depalma.client.calls import listed, send, typed
+from depalma.client.http.transport import segment, with_query
+from depalma.client.specs import login_name, texts
+from depalma.model import WebhookView
+from depalma.model.views import WebhookSaved
+
+
+class WebhookOptions(TypedDict, total=False):
+    """Settings of a webhook. One that is not given keeps its value, or has its default if the webhook is new."""
+
+    kinds: Sequence[str]  #: of events: `job.finished` (the default), `task.*`, `*`
+    jobs: Sequence[int]  #: only events of these jobs; empty = of any
+    tags: Sequence[str]  #: only events of jobs with one of these tags
+    users: Sequence[str]  #: only events of jobs of these users
+    keep: int  #: how many of the latest events are kept, delivered or not
+
+
+class WebhookMethods:
+    """Webhooks, which send events to other programs."""
+
+    @api_method
+    def webhooks(self) -> ApiCall[list[WebhookView]]:
+        """Returns the webhooks."""
+        return (yield from listed("/v1/webhooks", "webhooks", WebhookView))
+
+    @api_method
+    def webhook(self, name: str) -> ApiCall[WebhookView]:
+        """Returns one webhook, and which events it has delivered."""
+        return (yield from typed(f"/v1/webhooks/{segment(name)}", WebhookView))
+
+    @api_method
+    def add_webhook(self, name: str, url: str, **options: Unpack[WebhookOptions]) -> ApiCall[WebhookSaved]:
+        """Adds a webhook: events go to `url`, signed with the secret in the answer, which is not shown again."""
+        body = {"name": name, "url": url, "by": login_name(), **_checked(options)}
+        return msgspec.convert((yield from send("POST", "/v1/webhooks", body)), WebhookSaved)
+
+    @api_method
+    def set_webhook(
+        self, name: str, *, url: str | None = None, new_secret: bool = False, **options: Unpack[WebhookOptions]
+    ) -> ApiCall[WebhookSaved]:
+        """Changes the given settings; event ids continue, and undelivered events stay queued."""
+        body = {"url": url, "new_secret": new_secret, "by": login_name(), **_checked(options)}
+        return msgspec.convert((yield from send("PATCH", f"/v1/webhooks/{segment(name)}", body)), WebhookSaved)
+
+    @api_method
+    def remove_webhook(self, name: str) -> ApiCall[None]:
+        """Removes a webhook and its undelivered events."""
+        yield from send("DELETE", with_query(f"/v1/webhooks/{segment(name)}", {"by": login_name()}), None)
+
+    @api_method
+    def replay_webhook(self, name: str, from_id: int, *, skip: bool = False) -> ApiCall[WebhookView]:
+        """Delivers events again, from this id on. With `skip`, `from_id` may lie after undelivered events: they are
+        left out."""
+        body = {"from": from_id, "skip": skip, "by": login_name()}
+        return msgspec.convert((yield from send("POST", f"/v1/webhooks/{segment(name)}/replay", body)), WebhookView)
+
+    @api_method
+    def test_webhook(self, name: str) -> ApiCall[int]:
+        """Sends a test event to this webhook only; returns its id."""
+        path = with_query(f"/v1/webhooks/{segment(name)}/test", {"by": login_name()})
+        return int((yield from send("POST", path, None))["id"])
+
+
+def _checked(options: WebhookOptions) -> dict[str, Any]:
+    checked: dict[str, Any] = dict(options)
+    for key in ("kinds", "tags", "users"):
+        if key in checked:
+            checked[key] = texts(key, checked[key])
+    return checked

@@ -1,0 +1,1 @@
+"""The commands of `depalmactl`. Each is imported only when it runs (`ctl/main.py` lists them)."""

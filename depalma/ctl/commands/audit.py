@@ -1,0 +1,74 @@
+"""`audit`: who changed what."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
+from depalma.ctl.render.output import Column, Row, print_json, show_rows
+from depalma.ctl.render.text_format import clean, moment
+from depalma.ctl.session import FORMATS, CliSession
+from depalma.ctl.time_options import PAST
+
+#: The columns of the export: a promise. New ones come at the end.
+_CSV_COLUMNS = ("index", "at", "person", "proven", "token", "address", "action", "target", "detail")
+_COLUMNS = (
+    Column("INDEX", lambda row: row["index"], right=True, wide=True),
+    Column("TIME", lambda row: moment(row["at"])),
+    Column("PERSON", lambda row: row["person"] and row["person"] + ("" if row["proven"] else " (claimed)")),
+    Column("TOKEN", lambda row: row["token"]),
+    Column("ADDRESS", lambda row: row["address"]),
+    Column("ACTION", lambda row: row["action"]),
+    Column("TARGET", lambda row: row["target"] if len(row["target"]) <= 40 else row["target"][:39] + "…", cut=True),
+    Column("DETAIL", lambda row: row["detail"], cut=True),
+)
+
+
+@command(
+    "audit",
+    examples=("depalmactl audit --since 7d -o csv > week.csv", "depalmactl audit --person bob --action task.exec"),
+)
+@click.option("--since", type=PAST, metavar="TIME", help="From then on: 7d, 03:00, 2026-11-27.")
+@click.option("--until", type=PAST, metavar="TIME", help="Before then.")
+@click.option("--person", metavar="NAME", help="Only what this person did.")
+@click.option("--action", metavar="TEXT", help="Only actions that begin so: job.cancel, host, user.")
+@click.option(
+    "-o", "--output", "output_format", type=click.Choice((*FORMATS, *CSV_FORMATS)), metavar="FORMAT",
+    allow_from_autoenv=False, help=f"How to print data: {', '.join((*FORMATS, *CSV_FORMATS))}.",
+)  # fmt: skip
+@click.pass_obj
+def audit(session: CliSession, /, output_format: str | None, **filters: Any) -> None:
+    """Print every change, exec and snapshot of the last year, with time, person, token and address; oldest first.
+
+    For administrators. The columns are described in docs/operations/users.md.
+    """
+    session.output = output_format or session.output
+    pages = _pages(session, filters)
+    if session.output in CSV_FORMATS:
+        write_csv(session.output, _CSV_COLUMNS, (map(_cells, page) for page in pages))
+    elif session.output == "jsonl":
+        for page in pages:
+            for row in page:
+                print_json(row)
+    else:
+        show_rows(session, [row for page in pages for row in page], _COLUMNS, key="index")
+
+
+def _pages(session: CliSession, filters: dict[str, Any]) -> Iterator[list[Row]]:
+    after, notes = 0, []
+    while after is not None:
+        page = session.get("/v1/audit", **filters, after=after, limit=5000)
+        yield page["entries"]
+        after = page["next"]
+        notes += page["notes"]
+    for note in dict.fromkeys(notes):
+        session.warn(clean(note))
+
+
+def _cells(row: Row) -> list[object]:
+    cells = {**row, "at": time_cell(row["at"]), "proven": "yes" if row["proven"] else "no"}
+    return [cells[name] for name in _CSV_COLUMNS]

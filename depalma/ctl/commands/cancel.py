@@ -1,0 +1,79 @@
+"""`cancel`: ends whole jobs and single tasks."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from depalma.ctl import ids
+from depalma.ctl.command import command
+from depalma.ctl.render.output import show_value
+from depalma.ctl.render.text_format import count, listed
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import login_name
+
+#: Cancelling more jobs than this asks first, where somebody can answer.
+_MANY = 10
+
+
+class _Targets(ids.TargetType):
+    """A list of jobs, ranges of jobs, and tasks."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if not isinstance(value, str):
+            return value
+        return [ids.TARGET.convert(entry, param, ctx) for entry in ids.entries(value)]
+
+
+@command(
+    "cancel",
+    examples=(
+        "depalmactl cancel 42",
+        "depalmactl cancel 42.7 42.9",
+        "depalmactl cancel 40-45 last",
+        "depalmactl cancel -y 1-500 -o json",
+    ),
+)
+@click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for more than {_MANY} jobs.")
+@click.argument("jobs", nargs=-1, required=True, type=_Targets(), metavar="JOB[.TASK]…")
+@click.pass_obj
+def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
+    """Cancel jobs or single tasks: waiting tasks never start, running ones get SIGTERM, then SIGKILL.
+
+    The rest of a task's job goes on, except its gang. When one of them does not exist, none is cancelled.
+    """
+    targets = [target for argument in jobs for target in argument]
+    numbers = {name: ids.job_id(session, name) for name in dict(targets)}
+    whole = list(dict.fromkeys(numbers[name] for name, index in targets if index is None))
+    tasks = list(dict.fromkeys(f"{numbers[name]}.{index}" for name, index in targets if index is not None))
+    if len(whole) > _MANY and not yes and sys.stdin.isatty():
+        click.confirm(f"Cancel {len(whole)} jobs?", abort=True, err=True)
+    cancelled_tasks = _cancel_tasks(session, tasks, whole) if tasks else []
+    cancelled = session.post("/v1/jobs/cancel", {"jobs": whole, "by": login_name()})["cancelled"] if whole else []
+    done = {*cancelled, *cancelled_tasks}
+    over = [name for name in (*sorted(whole), *tasks) if name not in done]
+    if session.structured:
+        show_value(session, {"cancelled": [*cancelled, *cancelled_tasks], "already_over": over}, [], key="cancelled")
+        return
+    _say_cancelled(session, cancelled, "job")
+    _say_cancelled(session, cancelled_tasks, "task")
+    if over:
+        session.narrate(f"already over: {listed(over, limit=20)}")
+
+
+def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> list[str]:
+    from depalma.client import calls
+
+    for job in whole:  # these go in a request of their own: an unknown one must be found before anything is done
+        session.get(f"/v1/jobs/{job}")
+    return session.run(calls.cancel_tasks(tasks))
+
+
+def _say_cancelled(session: CliSession, names: Sequence[object], what: str) -> None:
+    for name in names:
+        click.echo(name)
+    if names:
+        session.narrate(f"{count(len(names), what)} cancelled")

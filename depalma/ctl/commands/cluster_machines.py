@@ -1,0 +1,217 @@
+"""`cluster up`, `down`, `status`: a cluster of several machines over ssh."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.failures import FAILED
+from depalma.ctl.option_values import Seconds
+from depalma.ctl.render.output import Column, Row, show_rows
+from depalma.ctl.session import CliSession
+from depalma.security.certificates import AUTHORITY_FILE
+
+if TYPE_CHECKING:
+    from depalma.deploy.cluster import Deployment, MachineOutcome
+
+Decorated = TypeVar("Decorated", bound=Callable[..., Any])
+
+FILE = click.option(
+    "-f",
+    "--file",
+    required=True,
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="The cluster file.",
+)
+SSH_CONFIG = click.option(
+    "-F",
+    "--ssh-config",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="A configuration file for ssh, instead of your own.",
+)
+_COLUMNS = (
+    Column("MACHINE", lambda row: row["machine"]),
+    Column("STATE", lambda row: row["state"]),
+    Column("DAEMONS", lambda row: _daemons(row)),
+    Column("RELEASE", lambda row: row["version"], wide=True),
+    Column("AT BOOT", lambda row: ", ".join(sorted({d["autostart"] or "no" for d in row["daemons"]})), wide=True),
+    Column("REASON", lambda row: row["reason"]),
+)
+
+
+@command(
+    "up",
+    examples=(
+        "depalmactl cluster up -f lab.yaml",
+        "depalmactl cluster up -f lab.yaml --dry-run             # says what would be done",
+        "depalmactl cluster up -f lab.yaml --wheelhouse wheels/  # dependencies from here, not from an index",
+        "depalmactl cluster up -f lab.yaml --drain 12h           # an upgrade that waits for long tasks",
+    ),
+)
+@FILE
+@SSH_CONFIG
+@click.option("--dry-run", is_flag=True, help="Check every machine and print what would be done; change nothing.")
+@click.option(
+    "--wheelhouse",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Folder with wheels of all dependencies, for machines without access to a package index.",
+)
+@click.option("--offline", is_flag=True, help="Send all dependencies from here; no machine uses a package index.")
+@click.option("--python", default="", metavar="PATH", help="The Python to try first on the machines (3.11 or newer).")
+@click.option(
+    "--wait", "wait_s", type=Seconds(min=0), default=60.0, metavar="S", show_default=True,
+    help="Seconds to wait until the cluster sees what was started.",
+)  # fmt: skip
+@click.option(
+    "--drain", "drain_s", type=Seconds(min=0), default=300.0, metavar="S", show_default=True,
+    help="Seconds that an upgrade waits for the tasks of each host. A host that is still busy keeps its release.",
+)  # fmt: skip
+@click.option("--move-tasks", is_flag=True, help="End the tasks that still run after --drain; they run again.")
+@click.option("--no-autostart", is_flag=True, help="Do not start the daemons when their machines boot.")
+@click.pass_obj
+def up(
+    session: CliSession, /, file: Path, ssh_config: Path | None, dry_run: bool, no_autostart: bool, **settings: Any
+) -> None:
+    """Install this release on all machines of the cluster file and start its masters and agents.
+
+    It works where `ssh MACHINE` works. What is as the file says is left alone, what has changed is restarted, masters
+    one after the other. A machine that fails is named, and the others go on; the exit code is then 1.
+
+    With a new release this is a rolling upgrade: masters first, then each agent when its tasks have ended, and back
+    again if the release does not come up.
+    """
+    with deployment_of(session, file, ssh_config, autostart=not no_autostart, **settings) as deployment:
+        outcomes = deployment.plan() if dry_run else deployment.up()
+        show_machines(session, outcomes, install="install" if dry_run else "installed")
+        for name in deployment.without_address():
+            session.narrate(f"host {name} has no address in {file}: its agent has to be started there")
+        if dry_run:
+            changes = any(outcome.changed for outcome in outcomes)
+            _sum_up(session, outcomes, "this would be done" if changes else "nothing would be changed")
+        else:
+            if problem := deployment.cluster_problem:
+                session.warn(problem)
+            changed = any(outcome.changed for outcome in outcomes)
+            _sum_up(session, outcomes, "changed" if changed else "nothing had to be changed")
+            if any(r.role == "master" and r.did == "started" for o in outcomes for r in o.reports) and not problem:
+                config, secrets = deployment.config, deployment.secrets
+                urls = ",".join(map(config.url, config.masters))
+                ca = f" --ca {secrets / AUTHORITY_FILE}" if config.scheme == "https" else ""
+                words = f"{config.cluster} {urls} --token-file {secrets / 'token'}{ca}"
+                session.narrate(f"to use it: depalmactl context add {words}")
+        _end(outcomes, bool(deployment.cluster_problem))
+
+
+@command(
+    "down",
+    examples=(
+        "depalmactl cluster down -f lab.yaml",
+        "depalmactl cluster down -f lab.yaml --patience 5        # SIGKILL for what has not ended after 5 s",
+    ),
+)
+@FILE
+@SSH_CONFIG
+@click.option(
+    "--patience", "patience_s", type=Seconds(min=0), default=30.0, metavar="S", show_default=True,
+    help="Seconds that each daemon has to stop by itself.",
+)  # fmt: skip
+@click.pass_obj
+def down(session: CliSession, file: Path, ssh_config: Path | None, patience_s: float) -> None:
+    """Stop all agents, then all masters, also those that the cluster file does not name. Tasks that run are ended.
+
+    What the masters have stored stays: `cluster up` goes on with it.
+    """
+    with deployment_of(session, file, ssh_config, patience_s=patience_s) as deployment:
+        outcomes = deployment.down()
+        show_machines(session, outcomes)
+        _sum_up(session, outcomes, "stopped" if any(o.changed for o in outcomes) else "nothing ran")
+        _end(outcomes)
+
+
+@command("status", examples=("depalmactl cluster status -f lab.yaml", "depalmactl cluster status -f lab.yaml -o json"))
+@FILE
+@SSH_CONFIG
+@click.pass_obj
+def status(session: CliSession, file: Path, ssh_config: Path | None) -> None:
+    """Show what runs on the cluster's machines. The exit code is 1 unless everything in the cluster file does.
+
+    This asks the machines, over ssh, and the masters for hosts that are not in the file.
+    """
+    with deployment_of(session, file, ssh_config) as deployment:
+        outcomes = deployment.status()
+        show_machines(session, outcomes)
+        _sum_up(session, outcomes, "")
+        _end(outcomes)
+
+
+@contextmanager
+def deployment_of(session: CliSession, file: Path, ssh_config: Path | None, **settings: Any) -> Iterator[Deployment]:
+    """Yields the machines of a cluster file; `settings` are fields of `Options`."""
+    from depalma.deploy.cluster import Deployment, Options
+
+    words = ("-F", str(ssh_config.absolute())) if ssh_config else ()
+    with Deployment(file, Options(ssh=words, **settings), session.narrate) as deployment:
+        yield deployment
+
+
+def show_machines(session: CliSession, outcomes: list[MachineOutcome], *, install: str = "installed") -> None:
+    """Prints a row for each machine."""
+    show_rows(session, [_row(outcome, install) for outcome in outcomes], _COLUMNS, key="machine")
+
+
+def _row(outcome: MachineOutcome, install: str) -> dict[str, Any]:
+    daemons = [
+        {
+            "role": report.role,
+            "id": report.id,
+            "running": report.running,
+            "pid": report.pid or None,
+            "action": report.did or None,
+            "out_of_date": "restart" if report.other_release else (report.asked_for and report.differs) or None,
+            "in_file": report.asked_for,
+            "problem": report.problem or None,
+            "autostart": report.autostart or None,
+        }
+        for report in outcome.reports
+    ]
+    reasons = [f"{r.id}: {r.problem or r.note}" for r in outcome.reports if r.problem or r.note]
+    reasons = [outcome.problem, *reasons, outcome.note]
+    return {
+        "machine": outcome.machine,
+        "state": "failed" if outcome.failed else "ok",
+        "release": install if outcome.installed else None,
+        "version": outcome.version,
+        "daemons": daemons,
+        "reason": "; ".join(filter(None, reasons)),
+    }
+
+
+def _daemons(row: Row) -> str:
+    parts = [row["release"]] if row["release"] else []
+    for daemon in row["daemons"]:
+        word = daemon["action"] or ("running" if daemon["running"] else "stopped")
+        note = "" if daemon["in_file"] else " (not in the file)"
+        if daemon["out_of_date"] == "restart" and word == "running":
+            note += " (out of date)"
+        parts.append(f"{daemon['id']} {word}{note}")
+    return ", ".join(parts)
+
+
+def _sum_up(session: CliSession, outcomes: list[MachineOutcome], what: str) -> None:
+    failed = [outcome.machine for outcome in outcomes if outcome.failed]
+    count = f"{len(outcomes)} machine{'' if len(outcomes) == 1 else 's'}"
+    parts = [count, f"{len(failed)} failed: {', '.join(failed)}" if failed else "none failed", what]
+    session.narrate("; ".join(filter(None, parts)))
+
+
+def _end(outcomes: list[MachineOutcome], problem: bool = False) -> None:
+    if problem or any(outcome.failed for outcome in outcomes):
+        raise click.exceptions.Exit(FAILED)

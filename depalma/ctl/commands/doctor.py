@@ -1,0 +1,207 @@
+"""`doctor`: checks the cluster and the connection to it, and says how to fix what is wrong."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import sys
+import time
+from collections.abc import Callable, Iterator
+from email.utils import parsedate_to_datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlsplit
+
+import click
+
+from depalma import __version__
+from depalma.ctl import failures
+from depalma.ctl.command import command
+from depalma.ctl.commands.doctor_backups import backup_findings
+from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.text_format import count, listed
+from depalma.ctl.session import CliSession
+from depalma.errors import DepalmaError, Rejected
+
+if TYPE_CHECKING:
+    from depalma.security.trust import Trust
+
+_PROBE_S = 2.0
+#: Dates in answers have a resolution of one second.
+_SKEW_S = 3.0
+_LOOPBACK = ("127.0.0.1", "localhost", "::1")
+
+
+class Finding(NamedTuple):
+    """One line: `status` is ok, warn or fail."""
+
+    status: str
+    check: str
+    detail: str
+
+
+@command("doctor", examples=("depalmactl doctor", "depalmactl doctor -o json", "depalmactl --context lab doctor"))
+@click.pass_obj
+def doctor(session: CliSession) -> None:
+    """Check the context, every master, the token, the leader, versions, clocks, hosts, their accounts, and code.
+
+    Each line is ok, warn or fail, and says what to do. Exit code 1 when one is fail.
+    """
+    found = list(_findings(session))
+    rows = [finding._asdict() for finding in found]
+    columns = (
+        Column("STATE", lambda row: row["status"]),
+        Column("CHECK", lambda row: row["check"]),
+        Column("DETAIL", lambda row: row["detail"]),
+    )
+    show_rows(session, rows, columns, key="check")
+    if any(finding.status == "fail" for finding in found):
+        sys.exit(failures.FAILED)
+
+
+def _findings(session: CliSession) -> Iterator[Finding]:
+    try:
+        connection = session.connection
+    except DepalmaError as error:
+        yield Finding("fail", "context", f"{error}. To try things out: depalmactl dev --detach")
+        return
+    yield Finding("ok", "context", f"{connection.origin}: {listed(connection.masters)}")
+    if not connection.token:
+        yield Finding("warn", "token", "none is set; give --token-file, or set DEPALMA_TOKEN")
+    alive = 0
+    for url in connection.masters:
+        finding = _master(url, connection.trust)
+        alive += finding.status != "fail"
+        yield finding
+    if not alive:
+        yield Finding("fail", "leader", "no master answers: are they running, and is the network between up?")
+        return
+    for check, probe in (("leader", _leader), ("hosts", _hosts), ("code", _code)):
+        yield from _guarded(check, probe, session)
+    from depalma.ctl.commands.doctor_trust import trust_findings
+
+    yield from _guarded("certificates", trust_findings, session)
+
+
+def _guarded(check: str, probe: Callable[[CliSession], Iterator[Finding]], session: CliSession) -> Iterator[Finding]:
+    try:
+        yield from probe(session)
+    except DepalmaError as error:
+        yield Finding("fail", check, str(error))
+
+
+def _master(url: str, trust: Trust | None) -> Finding:
+    """Asks one master alone whether it answers, and whether it is ready."""
+    from depalma.client.http.connections import HttpConnection
+
+    connection = HttpConnection.to(url, trust, timeout_s=_PROBE_S)
+    try:
+        connection.request("GET", "/readyz")
+        answer = connection.getresponse()
+        body = answer.read()
+    except (OSError, http.client.HTTPException) as error:
+        return Finding("fail", f"master {url}", f"{error or type(error).__name__}: start it, or remove it here")
+    finally:
+        connection.close()
+    skew = _skew(answer.getheader("Date"))
+    if answer.status != 200:
+        return Finding("warn", f"master {url}", f"not ready: {_detail(body)}")
+    if skew is not None and abs(skew) > _SKEW_S:
+        return Finding("warn", f"master {url}", f"its clock is {skew:+.0f} s from the one here; use NTP")
+    return Finding("ok", f"master {url}", f"ready ({answer.getheader('Depalma-Master') or 'no id'})")
+
+
+def _skew(date: str | None) -> float | None:
+    if not date:
+        return None
+    return parsedate_to_datetime(date).timestamp() - time.time()
+
+
+def _detail(body: bytes) -> str:
+    try:
+        return str(json.loads(body).get("detail", ""))
+    except (ValueError, AttributeError):
+        return body[:100].decode("utf-8", "replace")
+
+
+def _leader(session: CliSession) -> Iterator[Finding]:
+    masters: list[dict[str, Any]] = session.get("/v1/masters")["masters"]
+    leaders = [master["id"] for master in masters if master["role"] == "leader"]
+    yield Finding(
+        "ok" if leaders else "fail", "leader", f"{listed(leaders) or 'none'} of {count(len(masters), 'master')}"
+    )
+    down = [master["id"] for master in masters if master["role"] == "unreachable"]
+    if down:
+        left = (len(masters) - 1) // 2 - len(down)
+        yield Finding("warn", "masters", f"out of reach: {listed(down)}; {max(0, left)} more may fail")
+    versions = sorted({master["version"] for master in masters if master["version"]} | {__version__})
+    if len(versions) > 1:
+        yield Finding("warn", "versions", f"masters and this program differ: {listed(versions)}")
+    yield from map(Finding._make, backup_findings(masters))
+
+
+def _hosts(session: CliSession) -> Iterator[Finding]:
+    from depalma.model.health import failed_check
+
+    hosts: list[dict[str, Any]] = session.get("/v1/hosts")["hosts"]
+    up = [host for host in hosts if host["state"] == "up"]
+    if not hosts:
+        yield Finding("warn", "hosts", "none has joined yet: jobs wait until one does")
+        return
+    other = [f"{host['name']} ({host['state']})" for host in hosts if host["state"] != "up"]
+    slots = sum(host["slots"] for host in up)
+    status = "ok" if not other else "warn" if up else "fail"
+    detail = f"{len(up)} of {len(hosts)} up with {count(slots, 'slot')}"
+    yield Finding(status, "hosts", detail + (f"; not up: {listed(other, limit=10)}" if other else ""))
+    for host in hosts:
+        status, effect = ("fail", "; it gets no work") if failed_check(host["reason"]) else ("warn", "")
+        for problem in host.get("problems", ()):
+            yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
+    is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
+    is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
+    yield from isolation_findings(hosts, has_people=_has_people(session), is_local=is_local)
+
+
+def _has_people(session: CliSession) -> bool:
+    try:
+        return bool(session.get("/v1/whoami")["has_people"])
+    except Rejected:  # masters of a release without people
+        return False
+
+
+def isolation_findings(hosts: list[dict[str, Any]], *, has_people: bool, is_local: bool) -> Iterator[Finding]:
+    """Judges the accounts of agents, and their sandboxes. As long as all hold the one token, there is nobody to keep
+    apart, and nothing fails; `is_local`: the whole cluster is on this machine."""
+    from depalma.model.isolation import Isolation
+
+    if is_local and not has_people:
+        return
+    known = {host["name"]: Isolation.of(host["limits"]) for host in hosts if host["limits"]}
+    keys = listed(sorted({key for one in known.values() for key in one.keys}), limit=10)
+    grave = "fail" if has_people else "warn"
+    checks: list[tuple[Callable[[Isolation], object], str, str]] = [
+        (lambda one: one.is_root, grave, "the agent runs as root; start it under an account of its own"),
+        (lambda one: one.keys, grave, f"the agent's account holds keys ({keys}); move them, or use another account"),
+    ]
+    if has_people:
+        checks += [
+            (lambda one: not one.method, "fail", "the agent is too old to keep people apart; upgrade it"),
+            (lambda one: one.method == "none", "fail", "people are not kept apart; allow user namespaces there"),
+            (lambda one: one.method == "landlock", "warn", "only Landlock keeps people apart; allow user namespaces"),
+        ]
+    found = [
+        Finding(status, "isolation", f"{listed(names, limit=10)}: {words}")
+        for applies, status, words in checks
+        if (names := [name for name, one in known.items() if applies(one)])
+    ]
+    yield from found
+    if has_people and known and not found:
+        yield Finding("ok", "isolation", f"by {listed(sorted({one.method for one in known.values()}))}")
+
+
+def _code(session: CliSession) -> Iterator[Finding]:
+    status = session.get("/v1/code/status")
+    lagging = [row["host"] for row in status["hosts"] if row["lag"]]
+    detail = f"the log is at {status['index']}"
+    yield Finding(
+        "warn" if lagging else "ok", "code", detail + (f"; behind: {listed(lagging, limit=10)}" if lagging else "")
+    )

@@ -1,0 +1,62 @@
+"""What `doctor` says of certificates, revocations and the identities of hosts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from depalma.ctl.commands.doctor import Finding
+from depalma.ctl.render.text_format import clean, listed, moment
+from depalma.ctl.session import CliSession
+from depalma.errors import Rejected
+
+_DAY_S = 86_400.0
+#: A master renews with eleven months left: one that has less than this could not.
+_OVERDUE_S = 300 * _DAY_S
+_ROTATE = "depalmactl cluster rotate -f FILE"
+
+
+def trust_findings(session: CliSession) -> Iterator[Finding]:
+    """Asks the leader; one of an older release has nothing to say."""
+    try:
+        yield from findings_of(session.get("/v1/trust"), time.time())
+    except Rejected as error:
+        if error.code != "not_found":
+            raise
+
+
+def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
+    """Judges an answer of /v1/trust."""
+    yield from _certificates(view["certificates"], now)
+    for host, address in view["clones"].items():
+        advice = "it gets no work; stop it, or give it a name of its own (depalmactl host invite)"
+        yield Finding("warn", "identity", f"a second agent at {clean(address)} claims to be {host}: {advice}")
+    for names in view["doubled"]:
+        advice = "remove all but one, or divide it (depalmactl host set HOST --slots N)"
+        yield Finding("warn", "identity", f"{listed(names)} are one machine and offer it more than once: {advice}")
+    if names := view["without_key"]:
+        advice = "upgrade the agent, or delete a revoked host.key in its folder and restart it"
+        yield Finding("warn", "identity", f"{listed(names, limit=10)} cannot follow a change of secrets: {advice}")
+    if names := view["revoked"]:
+        yield Finding("ok", "revoked", f"shut out: {listed(names, limit=10)}")
+
+
+def _certificates(masters: list[dict[str, Any]], now: float) -> Iterator[Finding]:
+    found = []
+    for master in masters:
+        left_s = master["expires_at"] - now
+        if master["renews_until"] < master["expires_at"] + _DAY_S:
+            advice = f"will not renew itself; run: {_ROTATE}"
+        elif left_s < _OVERDUE_S:
+            advice = "was not renewed; see that master's log"
+        else:
+            continue
+        text = f"that of {master['master']} is valid until {moment(master['expires_at'])} and {advice}"
+        found.append(Finding("fail" if left_s < 30 * _DAY_S else "warn", "certificates", text))
+    if len({authority for master in masters for authority in master["authorities"]}) > 1:
+        found.append(Finding("warn", "certificates", f"an old authority is still trusted; finish with: {_ROTATE}"))
+    if masters and not found:
+        until = moment(min(master["renews_until"] for master in masters))
+        found.append(Finding("ok", "certificates", f"renew by themselves until {until}"))
+    yield from found

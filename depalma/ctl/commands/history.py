@@ -1,0 +1,97 @@
+"""`history` and `rewind`: what happened to the cluster, and how it was at a moment."""
+
+from __future__ import annotations
+
+from collections import Counter
+from operator import itemgetter
+from typing import Any
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render.output import Column, show_rows, show_value
+from depalma.ctl.render.text_format import clean, count, duration, listed, moment
+from depalma.ctl.session import CliSession
+from depalma.ctl.time_options import PAST
+
+_COUNTS = ("running", "queued", "finished", "failed", "slots", "hosts_up")
+_MARK_COLUMNS = (
+    Column("TIME", lambda mark: moment(mark["at"])),
+    Column("KIND", lambda mark: mark["kind"]),
+    Column("WHAT", lambda mark: mark["text"], cut=True),
+)
+_TASK_COLUMNS = (
+    Column("TASK", lambda task: task["id"]),
+    Column("ATTEMPT", lambda task: task["attempt"], right=True),
+    Column("HOST", lambda task: task["host"]),
+    Column("STARTED", lambda task: moment(task["started_at"])),
+    Column("ENDED", lambda task: moment(task["finished_at"])),
+    Column("STATE", lambda task: task["state"]),
+)
+
+
+@command(
+    "history",
+    examples=(
+        "depalmactl history --host ws17",
+        "depalmactl history --kind leader. --since 30d",
+        "depalmactl history --counts --since 1d",
+    ),
+)
+@click.option("--counts", is_flag=True, help="Count tasks, slots and hosts over time instead; by default of an hour.")
+@click.option("--host", metavar="NAME", help="Only of this host or master.")
+@click.option("--kind", metavar="PREFIX", help="Only kinds that begin so: host.lost, leader., master.snapshot, code.")
+@click.option("--since", type=PAST, help="Only from then on.")
+@click.option("--until", type=PAST, help="Only up to then.")
+@click.option("--limit", type=Whole(1, 1_000), default=50, show_default=True, metavar="N", help="List so many.")
+@click.pass_obj
+def history(session: CliSession, /, counts: bool, **filters: Any) -> None:
+    """List what happened to hosts, masters and the code, newest first; kept as long as the archive."""
+    if counts:
+        if any([filters.pop("host"), filters.pop("kind")]):
+            raise click.UsageError("--counts is of the whole cluster: leave out --host and --kind")
+        _show_counts(session, **filters)
+        return
+    found = session.get("/v1/history/marks", **filters)
+    show_rows(session, found["marks"], _MARK_COLUMNS, key="kind")
+    if found["more"]:
+        session.narrate("there is more; see --limit and --until")
+
+
+def _show_counts(session: CliSession, since: float | None, until: float | None, limit: int) -> None:
+    found = session.get("/v1/history", since=since, until=until, bins=max(2, limit))
+    rows = [
+        {"at": found["since"] + place * found["step_s"], **{name: found[name][place] for name in _COUNTS}}
+        for place, running in enumerate(found["running"])
+        if running is not None
+    ]
+    columns = [Column(name.upper().replace("_", " "), itemgetter(name), right=True) for name in _COUNTS]
+    show_rows(session, rows[::-1][:limit], [_MARK_COLUMNS[0], *columns], key="at")
+    session.narrate(f"a row is {duration(found['step_s'])}: finished and failed are sums, the others means")
+
+
+@command("rewind", examples=("depalmactl rewind 03:12", "depalmactl rewind 2026-11-27T03:12:40 --host ws17"))
+@click.option("--host", metavar="HOST", help="Only the tasks that ran there.")
+@click.argument("at", type=PAST, metavar="TIME")
+@click.pass_obj
+def rewind(session: CliSession, at: float, host: str | None) -> None:
+    """Show the cluster as it was: who led, how the hosts were, what ran where."""
+    found = session.get("/v1/history/moment", at=at, host=host)
+    states = Counter(each["state"] for each in found["hosts"])
+    lines = [
+        ("Time", moment(found["at"])),
+        ("Leader", found["leader"] and f"{found['leader']}, term {found['term']}"),
+        ("Hosts", listed(f"{number} {state}" for state, number in states.items())),
+        ("Not up", listed((each["name"] for each in found["hosts"] if each["state"] != "up"), limit=10)),
+        ("Running", found["running"]),
+        ("Queued", found["queued"]),
+    ]
+    show_value(session, found, lines, key="leader")
+    if found["tasks"] and session.output in ("table", "wide"):
+        click.echo()
+        show_rows(session, found["tasks"], _TASK_COLUMNS, key="id")
+        if host is None and found["running"] > len(found["tasks"]):
+            session.narrate(f"{len(found['tasks'])} of {count(found['running'], 'task')}; see --host")
+    for note in found["notes"]:
+        session.warn(clean(note))

@@ -1,0 +1,326 @@
+"""`host add`, `remove`, `drain`, `undrain`, `set`, and `group set`, `add`, `remove`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from depalma.ctl import failures
+from depalma.ctl.commands.host_pause import owner_fields, pause, unpause
+from depalma.ctl.commands.hosts import Row, group, host
+from depalma.ctl.commands.invite import host_invite
+from depalma.ctl.commands.revoke import host_revoke
+from depalma.ctl.option_values import DURATION, Whole, parse_counts
+from depalma.ctl.render.output import show_value
+from depalma.ctl.render.text_format import clean, count, listed
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import login_name
+
+__all__ = ["group", "host", "host_invite", "pause", "unpause"]
+
+host.add_command(host_revoke)
+
+#: One blocking read; waiting goes on with another one.
+_SLICE_S = 5.0
+
+
+def _labels(_ctx: click.Context, _parameter: click.Parameter, entries: Sequence[str]) -> dict[str, str]:
+    labels = {}
+    for entry in entries:
+        key, equals, value = entry.partition("=")
+        if not key or not equals:
+            raise click.BadParameter(f"{entry!r} is not KEY=VALUE")
+        labels[key] = value
+    return labels
+
+
+_GROUPS = click.option("--group", "groups", multiple=True, metavar="GROUP", help="A group to put it in; repeatable.")
+_LABELS = click.option("--label", "labels", multiple=True, metavar="K=V", callback=_labels, help="A label; repeatable.")
+_PRIORITY = click.option("--priority", type=int, metavar="N", help="Tasks go to hosts of the highest priority first.")
+_SLOTS = click.option("--slots", type=Whole(0), metavar="N", help="Tasks at once (0: what its agent reports).")
+_GPUS = click.option("--gpus", type=Whole(0), metavar="N", help="GPUs (0: what its agent reports).")
+_RESOURCES = click.option(
+    "--resource",
+    "resources",
+    multiple=True,
+    metavar="NAME=N",
+    callback=parse_counts,
+    help="A countable resource, such as licences (0 removes it); repeatable.",
+)
+_NAME = click.argument("name", metavar="HOST")
+
+
+def _path(name: str, *rest: str) -> str:
+    from depalma.client.http.transport import segment
+
+    return "/".join(["/v1/hosts", segment(name), *rest])
+
+
+def _show(session: CliSession, view: Row, message: str) -> None:
+    """Prints the changed host for programs, and one line for people."""
+    if session.structured or session.output == "name":
+        show_value(session, view, [], key="name")
+    session.narrate(f"host {clean(view['name'])}: {message}")
+
+
+@host.command(
+    "add",
+    examples=(
+        "depalmactl host add h9",
+        "depalmactl host add h9 --slots 4 --group render --label os=debian --priority 10",
+        "depalmactl host add h10 --gpus 2 --resource licence=3",
+    ),
+)
+@_GROUPS
+@_LABELS
+@_PRIORITY
+@_SLOTS
+@_GPUS
+@_RESOURCES
+@_NAME
+@click.pass_obj
+def host_add(
+    session: CliSession,
+    name: str,
+    groups: tuple[str, ...],
+    labels: dict[str, str],
+    priority: int | None,
+    slots: int | None,
+    gpus: int | None,
+    resources: dict[str, int],
+) -> None:
+    """Add a host to the cluster.
+
+    Its agent may start afterwards, with any cluster file that names the masters: depalma-agent --config FILE --name
+    HOST. Until it has connected the host is `down`.
+    """
+    body = {
+        "name": name, "groups": groups, "labels": labels, "priority": priority or 0, "slots": slots or 0,
+        "gpus": gpus or 0, "resources": resources,
+    }  # fmt: skip
+    _show(session, session.send("POST", "/v1/hosts", body), "added")
+
+
+@host.command(
+    "set",
+    examples=(
+        "depalmactl host set h1 --slots 8",
+        "depalmactl host set ws17 --person ann",
+        "depalmactl host set h1 --label disk=ssd --remove-label old --priority 20",
+        "depalmactl host set h1 --group render --group night    # these groups, and no other",
+        "depalmactl host set h1 --owner idle_s=15m --owner cpu_percent=20 --owner suspend_s=0",
+        "depalmactl host set h1 --owner 'hours=mon-fri 18:00-08:00, sat-sun' --owner suspend_s=never",
+    ),
+)
+@_GROUPS
+@click.option("--no-groups", is_flag=True, help="Remove it from all groups.")
+@_LABELS
+@click.option("--remove-label", "dropped", multiple=True, metavar="K", help="Remove this label; repeatable.")
+@_PRIORITY
+@_SLOTS
+@_GPUS
+@click.option(
+    "--owner",
+    "owner",
+    multiple=True,
+    metavar="FIELD=VALUE",
+    callback=owner_fields,
+    help="A field of its owner policy (docs/configuration.md); repeatable.",
+)
+@click.option("--person", metavar="NAME", help="Who may drain and pause it and set its owner policy ('': nobody).")
+@click.option("--no-owner", is_flag=True, help="Remove its owner policy.")
+@_RESOURCES
+@_NAME
+@click.pass_context
+def host_set(
+    ctx: click.Context,
+    name: str,
+    groups: tuple[str, ...],
+    no_groups: bool,
+    labels: dict[str, str],
+    dropped: tuple[str, ...],
+    priority: int | None,
+    slots: int | None,
+    gpus: int | None,
+    owner: dict[str, Any],
+    no_owner: bool,
+    person: str | None,
+    resources: dict[str, int],
+) -> None:
+    """Change the given settings of a host; the others stay.
+
+    They apply from the next placement on. Running tasks are not affected, also when there are fewer slots or other
+    groups now.
+    """
+    session = ctx.find_object(CliSession)
+    assert session is not None
+    if groups and no_groups:
+        raise click.UsageError("--group and --no-groups exclude each other", ctx)
+    body: dict[str, Any] = {
+        key: value for key, value in (("priority", priority), ("slots", slots), ("gpus", gpus)) if value is not None
+    }
+    if groups or no_groups:
+        body["groups"] = groups
+    if labels or dropped:
+        body["labels"] = {**dict.fromkeys(dropped), **labels}
+    if person is not None:
+        body["person"] = person
+    if resources:
+        body["resources"] = resources
+    if owner or no_owner:
+        if body or (owner and no_owner):
+            raise click.UsageError("--owner and --no-owner are changes of their own: give nothing else with one", ctx)
+        view = (
+            session.send("PATCH", _path(name, "owner"), owner)
+            if owner
+            else session.send("DELETE", _path(name, "owner"))
+        )
+        _show(session, view, f"set {listed(owner)}" if owner else "has no owner to look after")
+        return
+    if not body:
+        raise click.UsageError("nothing to change: give one of the options", ctx)
+    _show(session, session.send("PATCH", _path(name), body), f"set {listed(body)}")
+
+
+@host.command(
+    "remove",
+    examples=(
+        "depalmactl host remove h9",
+        "depalmactl host drain h9 --deadline 10m --wait && depalmactl host remove h9",
+        "depalmactl host remove h9 --force          # the machine is gone, or must be free now",
+    ),
+)
+@click.option("--force", is_flag=True, help="Also when tasks run there: they are stopped and run again elsewhere.")
+@_NAME
+@click.pass_obj
+def host_remove(session: CliSession, name: str, force: bool) -> None:
+    """Remove a host; its agent is told, and ends with exit code 3.
+
+    Refused while tasks run there. With --force it gets no more tasks; those that it has run elsewhere as soon as they
+    are surely dead: when its agent has said so, or when it was silent for longer than its lease. A host of the cluster
+    file does not come back by itself: `host add` brings it back.
+    """
+    answer = session.send("DELETE", _path(name), force=force, by=login_name())
+    if session.structured:
+        show_value(session, {"name": name, **answer}, [], key="name")
+    elif session.output == "name":
+        show_value(session, {"name": name}, [], key="name")
+    if answer["removed"]:
+        session.narrate(f"host {clean(name)}: removed")
+    else:
+        session.narrate(f"host {clean(name)}: is removed when {count(answer['waits_for'], 'task')} of it cannot live")
+
+
+@host.command(
+    "drain",
+    examples=(
+        "depalmactl host drain h1",
+        "depalmactl host drain h1 --deadline 10m --reason 'new kernel'",
+        "depalmactl host drain h1 --deadline 10m --wait && ssh h1 sudo reboot",
+    ),
+)
+@click.option(
+    "--deadline",
+    "deadline_s",
+    type=DURATION,
+    metavar="TIME",
+    help="After this time, stop what still runs; it runs again elsewhere (default: no limit).",
+)
+@click.option("--reason", default="", metavar="TEXT", help="Reason, shown with the host.")
+@click.option("--wait", is_flag=True, help="Return when no task is left there.")
+@_NAME
+@click.pass_obj
+def host_drain(session: CliSession, name: str, deadline_s: float | None, reason: str, wait: bool) -> None:
+    """Place no new tasks on a host, until `host undrain`.
+
+    Tasks that have not started are moved at once. Running tasks may finish; at the deadline they get SIGTERM, then the
+    job's grace time, then SIGKILL, and run elsewhere as a new attempt (a task that is not restartable ends as lost).
+    The host is `draining`, then `drained`, also across restarts of its agent and changes of the leader. Repeating the
+    command changes deadline and reason.
+    """
+    body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
+    view = session.send("POST", _path(name, "drain"), body)
+    if wait:
+        view = _drained(session, name, view)
+    left = f", {count(view['running'], 'task')} left" if view["running"] else ""
+    _show(session, view, f"{view['state']}{left}")
+
+
+def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, Any]:
+    """Waits until the host is drained. Errors: Failure when somebody took the drain back, or removed the host."""
+    while view["state"] == "draining" or view["running"]:
+        view = session.get(_path(name), wait=f"{_SLICE_S:.3f}s", until="drained")
+        if view["state"] == "up":
+            raise failures.Failure(f"host {name} is up again: its drain was taken back", code="undrained")
+    return view
+
+
+@host.command("undrain", examples=("depalmactl host undrain h1",))
+@_NAME
+@click.pass_obj
+def host_undrain(session: CliSession, name: str) -> None:
+    """Let tasks be placed on a host again."""
+    view = session.send("POST", _path(name, "undrain"))
+    _show(session, view, view["state"])
+
+
+# ---------------------------------------------------------------- groups
+
+_HOSTS = click.argument("hosts", nargs=-1, required=True, metavar="HOST…")
+_GROUP = click.argument("name", metavar="GROUP")
+
+
+def _group_path(name: str, *rest: str) -> str:
+    from depalma.client.http.transport import segment
+
+    return "/".join(["/v1/groups", segment(name), *rest])
+
+
+def _show_group(session: CliSession, name: str, answer: Row) -> None:
+    if session.structured or session.output == "name":
+        show_value(session, {"name": name, **answer}, [], key="name")
+    session.narrate(f"group {clean(name)}: {clean(listed(answer['hosts'], limit=20)) or 'no host'}")
+
+
+@group.command("set", examples=("depalmactl group set render h1 h2",))
+@_GROUP
+@_HOSTS
+@click.pass_obj
+def group_set(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
+    """Replace the hosts of a group."""
+    _show_group(session, name, session.send("PUT", _group_path(name), {"hosts": hosts}))
+
+
+@group.command("add", examples=("depalmactl group add render h3", "depalmactl group add night h1 h2 h3"))
+@_GROUP
+@_HOSTS
+@click.pass_obj
+def group_add(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
+    """Add hosts to a group; the first one creates it.
+
+    A job may name a group that does not exist yet: it waits, and `explain` says so.
+    """
+    _show_group(session, name, session.send("POST", _group_path(name, "hosts"), {"hosts": hosts}))
+
+
+@group.command(
+    "remove",
+    examples=(
+        "depalmactl group remove render h3",
+        "depalmactl group remove render            # all of it",
+        "depalmactl group remove render --force    # although jobs wait for it",
+    ),
+)
+@click.option("--force", is_flag=True, help="Also when queued jobs name it: they wait.")
+@_GROUP
+@click.argument("hosts", nargs=-1, metavar="[HOST…]")
+@click.pass_obj
+def group_remove(session: CliSession, name: str, hosts: tuple[str, ...], force: bool) -> None:
+    """Remove hosts from a group, or all of them: then the group is gone.
+
+    Refused when no host would be left and queued jobs name the group. Running tasks are not affected.
+    """
+    named = ",".join(hosts) or None
+    _show_group(session, name, session.send("DELETE", _group_path(name), force=force, hosts=named))

@@ -1,0 +1,184 @@
+"""`host pause` and `host unpause` for the person at the machine, and the values of `host set --owner`."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from depalma.ctl import failures
+from depalma.ctl.commands.hosts import host
+from depalma.ctl.option_values import DURATION
+from depalma.ctl.render.output import show_rows
+from depalma.ctl.render.text_format import clean, moment
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import login_name
+from depalma.model.quantities import parse_duration
+
+if TYPE_CHECKING:
+    from depalma.files.pause_file import LocalAgent
+
+_BOOLEANS = {"yes": True, "true": True, "no": False, "false": False}
+
+
+def owner_fields(_ctx: click.Context, _parameter: click.Parameter, entries: Sequence[str]) -> dict[str, Any]:
+    """Returns the fields of `FIELD=VALUE` entries; the cluster checks names and values."""
+    fields: dict[str, Any] = {}
+    for entry in entries:
+        name, equals, value = entry.partition("=")
+        if not name or not equals:
+            raise click.BadParameter(f"{entry!r} is not FIELD=VALUE, such as idle_s=15m")
+        try:
+            fields[name] = _value(name, value.strip())
+        except ValueError as error:
+            raise click.BadParameter(f"{name}: {error}") from None
+    return fields
+
+
+def _value(name: str, text: str) -> object:
+    if name.endswith("_s"):
+        return None if text == "never" else parse_duration(text)
+    if name.endswith("_percent"):
+        try:
+            return float(text.removesuffix("%"))
+        except ValueError:
+            raise ValueError(f"{text!r} is not a number of percent") from None
+    if name == "requeue_all":
+        if text not in _BOOLEANS:
+            raise ValueError(f"{text!r} is none of {', '.join(_BOOLEANS)}")
+        return _BOOLEANS[text]
+    return text
+
+
+_DIR = click.option(
+    "--dir",
+    "folder",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="The agent's folder (default: every agent that is found here).",
+)
+_REMOTE = click.option("--remote", is_flag=True, help="Ask the masters, even if the agent of HOST is yours and here.")
+_HERE = click.argument("name", metavar="[HOST]", required=False)
+
+
+def _agents(name: str | None, folder: Path | None) -> list[LocalAgent]:
+    """Returns the folders of the agents. Errors: Failure when there is none."""
+    from depalma.files import pause_file
+
+    found = [pause_file.agent_of(folder.absolute())] if folder is not None else pause_file.local_agents()
+    chosen = [agent for agent in found if name in (None, agent.host)]
+    if not chosen:
+        there = ", ".join(agent.host for agent in found) or "none"
+        message = f"no agent {f'of host {name} ' if name else ''}on this machine; there are: {there}"
+        raise failures.Failure(message, exit_code=failures.NOT_FOUND, code="unknown_host")
+    return chosen
+
+
+def _remote_host(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> str | None:
+    """Returns the host for which the masters are asked: one whose agent's folder is not ours to write."""
+    from depalma.files import pause_file
+
+    if remote and (name is None or folder is not None):
+        raise click.UsageError("--remote needs HOST, and no --dir")
+    if remote or name is None or folder is not None:
+        return name if remote else None
+    if any(agent.host == name and os.access(agent.folder, os.W_OK) for agent in pause_file.local_agents()):
+        return None
+    try:
+        return name if session.connection.masters else None
+    except failures.Failure:  # no cluster is set, so an agent here was meant
+        return None
+
+
+def _ask_masters(session: CliSession, name: str, action: str, body: object = None) -> None:
+    from depalma.client.http.transport import segment
+
+    view = session.post(f"/v1/hosts/{segment(name)}/{action}", body)
+    until, state = (view["pause"]["until"], "paused") if view["pause"] else (None, "not paused")
+    if session.structured or session.output == "name":
+        row = {"host": name, "dir": "", "runs": view["state"] not in ("down", "lost"), "until": until, "state": state}
+        show_rows(session, [row], (), key="host")
+    session.narrate(f"host {name}: {state}{f' until {moment(until)}' if until is not None else ''}")
+
+
+def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None, state: str) -> None:
+    rows = [
+        {"host": agent.host, "dir": str(agent.folder), "runs": agent.runs, "until": until, "state": state}
+        for agent in agents
+    ]
+    if session.structured or session.output == "name":
+        show_rows(session, rows, (), key="host")
+    for agent in agents:
+        late = "" if agent.runs else "; its agent does not run: it holds when it starts"
+        ends = f" until {moment(until)}" if until is not None else ""
+        session.narrate(f"host {clean(agent.host)}: {state}{ends}{late}")
+
+
+@host.command(
+    "pause",
+    examples=("depalmactl host pause", "depalmactl host pause --for 2h", "depalmactl host pause h1 --dir /srv/agent"),
+)
+@click.option(
+    "--for", "for_s", type=DURATION, metavar="TIME", help="End the pause after this time (default: with `unpause`)."
+)
+@_DIR
+@_REMOTE
+@_HERE
+@click.pass_obj
+def pause(session: CliSession, name: str | None, for_s: float | None, folder: Path | None, remote: bool) -> None:
+    """Have the agent on THIS machine make way at once: you need the machine for yourself.
+
+    It works without any master. Tasks get the lowest CPU priority, are suspended, and move elsewhere, when and as the
+    owner policy of the host says (`host show`). The pause survives restarts of the agent and of the machine.
+
+    A HOST elsewhere, or under another account, is paused through the masters: by its person or an administrator.
+    """
+    from depalma.files import pause_file
+    from depalma.model.owner_policy import HostPause
+
+    if (asked := _remote_host(session, name, folder, remote)) is not None:
+        _ask_masters(session, asked, "pause", {"for_s": for_s, "by": login_name()})
+        return
+    now = time.time()
+    until = None if for_s is None else now + for_s
+    agents = _agents(name, folder)
+    for agent in agents:
+        try:
+            pause_file.begin(agent.folder, HostPause(now, until, login_name()))
+        except OSError as error:
+            raise _denied(agent, error) from error
+    _show(session, agents, until, "paused")
+
+
+@host.command("unpause", examples=("depalmactl host unpause",))
+@_DIR
+@_REMOTE
+@_HERE
+@click.pass_obj
+def unpause(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> None:
+    """End `host pause`: the agent on THIS machine works again, as far as the owner policy of the host allows.
+
+    A pause that came through the masters is ended through them, as in `host pause`.
+    """
+    from depalma.files import pause_file
+
+    if (asked := _remote_host(session, name, folder, remote)) is not None:
+        _ask_masters(session, asked, "unpause")
+        return
+    agents = _agents(name, folder)
+    for agent in agents:
+        try:
+            pause_file.end(agent.folder)
+        except OSError as error:
+            raise _denied(agent, error) from error
+    _show(session, agents, None, "not paused")
+
+
+def _denied(agent: LocalAgent, error: OSError) -> failures.Failure:
+    return failures.Failure(
+        f"{agent.folder}: {error.strerror}; give the command as the user of the agent, or name HOST", code="denied"
+    )

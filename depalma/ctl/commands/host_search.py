@@ -1,0 +1,40 @@
+"""`host search`: some of many hosts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.text_format import count, listed
+from depalma.ctl.session import CliSession
+
+_COLUMNS = (
+    Column("NAME", lambda host: host["name"]),
+    Column("STATE", lambda host: host["state"]),
+    Column("SLOTS", lambda host: f"{host['running']}/{host['slots']}", right=True),
+    Column("CPU", lambda host: f"{host['cpu_percent']}%", right=True),
+    Column("MEMORY", lambda host: f"{host['memory_percent']}%", right=True),
+    Column("GROUPS", lambda host: listed(host["groups"]), cut=True),
+    Column("PERSON", lambda host: host["person"]),
+    Column("REASON", lambda host: host["reason"], cut=True),
+)
+
+
+@command("search", examples=("depalmactl host search --state lost,down", "depalmactl host search disk=ssd --sort -cpu"))
+@click.option("--state", metavar="STATES", help="Only in these states, with commas between them.")
+@click.option("--group", metavar="GROUP", help="Only of this group.")
+@click.option("--person", metavar="NAME", help="Only the workstations of this person.")
+@click.option("--sort", metavar="KEY", help="name, state, slots, running, cpu or memory; a minus before it reverses.")
+@click.option("--limit", type=Whole(1, 1_000), default=1_000, show_default=True, metavar="N", help="List so many.")
+@click.argument("words", nargs=-1, metavar="[WORD]...")
+@click.pass_obj
+def host_search(session: CliSession, /, words: tuple[str, ...], **filters: Any) -> None:
+    """Find the hosts that have all these words in their name, person, groups or labels."""
+    found = session.get("/v1/search/hosts", q=" ".join(words) or None, **filters)
+    show_rows(session, found["hosts"], _COLUMNS, key="name")
+    if found["total"] > len(found["hosts"]):
+        session.warn(f"these are the first {len(found['hosts']):,} of {count(found['total'], 'host')}")

@@ -1,0 +1,33 @@
+"""`host tasks`: who computes what on a host."""
+
+from __future__ import annotations
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.text_format import ago, count, size
+from depalma.ctl.session import CliSession
+
+_COLUMNS = (
+    Column("TASK", lambda task: task["id"]),
+    Column("STATE", lambda task: task["state"]),
+    Column("NAME", lambda task: task["name"], cut=True),
+    Column("USER", lambda task: task["user"]),
+    Column("STARTED", lambda task: ago(task["started_at"])),
+    Column("CPUS", lambda task: f"{task['cpus']:g}", right=True),
+    Column("MEMORY", lambda task: size(task["memory_bytes"] or None), right=True),
+)
+
+
+@command("tasks", examples=("depalmactl host tasks ws17",))
+@click.argument("name", metavar="HOST")
+@click.pass_obj
+def host_tasks(session: CliSession, name: str) -> None:
+    """List the tasks on a host, with whose they are and what they asked for."""
+    from depalma.client.http.transport import segment
+
+    found = session.get(f"/v1/hosts/{segment(name)}/tasks")
+    show_rows(session, found["tasks"], _COLUMNS, key="id")
+    if found["total"] > len(found["tasks"]):
+        session.warn(f"these are the first {len(found['tasks'])} of {count(found['total'], 'task')}")

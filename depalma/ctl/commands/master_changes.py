@@ -1,0 +1,117 @@
+"""`master add`, `set`, `remove` and `transfer`: changes of the masters while the cluster runs."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.option_values import DURATION
+from depalma.ctl.render.output import show_value
+from depalma.ctl.render.text_format import listed
+from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.client.api_call import ApiCall
+
+
+@command(
+    "add",
+    examples=(
+        "depalma-master --config lab.yaml --id m4 --join            # first, on its machine: it waits to be added",
+        "depalmactl master add m4 -f lab.yaml                       # where it is stands in the cluster file",
+        "depalmactl master add m4 --host 10.0.0.4 --raft-port 7171",
+    ),
+)
+@click.argument("master_id", metavar="ID")
+@click.option("-f", "--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE",
+              help="Take address and ports from this cluster file.")  # fmt: skip
+@click.option("--host", metavar="HOST", help="Name or address at which the others reach it.")
+@click.option("--port", type=int, metavar="PORT", help="Port of its API (7070).")
+@click.option("--raft-port", type=int, metavar="PORT", help="Port for the other masters (7071).")
+@click.option("--wait", "wait_s", type=DURATION, default="60s", metavar="TIME", show_default=True,
+              help="How long it may take to catch up; if it takes longer, nothing is changed.")  # fmt: skip
+@click.pass_obj
+def add(
+    session: CliSession,
+    master_id: str,
+    file: Path | None,
+    host: str | None,
+    port: int | None,
+    raft_port: int | None,
+    wait_s: float,
+) -> None:
+    """Add a master to the cluster.
+
+    It must be running, with `--join`, and receives the whole state before it becomes a voting member; writes do not
+    wait for it meanwhile. Add one at a time. An odd number of masters is best: four survive no more failures than
+    three.
+    """
+    from depalma.client.methods.cluster import ClusterMethods
+
+    if (file is None) == (host is None):
+        raise click.UsageError("say where it is: by -f FILE, or by --host (and --port, --raft-port)")
+    if file is not None:
+        from depalma.config import load
+
+        known = load(file).master(master_id)
+        host, port, raft_port = known.host, port or known.port, raft_port or known.raft_port
+    assert host is not None
+    if sys.stderr.isatty():
+        session.narrate(f"{master_id} is to join; waiting for it to catch up")
+    ports = {"port": port or 7070, "raft_port": raft_port or 7071}
+    _do(session, ClusterMethods.add_master(master_id, host, **ports, timeout_s=wait_s))
+
+
+@command(
+    "set", examples=("depalmactl master set m2 --host 10.0.0.12       # then start it there, in its moved folder",)
+)
+@click.argument("master_id", metavar="ID")
+@click.option("--host", metavar="HOST", help="Its new name or address.")
+@click.option("--port", type=int, metavar="PORT", help="Its new port of the API.")
+@click.option("--raft-port", type=int, metavar="PORT", help="Its new port for the other masters.")
+@click.pass_obj
+def set_(session: CliSession, master_id: str, host: str | None, port: int | None, raft_port: int | None) -> None:
+    """Change the address of a master, so that the others find it after its machine or address has changed."""
+    from depalma.client.methods.cluster import move_master
+
+    if host is None and port is None and raft_port is None:
+        raise click.UsageError("nothing to change: give --host, --port or --raft-port")
+    _do(session, move_master(master_id, host, port, raft_port))
+
+
+@command("remove", examples=("depalmactl master remove m2                       # also when m2 is dead, or leads",))
+@click.argument("master_id", metavar="ID")
+@click.pass_obj
+def remove(session: CliSession, master_id: str) -> None:
+    """Remove a master. It stops by itself if it runs, and cannot join again by itself.
+
+    If it leads, it hands over first. Its folder is no longer needed.
+    """
+    from depalma.client.methods.cluster import ClusterMethods
+
+    _do(session, ClusterMethods.remove_master(master_id))
+
+
+@command("transfer", examples=("depalmactl master transfer m2",))
+@click.argument("master_id", metavar="ID")
+@click.pass_obj
+def transfer(session: CliSession, master_id: str) -> None:
+    """Make this master the leader. Calls under way continue; writes wait for some milliseconds meanwhile."""
+    from depalma.client.methods.cluster import ClusterMethods
+
+    session.run(ClusterMethods.transfer(master_id))
+    show_value(session, {"leader": master_id}, [("Leader", master_id)], key="leader")
+
+
+def _do(session: CliSession, call: ApiCall[None]) -> None:
+    from depalma.client.methods.cluster import ClusterMethods
+
+    session.run(call)
+    ids = [master.id for master in session.run(ClusterMethods.masters())]
+    show_value(session, {"masters": ids}, [("Masters", listed(ids))], key="masters")
+    if len(ids) % 2 == 0:
+        session.narrate(f"{len(ids)} masters survive no more failures than {len(ids) - 1}: add or remove one")

@@ -1,0 +1,144 @@
+"""`report`: all tasks of a job at a glance, however many they are."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import click
+
+from depalma.ctl import ids
+from depalma.ctl.command import SubGroup
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
+from depalma.ctl.render.text_format import count, duration, listed, moment, size
+from depalma.ctl.session import CliSession
+
+_JOB = click.argument("job", type=ids.JOB, metavar="JOB")
+_ROWS = click.option(
+    "--rows", type=Whole(2, 4_000), default=20, show_default=True, metavar="N", help="At most so many."
+)
+
+
+@click.group("report", cls=SubGroup, examples=("depalmactl report failures 42", "depalmactl report usage last"))
+def report() -> None:
+    """All tasks of a job at a glance: failures, measured use, states, times and files."""
+
+
+def _field(name: str, shown: Callable[[Any], object] = str, heading: str = "", *, right: bool = True) -> Column:
+    return Column(heading or name.upper(), lambda row: shown(row[name]), right=right)
+
+
+def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequence[Column], key: str) -> None:
+    if session.structured:
+        print_document(session, answer)
+    else:
+        show_rows(session, rows, columns, key=key)
+
+
+@report.command("failures", examples=("depalmactl report failures 42",))
+@_JOB
+@click.pass_obj
+def failures(session: CliSession, job: str) -> None:
+    """Group the failed tasks by their message, with a task and its argument for each group."""
+    path = f"/v1/jobs/{ids.job_id(session, job)}/failures"
+    found = session.get(path)
+    total = found["total"]
+    while found["pending"] and found["total"] - found["pending"] < total:
+        found = session.get(path)
+    columns = (
+        _field("count", heading="TASKS"),
+        Column("MESSAGE", lambda row: row["message"], cut=True),
+        Column("FIRST", lambda row: row["task"]),
+        Column("ARGUMENT", lambda row: row["argument"], cut=True),
+        Column("HOSTS", lambda row: listed(row["hosts"]), wide=True, cut=True),
+    )
+    _show(session, found, [{**group, **group["examples"][0]} for group in found["groups"]], columns, "task")
+    if found["other"]:
+        session.narrate(f"and {count(found['other'], 'task')} with other messages")
+
+
+@report.command("usage", examples=("depalmactl report usage 42",))
+@_JOB
+@click.pass_obj
+def usage(session: CliSession, job: str) -> None:
+    """Show the run time, processor time, peak memory and disk of the finished tasks."""
+    found = session.get(f"/v1/jobs/{job}/usage")
+    figures: list[tuple[str, Row | None, Callable[[float | None], str], float]] = [
+        ("run time", found["run_s"], duration, found["timeout_s"]),
+        ("processor time", found["cpu_s"], duration, 0),
+        ("peak memory", found["peak_memory_bytes"], size, found["memory_bytes"]),
+        ("disk", found["disk_bytes"], size, found["scratch_bytes"]),
+    ]
+    rows = [
+        {**one, "figure": name, "mean": shown(one["mean"]), "max": shown(one["max"]), "limit": shown(limit or None)}
+        for name, one, shown, limit in figures
+        if one is not None
+    ]
+    columns = [_field("figure", right=False), _field("count", heading="TASKS"), *map(_field, ("mean", "max", "limit"))]
+    _show(session, found, rows, [*columns, _field("max_task", heading="MAX IN", right=False)], "figure")
+
+
+@report.command("map", examples=("depalmactl report map 42", "depalmactl report map 42 --rows 100"))
+@click.option("--first", type=Whole(0), metavar="INDEX", help="Begin with this task.")
+@click.option("--count", "most", type=Whole(1), metavar="N", help="Only so many tasks.")
+@_ROWS
+@_JOB
+@click.pass_obj
+def task_map(session: CliSession, job: str, rows: int, first: int | None, most: int | None) -> None:
+    """Count the states of the tasks, by ranges of their indices."""
+    found = session.get(f"/v1/jobs/{job}/map", cells=rows, first=first, count=most)
+    end, step, states = found["first"] + found["count"], found["per_cell"], found["states"]
+    cells = [
+        {"tasks": f"{start}-{min(start + step, end) - 1}", **{state: states[state][cell] for state in states}}
+        for cell, start in enumerate(range(found["first"], end, step))
+    ]
+    _show(session, found, cells, [_field("tasks", right=False), *map(_field, states)], "tasks")
+
+
+@report.command("timeline", examples=("depalmactl report timeline 42",))
+@_ROWS
+@_JOB
+@click.pass_obj
+def timeline(session: CliSession, job: str, rows: int) -> None:
+    """Show how many tasks waited and ran (means), and how many started and ended, over time."""
+    found = session.get(f"/v1/jobs/{job}/timeline", bins=rows)
+    names = ("waiting", "running", "started", "succeeded", "failed")
+    bins = [
+        {"time": found["since"] + place * found["step_s"], **{name: found[name][place] for name in names}}
+        for place in range(len(found["running"]))
+    ]
+    _show(session, found, bins, [_field("time", moment, right=False), *map(_field, names)], "time")
+
+
+@report.command("files", examples=("depalmactl report files 42", "depalmactl report files 42.7"))
+@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.pass_obj
+def files(session: CliSession, target: ids.Target) -> None:
+    """List the tasks of a job that have left files, or the files of one; `result` fetches them."""
+    job, index = ids.job_id(session, target[0]), target[1]
+    if index is not None:
+        found = session.get(f"/v1/tasks/{job}.{index}/files")
+        show_rows(
+            session, found["files"], [_field("name", right=False), _field("size_bytes", size, "SIZE")], key="name"
+        )
+        if found["more"]:
+            session.warn(f"these are only the first {len(found['files']):,} files")
+        return
+    tasks: list[Row] = []
+    found = {"more": True}
+    while found["more"]:
+        found = session.get(f"/v1/jobs/{job}/files", after=tasks[-1]["index"] if tasks else None, limit=1_000)
+        tasks += found["tasks"]
+    show_rows(session, tasks, [_field("task", right=False), _field("size_bytes", size, "PACKED")], key="task")
+
+
+@report.command("argument", examples=("depalmactl report argument 42.7",))
+@click.argument("target", type=ids.TARGET, metavar="JOB.TASK")
+@click.pass_obj
+def argument(session: CliSession, target: ids.Target) -> None:
+    """Show the argument of a task, shortened."""
+    if target[1] is None:
+        raise click.UsageError(f"name a task, such as {target[0]}.0")
+    found = session.get(f"/v1/tasks/{target[0]}.{target[1]}/argument")
+    show_value(session, found, [("Argument", found["argument"])], key="argument")

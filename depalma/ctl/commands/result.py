@@ -1,0 +1,184 @@
+"""`result`: what the functions of a job returned. Only here, in the user's own process, is a result unpickled."""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from depalma.ctl import failures, ids, leftover_files
+from depalma.ctl.command import command
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render.job_ending import FINAL
+from depalma.ctl.render.output import Column, print_document, print_json, show_rows
+from depalma.ctl.render.text_format import clean, moment
+from depalma.ctl.render.working_directories import tell_folders
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import checked_output
+from depalma.errors import Rejected
+
+
+@command(
+    "result",
+    examples=(
+        "depalmactl result 42",
+        "depalmactl result 42.7",
+        "depalmactl result last -o json",
+        "depalmactl result 42.7 --raw > value.pickle",
+        "depalmactl result 42 --output results/",
+    ),
+)
+@click.option("--raw", is_flag=True, help="Write the result's bytes (a pickle) as they are; one task only.")
+@click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this new folder.")
+@click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
+@click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
+@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.pass_obj
+def result(
+    session: CliSession, target: ids.Target, raw: bool, folder: str | None, everything: bool, attempt: int | None
+) -> None:
+    """Print what a function returned, one line a task (its repr; for programs, JSON where it can be JSON).
+
+    With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch folders:
+    those of one task into DIR, those of several into DIR/INDEX. Nothing is unpickled then.
+
+    Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
+    in the current folder too.
+    """
+    job, index = target
+    number = ids.job_id(session, job)
+    if folder is not None:
+        _get_files(session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt)
+        return
+    if everything or attempt:
+        raise click.UsageError("--all and --attempt are about files: add --output DIR")
+    if raw:
+        sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
+        sys.stdout.buffer.flush()
+        return
+    tell_folders(session, {"id": number})
+    sys.path.insert(0, os.getcwd())
+    values = []
+    bad = 0
+    for task in ids.tasks(session, number, index):
+        value = _entry(session, task)
+        bad += value["state"] != "succeeded"
+        if session.output in ("json", "yaml"):
+            values.append(value)
+        else:
+            _print_one(session, value, alone=index is not None)
+    if session.output in ("json", "yaml"):
+        print_document(session, values if index is None else values[0])
+    if bad:
+        sys.exit(failures.FAILED)
+
+
+def _get_files(
+    session: CliSession, job: int, index: int | None, folder: Path, *, everything: bool, attempt: int | None
+) -> None:
+    """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
+    from depalma.archive import ArchiveError
+    from depalma.files import task_files
+
+    view = session.get(f"/v1/jobs/{job}")
+    if view.get("archived"):
+        why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
+        raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
+    alone = index is not None or view["tasks"]["total"] == 1
+    rows, is_complete = [], True
+    for task in ids.tasks(session, job, index):
+        is_earlier = attempt not in (None, task["attempt"])
+        outputs = None if is_earlier else task.get("outputs")
+        wants_left = is_earlier or (task.get("left_files") and (everything or not outputs))
+        if not (outputs or wants_left):
+            continue
+        target = folder if alone else folder / str(task["index"])
+        try:
+            if outputs:
+                task_files.unpack(session.ask(f"/v1/blobs/{outputs['digest']}").body, target)
+            if wants_left:
+                leftover_files.fetch(session, task["id"], attempt or task["attempt"], target)
+        except (ArchiveError, OSError) as error:
+            raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
+        except Rejected as error:
+            if alone or error.code != "log_unavailable":
+                raise
+            session.warn(clean(str(error)))  # the hosts of other tasks may be there
+            is_complete = False
+            continue
+        if task["state"] != "succeeded":
+            session.warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
+        rows.append({"task": task["id"], "folder": str(target)})
+    if not rows and is_complete:
+        where = f"job {job}" if index is None else f"task {job}.{index}"
+        why = "it has left none in a scratch folder" if view["state"] in FINAL else f"the job is {view['state']}"
+        raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
+    columns = (Column("TASK", lambda row: row["task"]), Column("FOLDER", lambda row: row["folder"]))
+    show_rows(session, rows, columns, key="task")
+    if not is_complete:
+        sys.exit(failures.FAILED)
+
+
+def _only_task(session: CliSession, job: int, index: int | None) -> str:
+    if index is not None:
+        return f"{job}.{index}"
+    tasks = session.get(f"/v1/jobs/{job}/tasks", limit=2)["tasks"]
+    if len(tasks) != 1:
+        raise click.UsageError(f"job {job} has several tasks: --raw takes one, such as {job}.0")
+    return str(tasks[0]["id"])
+
+
+def _fetch(session: CliSession, task: str) -> bytes:
+    """Errors: Rejected with code not_finished, no_result, unknown_task."""
+    try:
+        return session.ask(f"/v1/tasks/{task}/result").body
+    except Rejected as error:
+        if error.code != "no_result":
+            raise
+        raise Rejected(f"{error} (what a command wrote is in: depalmactl logs {task})", code=error.code) from error
+
+
+def _entry(session: CliSession, task: dict[str, Any]) -> dict[str, Any]:
+    entry: dict[str, Any] = {"task": task["id"], "state": task["state"]}
+    if task["state"] == "succeeded":
+        value = _unpickled(task["id"], _fetch(session, task["id"]))
+        entry |= {"value": _jsonable(value), "repr": repr(value)}
+    elif task["state"] in FINAL:
+        entry["error"] = task.get("error") or task.get("reason") or task["state"]
+    return entry
+
+
+def _unpickled(task: str, data: bytes) -> Any:
+    try:
+        return pickle.loads(data)
+    except Exception as error:  # anything can happen in the code that a pickle names; it is the user's own
+        raise failures.Failure(
+            f"the result of {task} cannot be unpickled here: {type(error).__name__}: {error}. "
+            "Run this where its modules can be imported, or take it as it is with --raw",
+            code="not_unpickled",
+        ) from error
+
+
+def _jsonable(value: Any) -> Any:
+    try:
+        return json.loads(json.dumps(value, allow_nan=False))
+    except (TypeError, ValueError, RecursionError):
+        return None
+
+
+def _print_one(session: CliSession, entry: dict[str, Any], *, alone: bool) -> None:
+    if session.output == "jsonl":
+        print_json(entry)
+    elif session.output == "name":
+        click.echo(entry["task"])
+    elif entry["state"] == "succeeded":
+        click.echo(clean(entry["repr"]) if not alone else entry["repr"])
+    else:
+        message = entry.get("error") or f"not over yet ({entry['state']})"
+        text = "\n".join(clean(line) for line in message.splitlines())
+        click.echo(f"{entry['task']} {entry['state']}: {text}", err=True)

@@ -1,0 +1,181 @@
+"""`host revoke`, `master revoke` and `cluster rotate`: what to do when a machine or a key is gone."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlsplit
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.render.output import show_value
+from depalma.ctl.render.text_format import clean, listed
+from depalma.ctl.session import CliSession
+from depalma.errors import ConfigError, DepalmaError, Rejected
+
+if TYPE_CHECKING:
+    from depalma.config import ClusterConfig
+
+_FILE = click.option("-f", "--file", required=True, type=click.Path(exists=True, dir_okay=False, path_type=Path),
+                     metavar="FILE", help="The cluster file.")  # fmt: skip
+
+
+@command("revoke", examples=("depalmactl host revoke h9",))
+@click.option("--force", is_flag=True, help="Also if the cluster does not know the name any more.")
+@click.argument("name", metavar="HOST")
+@click.pass_obj
+def host_revoke(session: CliSession, name: str, force: bool) -> None:
+    """Shut a stolen host out: its connections end at once, and its credentials are worthless for good.
+
+    The host is removed, and its tasks run elsewhere when its lease is over. If it had the agents' common token, that is
+    replaced; the other agents fetch the new one while their tasks go on.
+    """
+    answer = _revoke_host(session, name, force=force)
+    if answer["keys"]:
+        advice = "replace these too; those of the cluster by: depalmactl cluster rotate -f FILE --secrets"
+        session.warn(f"its account could read {listed(answer['keys'])}; {advice}")
+    if answer["jobs"]:
+        jobs = " ".join(map(str, answer["jobs"]))
+        session.warn(f"its tasks have tokens that work until their jobs end; to end them now: depalmactl cancel {jobs}")
+    if session.structured or session.output == "name":
+        show_value(session, answer, [], key="host")
+
+
+def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> Any:
+    answer = session.send("POST", f"/v1/hosts/{quote(name, safe='')}/revoke", force=force)
+    session.narrate(f"host {clean(name)}: revoked" + "; the agents' token is replaced" * answer["token_replaced"])
+    _warn_left_behind(session, answer["left_behind"])
+    if names := answer["changed_lately"]:
+        session.warn(f"another machine took over {listed(names)} in the last week; revoke what was not your doing")
+    return answer
+
+
+@command("revoke", examples=("depalmactl master revoke m2 -f lab.yaml",))
+@click.argument("master_id", metavar="ID")
+@_FILE
+@click.pass_obj
+def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
+    """Shut a stolen master out: remove it, revoke the hosts on its machine, and replace every secret that it had.
+
+    Masters, agents and tasks go on. Personal tokens stay valid; who uses the shared token needs the new one.
+    """
+    from depalma.client.methods.cluster import ClusterMethods
+    from depalma.deploy import rotation, secret_upkeep
+
+    config, folder = _load(file)
+    with rotation.locked(folder):
+        if unfinished := rotation.interrupted(folder, without=master_id):
+            rotation.carry_out(unfinished, folder, force=True)
+        urls, old_agents = _connect(session, config, folder, without=master_id)
+        url = urls.pop(master_id, "")
+        address = urlsplit(url).hostname or config.master(master_id).host
+        planned = rotation.plan(config, folder, urls, all_secrets=True)
+        if url:
+            session.run(ClusterMethods.remove_master(master_id))
+        for master in config.masters:
+            if master.id == master_id:
+                secret_upkeep.note_revoked(folder, master)
+        hosts = _hosts_at(session, config, master_id, address)
+        for name in hosts:
+            _revoke_host(session, name)
+        away = rotation.carry_out(planned, folder, force=True)
+    session.narrate(f"master {master_id}: revoked")
+    _report(session, folder, sorted(planned.last), [*away, *(name for name in old_agents if name not in hosts)])
+    session.narrate("See what was done since the theft (depalmactl audit), and put another master in its place.")
+
+
+@command(
+    "rotate",
+    examples=(
+        "depalmactl cluster rotate -f lab.yaml              # ca.key is lost",
+        "depalmactl cluster rotate -f lab.yaml --secrets    # somebody else has the folder of secrets",
+    ),
+)
+@_FILE
+@click.option("--secrets", "all_secrets", is_flag=True, help="Also replace the tokens and the authority of hosts.")
+@click.option("--force", is_flag=True, help="Also if a master is away or agents are too old: they need `cluster up`.")
+@click.pass_obj
+def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> None:
+    """Replace the authority and the masters' certificates while the cluster runs; the old key is not needed.
+
+    Agents and clients follow by themselves, also those that are switched off now.
+    """
+    from depalma.deploy import rotation
+
+    config, folder = _load(file)
+    with rotation.locked(folder):
+        if unfinished := rotation.interrupted(folder):
+            rotation.carry_out(unfinished, folder, force=force)
+        urls, old_agents = _connect(session, config, folder)
+        if not all_secrets and config.scheme == "http":
+            old_agents = []  # they use no authority
+        if old_agents and not force:
+            raise DepalmaError(f"the agents of {listed(old_agents)} are too old to follow; upgrade them, or --force")
+        planned = rotation.plan(config, folder, urls, all_secrets=all_secrets)
+        away = rotation.carry_out(planned, folder, force=force)
+    _report(session, folder, sorted(planned.last), [*away, *old_agents])
+
+
+def _load(file: Path) -> tuple[ClusterConfig, Path]:
+    from depalma.config import load, secrets_folder
+
+    config = load(file)
+    if config.settings.api_tls == "off":
+        raise ConfigError(f"{file}: secrets are only sent by TLS; set api_tls: allow, and run: depalmactl cluster up")
+    return config, secrets_folder(file, config)
+
+
+def _connect(
+    session: CliSession, config: ClusterConfig, folder: Path, without: str = ""
+) -> tuple[dict[str, str], list[str]]:
+    """Makes the session use the file's cluster. Returns the URLs of its masters, and the hosts with old agents."""
+    from depalma.client.contexts import resolve
+    from depalma.deploy.secret_upkeep import read_secret
+    from depalma.security.certificates import AUTHORITY_FILE
+
+    urls = [config.url(master) for master in config.masters if master.id != without]
+    if not urls:
+        advice = "restore a backup elsewhere, then: depalmactl cluster rotate --secrets"
+        raise ConfigError(f"{without} is the only master; {advice}")
+    session.connect_to(resolve(urls, token=read_secret(folder / "token"), ca=folder / AUTHORITY_FILE))
+    try:
+        old_agents = session.get("/v1/trust")["without_key"]
+    except Rejected as error:
+        if error.code != "not_found":
+            raise
+        raise DepalmaError("this needs a newer release on the masters; upgrade them: depalmactl cluster up") from error
+    return {master["id"]: master["url"] for master in session.get("/v1/masters")["masters"]}, old_agents
+
+
+def _hosts_at(session: CliSession, config: ClusterConfig, master_id: str, address: str) -> list[str]:
+    """Returns the hosts on a master's machine: their keys would fetch the new token."""
+    places = _addresses(address) | {m.ssh.rpartition("@")[2] for m in config.masters if m.id == master_id and m.ssh}
+    if any(master.host == address for master in config.masters if master.id != master_id):
+        return []  # a cluster on one machine, which is still here
+    by_ssh = {host.name for host in config.hosts if host.ssh.rpartition("@")[2] in places}
+    hosts = session.get("/v1/hosts")["hosts"]
+    return [host["name"] for host in hosts if host["name"] in by_ssh or _addresses(host["address"]) & places]
+
+
+def _addresses(name: str) -> set[str]:
+    import socket
+
+    try:
+        return {name, *(str(found[4][0]) for found in socket.getaddrinfo(name, None))} if name else set()
+    except (OSError, UnicodeError):
+        return {name}
+
+
+def _report(session: CliSession, folder: Path, files: list[str], left_behind: list[str]) -> None:
+    session.narrate(f"replaced on the masters and in {folder}: the masters' certificates, {', '.join(files)}")
+    if "token" in files:
+        session.narrate(f"Who uses the shared token needs the new one: {folder / 'token'}")
+    _warn_left_behind(session, left_behind)
+    if session.structured:
+        show_value(session, {"replaced": files, "left_behind": left_behind}, [], key="replaced")
+
+
+def _warn_left_behind(session: CliSession, names: list[str]) -> None:
+    if names:
+        session.warn(f"out until they get the new secrets by `cluster up` or a new invitation: {', '.join(names)}")

@@ -1,0 +1,368 @@
+"""`snapshot`: saves the whole state, inspects a saved one, and starts a cluster from it."""
+
+from __future__ import annotations
+
+import os
+import socket
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+import click
+
+from depalma.ctl import failures
+from depalma.ctl.command import SubGroup
+from depalma.ctl.render.output import Column, show_rows, show_value
+from depalma.ctl.render.text_format import count, listed, moment, size
+from depalma.ctl.session import CliSession
+
+if TYPE_CHECKING:
+    from depalma.backup.master_directories import RestoreResult
+    from depalma.backup.snapshot_inspection import Inspection
+    from depalma.config import ClusterConfig
+
+#: How long the leader may take to write its snapshot.
+_WRITE_S = 120.0
+#: And how long a read of its answer may wait.
+_READ_S = 60.0
+
+_FILE = click.Path(dir_okay=False, path_type=Path)
+_FILE_OR_FOLDER = click.Path(path_type=Path)
+_BACKUP_COLUMNS = (
+    Column("SAVED", lambda row: moment(row["saved_at"])),
+    Column("CLUSTER", lambda row: row["cluster"]),
+    Column("MASTER", lambda row: row["master"]),
+    Column("COMMANDS", lambda row: row["commands"], right=True),
+    Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
+    Column("FILE", lambda row: row["file"]),
+)
+_MASTER_COLUMNS = (
+    Column("MASTER", lambda row: row["id"]),
+    Column("DIRECTORY", lambda row: row["directory"]),
+    Column("MOVED ASIDE", lambda row: row["moved_aside"]),
+)
+
+
+@click.group(
+    "snapshot", cls=SubGroup, examples=("depalmactl snapshot save lab.snap", "depalmactl snapshot inspect lab.snap")
+)
+def snapshot() -> None:
+    """The whole state in one file: save it, inspect it, start a cluster from it."""
+
+
+# ---------------------------------------------------------------- save
+
+
+@snapshot.command(
+    "save",
+    examples=(
+        "depalmactl snapshot save lab.snap              # the state: jobs, hosts, code log",
+        "depalmactl snapshot save lab.snap --blobs      # and all large values that it names",
+    ),
+)
+@click.argument("file", type=_FILE, metavar="FILE")
+@click.option("--blobs", is_flag=True, help="Include the blobs: code archives, large arguments and results.")
+@click.option("--for-others", is_flag=True, help="Leave out all that may be secret; it cannot be restored then.")
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@click.pass_obj
+def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: bool) -> None:
+    """Save everything that was acknowledged up to now, as the leader has it.
+
+    FILE gets its name once all of it is on the disk and checked; only you can read it, as it holds arguments and
+    environments of jobs. Without --blobs a restored cluster needs the masters' `blobs` folders.
+    """
+    if file.exists() and not force:
+        raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
+    if blobs and for_others:
+        raise click.UsageError("--blobs and --for-others exclude each other: blobs are arguments, results and code")
+    from depalma.backup.secrets_removal import remove_secrets
+    from depalma.backup.snapshot_inspection import inspect
+
+    session.get("/v1/code/status")  # says at once if there is no leader; the next request may take its time
+    unknown: list[str] = []
+    with _replacing(file) as temporary:
+        with temporary.open("r+b") as opened:
+            _download(session, "/v1/snapshot", opened, wait_s=_WRITE_S)
+        if for_others:
+            remove_secrets(temporary)
+        found = inspect(temporary)
+        if blobs and found.blobs_missing:
+            _append_blobs(session, temporary, found.blobs_missing)
+            found = inspect(temporary)
+            unknown = list(found.blobs_missing)
+    value = {**_fields(found), "file": str(file)}
+    show_value(session, value, _lines(value), key="file")
+    if not (blobs or for_others):
+        _tell_blobs(session, value)
+    if unknown:
+        raise failures.Failure(
+            f"no master has blob {listed(unknown, limit=5)}; all the rest is in {file}", code="blobs_missing"
+        )
+
+
+@contextmanager
+def _replacing(file: Path) -> Iterator[Path]:
+    """Gives a file beside the wanted one, mode 0600, that takes its place durably if all goes well."""
+    descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
+    os.close(descriptor)
+    temporary = Path(name)
+    try:
+        yield temporary
+        _sync(temporary)
+        temporary.rename(file)
+        _sync(file.parent)
+    finally:
+        temporary.unlink(missing_ok=True)
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) -> int:
+    """Appends the answer's body to a file; returns its length. Errors: Rejected, Failure when it breaks off."""
+    from depalma.client.http.transport import BYTES, Request
+
+    request = Request("GET", path, accept=BYTES, stream=True, wait_s=wait_s)
+    stream = session.connections.open_stream(request, deadline_s=session.timeout_s)
+    try:
+        stream.read_timeout(_READ_S)
+        wanted, got = int(stream.answer.headers.get("content-length", -1)), 0
+        while data := stream.read():
+            into.write(data)
+            got += len(data)
+    finally:
+        stream.close()
+    if got != wanted:
+        raise failures.Failure(f"{path} broke off after {got} of {wanted} bytes; try again", code="broken_off")
+    return got
+
+
+def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> None:
+    """Puts blobs, and the attachments that they name, behind the snapshot, as far as a master has them."""
+    from depalma.blobs.attached import table_in_file
+    from depalma.blobs.backup import BlobWriter
+    from depalma.errors import Rejected
+    from depalma.model.attachments import digests_in
+
+    wanted, seen = list(digests), set(digests)
+    with file.open("ab") as snapshot_file:
+        writer = BlobWriter(snapshot_file)
+        for digest in wanted:
+            with tempfile.TemporaryFile(dir=file.parent) as blob:
+                try:
+                    length = _download(session, f"/v1/blobs/{digest}", blob, wait_s=_READ_S)
+                except Rejected as refusal:
+                    if refusal.code != "unknown_blob":
+                        raise
+                    continue
+                blob.seek(0)
+                writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""))
+                blob.flush()
+                attached = digests_in(table_in_file(blob)) - seen
+                seen |= attached
+                wanted += sorted(attached)
+        writer.finish()
+
+
+# ---------------------------------------------------------------- inspect
+
+
+@snapshot.command(
+    "inspect",
+    examples=("depalmactl snapshot inspect lab.snap", "depalmactl snapshot inspect lab.snap -o json | jq .jobs"),
+)
+@click.argument("file", type=_FILE_OR_FOLDER, metavar="FILE")
+@click.pass_obj
+def inspect_command(session: CliSession, file: Path) -> None:
+    """Read a whole snapshot and print what it holds; exit code 1 and the reason if it is damaged.
+
+    Also reads the snapshot files in a master's folder `raft`, and the backups that masters save by themselves: of a
+    folder, the newest. Needs no cluster.
+    """
+    from depalma.backup.choice import choose, is_backup
+    from depalma.backup.snapshot_inspection import inspect
+
+    if is_backup(file):
+        damage: list[str] = []
+        choice = choose(file, "", damage.append)
+        if damage:
+            raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
+        value = {**_fields(inspect(choice.snapshot, choice.blobs)), "file": str(choice.path)}
+    else:
+        value = _fields(inspect(file))
+    show_value(session, value, _lines(value), key="state_hash")
+
+
+@snapshot.command("ls", examples=("depalmactl snapshot ls /mnt/backup/depalma", "depalmactl snapshot ls ~/depalma/m1"))
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="FOLDER")
+@click.pass_obj
+def list_command(session: CliSession, folder: Path) -> None:
+    """List the backups in `settings.backup_dir` or in a master's folder, newest first. Needs no cluster."""
+    from depalma.backup.choice import backups_in
+
+    rows = [
+        {
+            "saved_at": backup.saved_at,
+            "cluster": backup.cluster,
+            "master": backup.master,
+            "commands": backup.version,
+            "size_bytes": sum(backup.sizes.values()),
+            "file": str(path),
+        }
+        for path, backup in backups_in(folder, session.warn)
+    ]
+    show_rows(session, rows, _BACKUP_COLUMNS, key="file")
+
+
+def _fields(found: Inspection | RestoreResult) -> dict[str, Any]:
+    from msgspec import to_builtins
+
+    value: dict[str, Any] = to_builtins(found)
+    return value
+
+
+def _lines(value: dict[str, Any]) -> list[tuple[str, object]]:
+    blobs = f"{value['blobs_named']} named, {value['blobs_included']} included ({size(value['blob_bytes'])})"
+    return [
+        ("File", f"{value['file']} ({size(value['size_bytes'])})"),
+        ("Format", f"{value['format']}, written by release {value['release'] or 'of the first format'}"),
+        ("Cluster", value["cluster"] or "not said"),
+        ("Entry", f"{value['index']} of term {value['term']}, command {value['commands']}"),
+        ("Jobs", _counts(value["jobs"])),
+        ("Tasks", _counts(value["tasks"])),
+        ("Hosts", _counts(value["hosts"])),
+        ("Code index", value["code_index"]),
+        ("Blobs", blobs),
+        ("State hash", value["state_hash"]),
+        ("Checksums", "right"),
+    ]
+
+
+def _counts(counts: dict[str, int]) -> str:
+    total = sum(counts.values())
+    return f"{total}: " + ", ".join(f"{number} {word}" for word, number in counts.items()) if total else "0"
+
+
+def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
+    missing = len(value["blobs_missing"])
+    if missing:
+        session.narrate(
+            f"{count(missing, 'blob')} that the state names are not in the file: "
+            "keep a copy of one master's folder `blobs`, or save with --blobs"
+        )
+
+
+# ---------------------------------------------------------------- restore
+
+
+@snapshot.command(
+    "restore",
+    examples=(
+        "depalmactl snapshot restore lab.snap -f lab.yaml            # all masters that are on this machine",
+        "depalmactl snapshot restore lab.snap -f lab.yaml --id m2    # one of them",
+        "depalmactl snapshot restore lab.snap -f lab.yaml --force    # what is there is moved aside",
+    ),
+)
+@click.argument("file", type=_FILE_OR_FOLDER, metavar="FILE")
+@click.option(
+    "-f",
+    "--file",
+    "cluster_file",
+    required=True,
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="The cluster file: 1, 3 or 5 masters, whatever the saved cluster had.",
+)
+@click.option("--id", "ids", multiple=True, metavar="ID", help="Only this master; may be repeated.")
+@click.option("--force", is_flag=True, help="Move the state that is in a directory aside.")
+@click.pass_obj
+def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tuple[str, ...], force: bool) -> None:
+    """Prepare the directories of masters so that they start from a saved state.
+
+    Every master of the cluster file must be prepared, from the same FILE, before the first of them is started. Stop all
+    masters and agents first: an agent that still runs could repeat a task that a restored master has given to another.
+    Tasks that ran when the state was saved run again. FILE may also be a backup that a master has saved, or a folder
+    of them. `cluster restore` does all these steps over ssh.
+    """
+    from depalma import config
+    from depalma.backup.choice import choose, is_backup
+    from depalma.backup.master_directories import restore
+    from depalma.backup.restoring import restore_masters, restore_secrets
+
+    wanted = config.load(cluster_file)
+    chosen, elsewhere = _chosen(wanted, ids)
+    if is_backup(file):
+        choice = choose(file, wanted.cluster, session.warn)
+        file = choice.path
+        session.narrate(f"restoring {file}")
+        done = restore_masters(choice, wanted, chosen, session.warn, force=force)
+        if not (secrets := config.secrets_folder(cluster_file, wanted)).exists():
+            restore_secrets(choice, cluster_file, session.narrate)
+            if elsewhere:
+                session.narrate(f"copy {secrets} to the machines of {listed(elsewhere)} first")
+    else:
+        done = restore(file, wanted, chosen, force=force)
+    value = {**_fields(done), "elsewhere": elsewhere}
+    if session.structured:
+        show_value(session, value, [], key="index")
+    else:
+        show_rows(session, value["masters"], _MASTER_COLUMNS, key="id")
+    _advise(session, done, file, cluster_file, elsewhere)
+
+
+def _chosen(config: ClusterConfig, ids: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Returns the masters to prepare here, and those that have to be prepared on other machines."""
+    known = [master.id for master in config.masters]
+    for master_id in ids:
+        if master_id not in known:
+            raise failures.Failure(
+                f"no master {master_id!r} in the cluster file; there are: {listed(known)}",
+                exit_code=failures.NOT_FOUND,
+                code="unknown_master",
+            )
+    chosen = [master.id for master in config.masters if (master.id in ids if ids else is_here(master.host))]
+    if not chosen:
+        raise failures.Failure(
+            f"none of the masters' addresses is this machine's ({listed(master.host for master in config.masters)}); "
+            "say which one this is by --id",
+            code="not_here",
+        )
+    return chosen, [master_id for master_id in known if master_id not in chosen]
+
+
+def is_here(host: str) -> bool:
+    """Returns whether the address is one of this machine's."""
+    try:
+        family, kind, protocol, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind, protocol) as probe:
+            probe.bind(address)
+    except OSError:
+        return False
+    return True
+
+
+def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: Path, elsewhere: list[str]) -> None:
+    session.narrate(
+        f"restored to entry {done.index} of term {done.term}; {count(done.requeued, 'task')} that ran will run again; "
+        f"new jobs begin with {done.next_job}"
+    )
+    missing = sorted({digest for master in done.masters for digest in master.blobs_missing})
+    if missing:
+        session.warn(
+            f"{count(len(missing), 'blob')} that the state names are in no folder here: "
+            "tasks that need them will wait or fail; copy `blobs` of an old master, or restore a file with blobs"
+        )
+    if elsewhere:
+        session.narrate(
+            f"before any master starts, prepare {listed(elsewhere)} too, each on its machine: "
+            f"depalmactl snapshot restore {file} -f {cluster_file} --id {elsewhere[0]}"
+        )
+    if not elsewhere:
+        session.narrate("start the masters, then the agents")

@@ -1,0 +1,83 @@
+"""`ui`: opens the web page, signed in."""
+
+from __future__ import annotations
+
+import os
+import sys
+from urllib.parse import quote
+
+import click
+
+from depalma.ctl.command import command
+from depalma.ctl.failures import Failure
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render.output import print_document
+from depalma.ctl.session import CliSession, listens
+from depalma.errors import Rejected
+
+
+@command(
+    "ui",
+    examples=(
+        "depalmactl ui",
+        "depalmactl ui jobs/42/why",
+        "depalmactl ui --print                     # for a browser on another machine",
+        "depalmactl ui --tunnel                    # no warning about the cluster's certificate",
+    ),
+)
+@click.option("--print", "only_print", is_flag=True, help="Print the link, and start no browser.")
+@click.option("--tunnel", is_flag=True, help="Serve the page by plain HTTP on 127.0.0.1, until interrupted.")
+@click.option("--port", type=Whole(1, 65_535), metavar="PORT", help="The tunnel's port (a free one); implies --tunnel.")
+@click.argument("page", default="", metavar="[PAGE]")
+@click.pass_obj
+def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int | None) -> None:
+    """Open the cluster's web page in a browser, signed in as you.
+
+    The link works once, for two minutes. A browser trusts https of the masters only after the cluster's ca.crt was
+    imported; --tunnel needs none of that: this command checks the certificates, and goes on with another master when
+    one fails.
+    """
+    from depalma.client.http.transport import Request
+
+    try:
+        answer = session.call(Request("POST", "/v1/sign-ins"))
+    except Rejected as error:
+        if error.code != "not_found":
+            raise
+        raise Failure("these masters have no web page yet: upgrade them", code="not_found") from error
+    signed = answer.json()
+
+    def show(origin: str) -> None:
+        url = f"{origin}/ui/{quote(page.lstrip('/').removeprefix('ui/'), safe='/?&=,%+:')}#code={signed['code']}"
+        if session.structured:
+            print_document(session, {"url": url, "expires_at": signed["expires_at"]})
+        else:
+            click.echo(url)
+        if not only_print and not _open(url):
+            session.narrate("no browser could be started here; open the link within two minutes")
+
+    masters = list(dict.fromkeys([*session.connection.masters, answer.headers.get("depalma-leader", "")]))
+    if tunnel or port:
+        from depalma.ctl.commands import ui_tunnel
+
+        ui_tunnel.serve(list(filter(None, masters)), session.connection.trust, port or 0, show)
+        return
+    origin = next(filter(listens, masters), masters[0])
+    show(origin)
+    if origin.startswith("https:"):
+        session.narrate("if the browser warns: import the cluster's ca.crt as an authority, or use --tunnel")
+
+
+def _open(url: str) -> bool:
+    import threading
+    import webbrowser
+
+    # Without a display a text browser would be started, which cannot show the page.
+    if sys.platform == "linux" and not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
+        return False
+    opened: list[bool] = []
+    # A program named in BROWSER is waited for until it ends.
+    thread = threading.Thread(target=lambda: opened.append(webbrowser.open(url)), daemon=True)
+    thread.start()
+    thread.join(2.0)
+    return all(opened)

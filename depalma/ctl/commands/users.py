@@ -1,0 +1,166 @@
+"""`user` and `whoami`: people, their roles and their tokens."""
+
+from __future__ import annotations
+
+import time
+
+import click
+
+from depalma.ctl.command import SubGroup, command
+from depalma.ctl.option_values import DURATION
+from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
+from depalma.ctl.render.text_format import ago, count, listed, moment
+from depalma.ctl.session import CliSession
+
+
+def _names(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> list[str] | None:
+    return None if text is None else [name.strip() for name in text.split(",") if name.strip()]
+
+
+def _not_empty(_ctx: click.Context, _parameter: click.Parameter, name: str) -> str:
+    if not name:
+        raise click.BadParameter("it is empty")
+    return name
+
+
+def _end(expires_at: float | None) -> str:
+    return moment(expires_at) + (" (expired)" if expires_at is not None and expires_at <= time.time() else "")
+
+
+_ROLES = click.Choice(("viewer", "user", "admin"))
+_NAME = click.argument("name", metavar="NAME", callback=_not_empty)
+_VALID = click.option(
+    "--valid", "valid_s", type=DURATION, default="365d", show_default=True, metavar="TIME", help="The token's lifetime."
+)
+_FOR = click.option(
+    "--for", "submits_for", metavar="NAME,…", callback=_names, help="People in whose name this one may submit."
+)
+_COLUMNS = (
+    Column("NAME", lambda row: row["name"]),
+    Column("ROLE", lambda row: row["role"]),
+    Column("TOKEN", lambda row: row.get("id")),
+    Column("CREATED", lambda row: moment(row["created_at"]), wide=True),
+    Column("EXPIRES", lambda row: _end(row.get("expires_at"))),
+    Column("LAST USED", lambda row: ago(row.get("used_at"))),
+    Column("FOR", lambda row: listed(row["submits_for"]), cut=True),
+    Column("HOSTS", lambda row: listed(row["hosts"]), cut=True),
+)
+
+
+def _path(name: str, rest: str = "") -> str:
+    from depalma.client.http.transport import segment
+
+    return f"/v1/users/{segment(name)}{rest}"
+
+
+def _show_token(session: CliSession, made: Row) -> None:
+    if session.structured:
+        print_document(session, made)
+    else:
+        click.echo(made["token"])
+    whose = f"token {made['id']} of {made['name']} ({made['role']})"
+    session.narrate(f"{whose} is valid until {moment(made['expires_at'])}; it is not shown again")
+
+
+def _show_change(session: CliSession, value: Row, message: str) -> None:
+    show_value(session, value, [], key="name")
+    session.narrate(f"user {value['name']}: {message}")
+
+
+@click.group("user", cls=SubGroup, examples=("depalmactl user add ann > ann.token", "depalmactl user ls"))
+def user() -> None:
+    """People and programs with a token of their own (docs/operations/users.md)."""
+
+
+@user.command(
+    "add",
+    examples=(
+        "depalmactl user add ann > ann.token",
+        "depalmactl user add prometheus --role viewer --valid 730d",
+        "depalmactl user add ci --for ann,bob",
+    ),
+)
+@click.option("--role", type=_ROLES, default="user", show_default=True, help="What they may do.")
+@_VALID
+@_FOR
+@_NAME
+@click.pass_obj
+def user_add(session: CliSession, name: str, role: str, valid_s: float, submits_for: list[str] | None) -> None:
+    """Add a person, and print their token: only this once.
+
+    A viewer looks, a user also submits and steers their own jobs, an admin may do everything.
+    """
+    body = {"name": name, "role": role, "valid_s": valid_s, "submits_for": submits_for or []}
+    _show_token(session, session.post("/v1/users", body))
+
+
+@user.command("ls", examples=("depalmactl user ls",))
+@click.pass_obj
+def user_ls(session: CliSession) -> None:
+    """List people, a line for each token; unless you are an administrator, only yourself."""
+    rows = session.get("/v1/users")["users"]
+    if session.output in ("table", "wide"):
+        rows = [{**person, **token} for person in rows for token in person["tokens"] or [{}]]
+    show_rows(session, rows, _COLUMNS, key="name")
+
+
+@user.command("set", examples=("depalmactl user set ann --role admin", "depalmactl user set ci --for ''"))
+@click.option("--role", type=_ROLES, help="What they may do.")
+@_FOR
+@_NAME
+@click.pass_obj
+def user_set(session: CliSession, name: str, role: str | None, submits_for: list[str] | None) -> None:
+    """Change the rights of a person, for all their tokens at once."""
+    if role is None and submits_for is None:
+        raise click.UsageError("nothing to change: give --role or --for")
+    view = session.send("PATCH", _path(name), {"role": role, "submits_for": submits_for})
+    _show_change(session, view, f"role {view['role']}, submits for {listed(view['submits_for']) or 'nobody else'}")
+
+
+@user.command("token", examples=("depalmactl user token ann --valid 30d > ann.token",))
+@_VALID
+@_NAME
+@click.pass_obj
+def user_token(session: CliSession, name: str, valid_s: float) -> None:
+    """Print a further token of a person, only this once; the others stay valid."""
+    _show_token(session, session.post(_path(name, "/tokens"), {"valid_s": valid_s}))
+
+
+@user.command("revoke", examples=("depalmactl user revoke ann", "depalmactl user revoke ann 5f0c81d2a9e4"))
+@_NAME
+@click.argument("token_id", metavar="[ID]", required=False)
+@click.pass_obj
+def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
+    """End all tokens of a person, or the one with this ID, with their open streams and shells. Jobs go on."""
+    revoked = session.send("DELETE", _path(name, "/tokens"), id=token_id)["revoked"]
+    _show_change(session, {"name": name, "revoked": revoked}, f"{count(len(revoked), 'token')} revoked")
+
+
+@user.command("remove", examples=("depalmactl user remove ann",))
+@_NAME
+@click.pass_obj
+def user_remove(session: CliSession, name: str) -> None:
+    """Remove a person with all tokens and schedules. Their jobs go on, and are named."""
+    left = session.send("DELETE", _path(name))
+    _show_change(session, {"name": name, **left}, "removed")
+    if left["schedules"]:
+        session.warn(f"schedules of {name} were removed too: {listed(left['schedules'], limit=20)}")
+    if left["jobs"]:
+        session.warn(f"jobs of {name} go on: {listed(left['jobs'], limit=20)}; to end them: depalmactl cancel")
+
+
+@command("whoami", examples=("depalmactl whoami",))
+@click.pass_obj
+def whoami(session: CliSession) -> None:
+    """Show whom your token stands for, with which role, and until when."""
+    me = session.get("/v1/whoami")
+    lines = [
+        ("Name", me["name"] if me["proven"] else f"{me['name'] or 'any'} (only claimed)"),
+        ("Role", me["role"]),
+        ("Token", me["token"]),
+        ("Expires", _end(me["expires_at"])),
+        ("Others' jobs", {"admin": "change", "viewer": "list"}.get(me["role"], me["others"])),
+        ("Submits for", listed(me["submits_for"])),
+        ("Hosts", listed(me["hosts"])),
+    ]
+    show_value(session, me, lines, key="name")

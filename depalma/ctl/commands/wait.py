@@ -1,0 +1,136 @@
+"""`wait`: waits for jobs and says how they ended."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, NoReturn
+
+import click
+
+from depalma.ctl import failures, ids
+from depalma.ctl.command import command
+from depalma.ctl.interruptions import watching
+from depalma.ctl.option_values import DURATION
+from depalma.ctl.render.eta import EtaLines
+from depalma.ctl.render.failed_tasks import failure_report, with_failure_groups
+from depalma.ctl.render.job_ending import FINAL, ending, exit_code
+from depalma.ctl.render.output import print_document, print_json
+from depalma.ctl.render.text_format import duration
+from depalma.ctl.render.working_directories import tell_folders
+from depalma.ctl.session import CliSession
+
+#: One blocking read; waiting goes on with another one. Short, as a frozen leader looks like a long wait.
+SLICE_S = 5.0
+_DRAW_S = 0.5
+
+
+@command(
+    "wait",
+    examples=(
+        "depalmactl wait 42",
+        "depalmactl wait 40-45 --timeout 10m",
+        "depalmactl wait last && echo all well",
+        "depalmactl wait 42 -o json | jq .exit_code",
+    ),
+)
+@click.option(
+    "--timeout", "limit_s", type=DURATION, metavar="TIME", help="Stop waiting after this time, with exit code 124."
+)
+@click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
+@click.pass_obj
+def wait(session: CliSession, jobs: tuple[list[str], ...], limit_s: float | None) -> None:
+    """Wait until the jobs are over and exit with the job's own exit code (128+n for signal n).
+
+    Of several jobs, the first that did not succeed gives the code. 124: the wait timed out; 125: the wait itself
+    failed. After the first answer it continues through five minutes without any master, as do run, submit --wait, logs
+    -f, events -f and jobs -w.
+    """
+    failures.passes_job_code = True
+    wait_and_exit(session, ids.resolve(session, jobs), limit_s=limit_s)
+
+
+def wait_and_exit(
+    session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
+) -> NoReturn:
+    """Waits for the jobs, prints them for programs, and exits."""
+    deadline = None if limit_s is None else time.monotonic() + limit_s
+    views = []
+    unfinished = deque(jobs)
+    if sys.stderr.isatty() and len(jobs) == 1:  # said now, as nobody reads a terminal that is closed
+        session.narrate(f"job {jobs[0]} goes on if you leave; to get back: depalmactl wait {jobs[0]}")
+    for job in jobs:
+        with watching(unfinished), watcher_for(session, eta=eta) as watcher:
+            view = wait_for(session, job, deadline=deadline, watcher=watcher)
+        unfinished.popleft()
+        if view["state"] not in FINAL:
+            tasks = view["tasks"]
+            done = tasks["total"] - tasks["queued"] - tasks["running"]
+            raise failures.Failure(
+                f"job {job} is not over after {duration(limit_s)} ({done} of {tasks['total']} tasks are); it goes on",
+                exit_code=failures.WAIT_TIMED_OUT,
+                code="wait_timed_out",
+            )
+        views.append(view)
+    print_endings(session, views)
+    codes = [exit_code(session, view) for view in views]
+    sys.exit(next((code for code in codes if code), 0))
+
+
+def wait_for(
+    session: CliSession,
+    job: int,
+    *,
+    deadline: float | None = None,
+    watcher: Callable[[Mapping[str, Any]], None] | None = None,
+) -> dict[str, Any]:
+    """Returns the job's view once it is over, or as it is at the deadline (monotonic seconds)."""
+    slice_s = SLICE_S if watcher is None else _DRAW_S
+    # The first look does not block: a blocking read is tried for as long as it may block, even when nobody is there.
+    view: dict[str, Any] = session.get(f"/v1/jobs/{job}")
+    session.be_patient(deadline)
+    while True:
+        if watcher is not None:
+            watcher(view)
+        now = time.monotonic()
+        if view["state"] in FINAL or (deadline is not None and now >= deadline):
+            return view
+        left_s = slice_s if deadline is None else min(slice_s, deadline - now)
+        view = session.get(f"/v1/jobs/{job}", wait=f"{left_s:.3f}s", until="final")
+
+
+def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
+    """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
+    for view in views:
+        tell_folders(session, view)
+    if session.structured:
+        views = [with_failure_groups(session, view) for view in views]
+    if session.output == "jsonl":
+        for view in views:
+            print_json(view)
+    elif session.structured:
+        print_document(session, views[0] if len(views) == 1 else views)
+    elif not session.quiet:
+        for view in views:
+            session.narrate("\n".join([*failure_report(session, view), ending(view)]))
+
+
+@contextmanager
+def watcher_for(
+    session: CliSession, *, eta: bool = False, may_draw: bool = True
+) -> Iterator[Callable[[Mapping[str, Any]], None] | None]:
+    """Yields what shows a job's progress on stderr: a bar where a person looks at it, else lines if `eta` asks."""
+    if session.quiet or session.structured or not (may_draw and sys.stderr.isatty()):
+        yield EtaLines() if eta else None
+        return
+    from depalma.ctl.render.progress import JobProgress
+
+    progress = JobProgress(color=session.color, eta=eta)
+    try:
+        yield progress
+    finally:
+        with suppress(OSError):  # the terminal is closed
+            progress.stop()

@@ -1,0 +1,1 @@
+"""What `depalmactl` prints: tables, CSV, text and progress bars."""

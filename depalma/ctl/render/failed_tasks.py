@@ -1,0 +1,79 @@
+"""Tells why the tasks of a job failed; those that failed alike, once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from depalma.ctl.render.text_format import clean, count, listed
+from depalma.ctl.session import CliSession
+
+Row = Mapping[str, Any]
+_KINDS_TOLD = 5
+#: How often the masters are asked while they still sort failures; what is left then is counted as other.
+_LOOKS = 10
+
+
+def with_failure_groups(session: CliSession, job: Row) -> Row:
+    """Returns the view of a job; if tasks of it failed, with `failures`, the groups of those that failed alike."""
+    for _ in range(_LOOKS if job.get("failure") else 0):
+        answer = session.ask(f"/v1/jobs/{job['id']}/failures", raw=True)
+        if answer.status >= 400:  # the job's own `failure` tells of the first one
+            break
+        job = {**job, "failures": answer.json()["groups"]}
+        if not answer.json()["pending"]:
+            break
+    return job
+
+
+def failure_report(session: CliSession, job: Row) -> list[str]:
+    """Returns the lines that explain the failures of a job; none if it has none."""
+    if not job.get("failure"):
+        return []
+    untold = job["tasks"]["failed"] + job["tasks"]["lost"]
+    groups = with_failure_groups(session, job).get("failures", []) if untold > 1 else []
+    lines: list[str] = []
+    for group in groups[:_KINDS_TOLD]:
+        first, *others = group["examples"]
+        if failure := session.get(f"/v1/tasks/{first['task']}").get("failure"):
+            lines += _told(failure)
+            untold -= group["count"]
+            if others:
+                examples = listed(f"{one['task']} {clean(one['argument'] or '')[:60]}".strip() for one in others)
+                more = ", …" if group["count"] > len(group["examples"]) else ""
+                lines.append(
+                    f"  alike     {count(group['count'], 'task')} on {listed(group['hosts'])}; also {examples}{more}"
+                )
+    if not lines:
+        lines, untold = _told(job["failure"]), untold - 1
+    if untold > 0:
+        lines.append(f"and {count(untold, 'other failure')}; see: depalmactl show {job['id']} --tasks failed")
+    return lines
+
+
+def _told(failure: Row) -> list[str]:
+    host = f" on {failure['host']}" if failure["host"] else ""
+    heading = clean(f"task {failure['task']} {failure['state']}{host}: {failure['cause']}")
+    return [heading, *(f"  {name.lower():<8}  {clean(text)}" for name, text in failure_details(failure))]
+
+
+def failure_details(failure: Row) -> list[tuple[str, str]]:
+    """Returns headings and texts: what the task ran, and the end of its stderr."""
+    command, *rest = failure["command"].split("\n", 1)
+    details = [("Command", command + " …" * len(rest))]
+    if failure["argument"] is not None:
+        details.append(("Argument", failure["argument"] or "''"))
+    stderr = failure["stderr"]
+    if failure["stderr_file"]:
+        stderr = f"(in {failure['stderr_file']} on its host)"
+    elif stderr is None:
+        stderr = f"(not at hand; see: depalmactl logs --stderr {failure['task']})"
+    lines = [line.expandtabs() for line in stderr.split("\n") if line]
+    return details + [("" if place else "Stderr", line) for place, line in enumerate(lines)]
+
+
+def failure_line(failure: Row) -> str:
+    """Returns a failure in one line: cause, argument, and the last line of stderr."""
+    argument = f" for {failure['argument']}" if failure["argument"] else ""
+    last = (failure["stderr"] or "").rpartition("\n")[2].strip()
+    return f"{failure['cause']}{argument}" + (f": {last}" if last and last not in failure["cause"] else "")

@@ -1,0 +1,50 @@
+"""How a job's end becomes an exit code and a line for people."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from depalma.ctl import failures
+from depalma.ctl.render.text_format import clean, duration
+from depalma.ctl.session import CliSession
+
+FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
+
+
+def exit_code(session: CliSession, view: Mapping[str, Any]) -> int:
+    """Returns the code that `wait`, `run` and `submit --wait` exit with for a finished job."""
+    if view["state"] == "succeeded":
+        return 0
+    code = view.get("exit_code")
+    if code:
+        return as_exit_code(int(code), None)
+    for state in ("failed", "timed_out", "lost", "cancelled"):
+        tasks = session.get(f"/v1/jobs/{view['id']}/tasks", state=state, limit=1)["tasks"]
+        if tasks:
+            return as_exit_code(tasks[0].get("exit_code"), tasks[0].get("signal"))
+    return failures.FAILED
+
+
+def as_exit_code(code: int | None, signal: int | None) -> int:
+    """Returns the exit code for a task that did not succeed: never 0."""
+    if signal:
+        return 128 + signal
+    if code and code < 0:
+        return 128 - code
+    return min(code, 255) if code else failures.FAILED
+
+
+def cause(view: Mapping[str, Any]) -> str:
+    """Returns why the job ended as it did, to be printed after its state."""
+    return clean(view["reason"]).removeprefix(f"{view['state']}: ")
+
+
+def ending(view: Mapping[str, Any]) -> str:
+    """Returns one line that says how a job ended."""
+    tasks = view["tasks"]
+    took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""
+    parts = [f"{tasks[state]} {state}" for state in ("succeeded", "failed", "cancelled", "lost") if tasks[state]]
+    reason = f": {cause(view)}" if view.get("reason") else ""
+    counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
+    return f"job {view['id']} {view['state']}{counted} after {took}{reason}"

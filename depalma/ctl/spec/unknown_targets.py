@@ -1,0 +1,37 @@
+"""Warns of groups, hosts and mail that a job asks for and the cluster lacks. No refusal: they may be added later."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from depalma.ctl.render.text_format import clean, listed
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.mail_options import warn_if_no_mail
+from depalma.model.mail import MAIL_TYPE
+
+
+def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any]]) -> None:
+    """Names each unknown one once. Asks the cluster only if a job names any."""
+    if any(MAIL_TYPE in spec.get("env", ()) for spec in specs):
+        warn_if_no_mail(session)
+    wanted = {
+        (kind, spec[field])
+        for spec in specs
+        for kind, field in (("group", "group"), ("host", "on_host"))
+        if spec.get(field)
+    }
+    hosts = session.get("/v1/hosts")["hosts"] if wanted else []
+    known = {"host": {host["name"] for host in hosts}, "group": {group for host in hosts for group in host["groups"]}}
+    for kind, name in sorted(wanted):
+        if name not in known[kind]:
+            names = {one.lower(): one for one in sorted(known[kind])}
+            from difflib import get_close_matches
+
+            near = get_close_matches(name.lower(), names, n=1)
+            hint = (
+                f"did you mean {names[near[0]]}?"
+                if near
+                else f"there are: {listed(names.values(), limit=10) or 'none'}"
+            )
+            session.warn(f"there is no {kind} {clean(name)} ({hint}); the job waits until there is")

@@ -1,0 +1,1 @@
+"""Files that several parts read or write: inputs and outputs of tasks, YAML, a host's pause file."""

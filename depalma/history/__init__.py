@@ -1,0 +1,1 @@
+"""The history of the cluster (who led, the states of hosts), in a local database of each master."""

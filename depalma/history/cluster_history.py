@@ -1,0 +1,194 @@
+"""`ClusterHistory`: what neither the state nor the archive of jobs remembers: who led, the states of hosts, and how
+much ran and waited. Each master records what it sees, and fetches from the others what it missed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from depalma.event_loop import in_slices, sleep_aligned
+from depalma.history.database import DAY_S, HistoryDatabase, HistoryRows
+from depalma.history.recorder import HistoryRecorder
+from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
+from depalma.jobarchive.peers import Peers, ask
+from depalma.state.cluster_state import ClusterState
+
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+
+ROWS_PATH = "/internal/history"
+WRITE_S = 2.0
+#: The other masters are asked for their rows this often, after each election, and sooner if one did not answer.
+FETCH_S = 600.0
+_FETCH_AGAIN_S = 30.0
+#: Rows get their time from the leader's clock, and are written a little later.
+_OVERLAP_S = 60.0
+
+
+class RowsRequest(Struct, frozen=True, forbid_unknown_fields=True):
+    since: float
+
+
+class ObservedReplica(Protocol):
+    """What the history reads of a replica."""
+
+    @property
+    def term(self) -> int: ...
+    @property
+    def leader_id(self) -> str | None: ...
+    @property
+    def newest_snapshot(self) -> tuple[int, int] | None: ...
+    def contacts(self) -> Mapping[str, float]: ...
+
+
+class ClusterHistory:
+    """One master's record, kept for `days` (one at least). Call all methods on the event loop's thread."""
+
+    def __init__(
+        self,
+        master_id: str,
+        folder: Path,
+        days: float,
+        state: Callable[[], ClusterState],
+        replica: ObservedReplica,
+        peers: Peers,
+        *,
+        wall: Callable[[], float] = time.time,
+        reserve_bytes: int = RESERVE_BYTES,
+    ) -> None:
+        self._master_id = master_id
+        self._keep_s = max(1.0, days) * DAY_S
+        self._state = state
+        self._replica = replica
+        self._peers = peers
+        self._wall = wall
+        self._missed = asyncio.Event()
+        self._file = ArchiveFile(folder, HistoryDatabase, on_new=self._begin_again, reserve_bytes=reserve_bytes)
+        self._recorder = HistoryRecorder(state(), HistoryRows(), wall())
+        self._term: tuple[int, str, float, float] | None = None  #: number, leader, first and last seen
+        self._snapshot: tuple[int, int] | None = None
+        self._writing = asyncio.Lock()
+        self._rows_lost = False
+
+    @property
+    def problem(self) -> str:
+        """Why nothing is recorded at the moment, or empty."""
+        return self._file.problem
+
+    def changed(self, jobs: Collection[int]) -> None:
+        """Call it after each batch of commands."""
+        self._recorder.stale.update(jobs)
+        if self._recorder.is_behind:
+            self._recorder.read_events()
+
+    async def task_counts(self) -> dict[str, int]:
+        """Returns how many tasks wait, and how many are on hosts."""
+        if self._recorder.state is not self._state():
+            self._begin_again()
+        recorder = self._recorder
+        await in_slices(recorder.count_tasks())
+        return {"queued": recorder.queued, "running": recorder.running}
+
+    async def read(self, work: Callable[[HistoryDatabase], T]) -> T:
+        """Runs a query in a thread, on all that has happened until now. Errors: ArchivePaused."""
+        await self.look()
+        await asyncio.shield(self._write())  # a reader that gives up must not take the rows with it
+        return await self._file.read(work)
+
+    async def run(self) -> None:
+        """Records, fetches and deletes, until cancelled."""
+        self._snapshot = self._replica.newest_snapshot
+        self._mark("master.started", "started")
+        while True:
+            try:
+                await self._record()
+            except Exception:  # all masters record the same: one value that cannot be stored would stop them all
+                log.exception("the history of the cluster has a gap; nothing else is affected")
+                await asyncio.sleep(_FETCH_AGAIN_S)
+
+    async def _record(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._keep_writing())
+            group.create_task(self._keep_fetching())
+            while True:
+                await self.look()
+                await sleep_aligned()
+
+    async def close(self) -> None:
+        """Writes what is left and closes the file."""
+        if self._term is not None:
+            await self._write()
+        await self._file.close()
+
+    async def look(self) -> None:
+        """Records what has happened since the last look."""
+        await self.task_counts()
+        now, recorder, replica = self._wall(), self._recorder, self._replica
+        recorder.read_events()
+        leader, known = replica.leader_id, self._term
+        recorder.sample(now, current=leader is not None and known is not None)
+        if leader is not None:
+            if known is None or known[0] != replica.term:
+                recorder.rows.terms += [known] if known else []
+                known = replica.term, leader, now, now
+                self._missed.set()
+            self._term = (*known[:3], max(known[3], now - replica.contacts().get(leader, 0.0)))
+        if (snapshot := replica.newest_snapshot) and snapshot != self._snapshot:
+            self._snapshot = snapshot
+            self._mark("master.snapshot", f"saved a snapshot up to entry {snapshot[0]:,} ({snapshot[1]:,} bytes)")
+
+    async def fetch(self, peer: str) -> bool:
+        """Adds the rows of another master; returns whether it answered. Errors: ArchivePaused."""
+        since = await self._file.read(lambda database: database.fetched_until(peer)) - _OVERLAP_S
+        while rows := await ask(self._peers, peer, ROWS_PATH, msgspec.msgpack.encode(RowsRequest(since)), HistoryRows):
+            await self._file.write(partial(HistoryDatabase.write, rows=rows, peer=peer))
+            if not rows.more:
+                return True
+            since = rows.until
+        return False
+
+    def _mark(self, kind: str, text: str) -> None:
+        self._recorder.rows.marks.append((self._wall(), kind, self._master_id, f"master {self._master_id} {text}"))
+
+    def _begin_again(self) -> None:
+        self._recorder = HistoryRecorder(self._state(), self._recorder.rows, self._wall())
+        self._missed.set()
+
+    async def _write(self) -> None:
+        async with self._writing:
+            rows, self._recorder.rows = self._recorder.rows, HistoryRows()
+            rows.terms += [self._term] if self._term else []
+            try:
+                await self._file.write(lambda database: database.write(rows))
+            except ArchivePaused:  # it was logged; rows must not pile up in memory
+                self._rows_lost = True
+            else:
+                if self._rows_lost:
+                    self._rows_lost = False
+                    self._begin_again()
+
+    async def _keep_writing(self) -> None:
+        while True:
+            await sleep_aligned(WRITE_S)
+            await self._write()
+
+    async def _keep_fetching(self) -> None:
+        while True:
+            await asyncio.sleep(WRITE_S)  # after an election the masters have more urgent work
+            self._missed.clear()
+            answered = [False]
+            with contextlib.suppress(ArchivePaused):
+                await self._file.tidy(lambda database: database.trim(self._wall(), self._keep_s))
+                answered = [await self.fetch(peer) for peer in list(self._peers.peers())]
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FETCH_S if all(answered) else _FETCH_AGAIN_S):
+                    await self._missed.wait()

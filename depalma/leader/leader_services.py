@@ -1,0 +1,256 @@
+"""Runs everything that only the leader does: agents, dispatch, leases, the code log, retention of jobs, webhooks.
+
+Nothing here is replicated: a new leader starts without it and loses nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import msgspec
+
+from depalma.config import HostConfig
+from depalma.consensus import MembershipRefused, NotLeader, OutcomeUnknown
+from depalma.errors import Rejected
+from depalma.event_loop import sleep_aligned
+from depalma.leader.agent_sessions import AgentSessions
+from depalma.leader.code_lag import LaggingHosts
+from depalma.leader.context import LeaderContext
+from depalma.leader.dispatch_loop import DispatchLoop
+from depalma.leader.first_assignment import FirstAssignment
+from depalma.leader.host_capacity import HostCapacity
+from depalma.leader.host_reconciler import HostReconciler
+from depalma.leader.idle_jobs import IdleJobs
+from depalma.leader.leases import Leases
+from depalma.leader.retention import JobRetention
+from depalma.leader.timers import keep_time
+from depalma.leader.webhook_delivery import WebhookDeliveries
+from depalma.model import AttemptRef
+from depalma.model.owner_policy import OwnerPolicy
+from depalma.state.cluster_state import Changes
+from depalma.state.commands import (
+    AddHost,
+    AddTasks,
+    AnyCommand,
+    CloseJob,
+    HostLost,
+    HostSuspect,
+    LagCode,
+    SetOwner,
+    SubmitJob,
+)
+from depalma.state.commands.origin import Origin
+from depalma.state.jobs import Job
+from depalma.state.queue.gangs import rest_of_gangs
+
+log = logging.getLogger(__name__)
+
+IDLE_S = 60.0  #: how often idle jobs are searched
+
+
+class LeaderDuties:
+    """The duties of one leader: they begin once it has applied everything of earlier terms, and end with its
+    leadership."""
+
+    def __init__(self, context: LeaderContext) -> None:
+        self._context = context
+        self._leases = Leases(context.config.settings.lease_times)
+        self.sessions = AgentSessions(context, self._leases)
+        self._host_reconciler = HostReconciler(context, self.sessions)
+        self._lagging_hosts = LaggingHosts(context.config.settings.code_lag_s, context.config.settings.code_kick_s)
+        self.host_capacity = HostCapacity(context, self.sessions)
+        self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity)
+        self.sessions.on_capacity = self._dispatch_loop.wake
+        self._job_retention = JobRetention(context)
+        self._webhook_deliveries = WebhookDeliveries(context, self._ended)
+        self._tasks: list[asyncio.Task[None]] = []
+        self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
+        self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
+
+    def begin(self) -> None:
+        """Starts the duties."""
+        self._leases.begin(self._context.clock())
+        self._context.rates.begin()
+        self._host_reconciler.begin()
+        self.sessions.health.begin()
+        self._tasks = [
+            asyncio.create_task(self._dispatch_loop.run(), name="dispatch"),
+            asyncio.create_task(self._watch_hosts(), name="leases"),
+            asyncio.create_task(self._watch_code(), name="code log"),
+            asyncio.create_task(keep_time(self._context), name="time"),
+            asyncio.create_task(self._job_retention.run(), name="history"),
+            asyncio.create_task(self._close_idle(), name="idle jobs"),
+            asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),
+            asyncio.create_task(self._record_masters(), name="masters"),
+        ]
+        if self._context.config.settings.smtp:
+            from depalma.leader.mail import keep_mail_going
+
+            self._tasks.append(asyncio.create_task(keep_mail_going(self._context), name="mail"))
+        for task in self._tasks:
+            task.add_done_callback(self._ended)
+        self._webhook_deliveries.begin()
+        self._dispatch_loop.wake()
+
+    def end(self) -> None:
+        """Stops the duties and disconnects the agents."""
+        for task in self._tasks:
+            task.cancel()
+        self._tasks = []
+        self._webhook_deliveries.end()
+        self.sessions.close_all()
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and task.exception() is not None:
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": f"duty '{task.get_name()}' failed", "exception": task.exception(), "task": task}
+            )
+
+    def first_assignments(self, command: AnyCommand, origin: Origin | None = None) -> list[FirstAssignment]:
+        """Returns what to propose right after a command that will be the next one to be applied."""
+        if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
+            return []
+        return self._dispatch_loop.first_assignments(command, origin)
+
+    def changed(self, changes: Changes) -> None:
+        """Reacts to the changes of the commands that were just applied."""
+        state = self._context.state
+        for job_id in changes.jobs:
+            job = state.jobs.get(job_id)
+            if job is None or job.is_final:
+                self._context.rates.forget_job(job_id)
+                self._killed.discard(job_id)
+                self._killed_tasks.pop(job_id, None)
+                if job is not None:
+                    self._job_retention.note_ended()
+            elif job.cancelled and job.running:
+                # Only once: the job gets no more tasks, and agents that connect later are told then. Doing this at each
+                # report took 20 ms for a job of 64,000 tasks.
+                if job_id not in self._killed:
+                    self._killed.add(job_id)
+                    self._kill_cancelled(job_id)
+            elif job.gangs:
+                self._end_gangs(job)
+            elif job.cancelling and self._killed_tasks.get(job_id) is not job.cancelling:
+                self._killed_tasks[job_id] = job.cancelling
+                self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
+            self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
+        if changes.masters:
+            self.sessions.tell_masters()
+        self._host_reconciler.changed(changes.hosts)
+        if changes.code:
+            for session in self.sessions.connected():
+                self.sessions.send_code(session)
+        if changes.webhooks:
+            self._webhook_deliveries.changed(changes.webhooks)
+        self._dispatch_loop.wake()
+
+    def _kill_cancelled(self, job_id: int) -> None:
+        by_host: dict[str, list[AttemptRef]] = {}
+        for task, attempt in self._context.state.jobs[job_id].running.items():
+            by_host.setdefault(attempt.host, []).append((job_id, task, attempt.number))
+        for host, refs in by_host.items():
+            session = self.sessions.by_host.get(host)
+            if session is not None:
+                self.sessions.orders.kill(session, refs, outcome="cancelled", reason="job cancelled")
+
+    def _end_gangs(self, job: Job) -> None:
+        """Ends the remaining members of gangs of which one has failed."""
+        for (host, reason), refs in rest_of_gangs(job).items():
+            session = self.sessions.by_host.get(host)
+            if session is not None:
+                self.sessions.orders.kill(session, refs, outcome="cancelled", reason=reason)
+
+    # ------------------------------------------------------------ hosts
+
+    async def _watch_hosts(self) -> None:
+        """Proposes to mark silent hosts. Each command names the incarnation that was silent, and is checked when
+        applied."""
+        while True:
+            await sleep_aligned()
+            # All hosts are judged at one moment, before any command commits: meanwhile a host may return as a new
+            # incarnation with a lease of its own.
+            await asyncio.gather(*map(self._propose, self._silent_hosts()))
+            await asyncio.gather(*map(self._propose, self.sessions.health.look()))
+            self._host_reconciler.reconcile_all()
+
+    def _silent_hosts(self) -> list[HostLost | HostSuspect]:
+        now, wall = self._context.clock(), self._context.wall()
+        hosts = self._context.state.hosts
+        overdue = self._leases.overdue(hosts, now)
+        counted = [name for name in overdue if hosts[name].state in ("up", "suspect", "draining", "lagging")]
+        over = set(self._leases.over({name: hosts[name].facts for name in counted}, now))
+        found: list[HostLost | HostSuspect] = []
+        for name in sorted(over):
+            reason = f"silent for {self._leases.silent_s(name, now):.1f} s, longer than lease and margin"
+            self._leases.give_up(name, hosts[name].incarnation)
+            found.append(HostLost(name, hosts[name].incarnation, reason, wall))
+        for name in self._leases.suspects(set(counted) - over, now):
+            if hosts[name].state == "up":
+                reason = f"silent for {self._leases.silent_s(name, now):.1f} s"
+                found.append(HostSuspect(name, hosts[name].incarnation, reason, wall))
+        return found
+
+    async def _watch_code(self) -> None:
+        """Marks hosts that make no progress along the code log, and kicks them out after a longer time."""
+        while True:
+            await sleep_aligned()
+            state = self._context.state
+            newest, connected = state.code_index, self.sessions.by_host
+            hosts = {name: host for name, host in state.hosts.items() if host.code_index < newest and name in connected}
+            for name, reason, kicked in list(self._lagging_hosts.late(hosts, newest, self._context.clock())):
+                host = hosts[name]
+                wall = self._context.wall()
+                await self._propose(LagCode(name, host.incarnation, host.code_index, reason, kicked, wall))
+
+    async def _add_listed_hosts(self) -> None:
+        """Adds the hosts of the cluster file to the state once; from then on the state owns the list."""
+        for host in self._context.config.hosts:
+            state = self._context.state
+            if host.name not in state.hosts and host.name not in state.removed:
+                await self._propose(
+                    AddHost(
+                        f"cluster-file:{host.name}",
+                        host.name,
+                        host.groups,
+                        host.labels,
+                        host.priority,
+                        host.slots,
+                        host.gpus,
+                        self._context.wall(),
+                        resources=host.resources,
+                    )
+                )
+            await self._set_listed_owner(host)
+
+    async def _set_listed_owner(self, listed: HostConfig) -> None:
+        """Applies the owner policy of the cluster file, unless somebody has set another one."""
+        host = self._context.state.hosts.get(listed.name)
+        if host is not None and not host.owner_given and listed.owner != OwnerPolicy():
+            changes = msgspec.structs.asdict(listed.owner)
+            request = f"cluster-file-owner:{listed.name}:{self._context.state.version}"
+            await self._propose(SetOwner(request, listed.name, changes, self._context.wall(), from_file=True))
+
+    async def _record_masters(self) -> None:
+        """Puts the masters into the log; from then on the cluster file no longer decides who they are."""
+        try:
+            await self._context.record_masters()
+        except (MembershipRefused, NotLeader, OutcomeUnknown) as error:
+            log.info("recording the masters: %s", error)
+
+    async def _propose(self, command: AnyCommand) -> None:
+        try:
+            await self._context.execute(command)
+        except (Rejected, NotLeader, OutcomeUnknown) as error:
+            log.info("%s: %s", type(command).__name__, error)
+
+    async def _close_idle(self) -> None:
+        context, settings = self._context, self._context.config.settings
+        idle = IdleJobs(settings.open_job_idle_s)
+        while True:
+            await asyncio.sleep(IDLE_S)
+            wall, jobs = context.wall(), context.state.jobs
+            for job in idle.over(jobs.values(), context.clock()):
+                log.info("job %d is open, and had nothing to do for %g s: closing it", job, settings.open_job_idle_s)
+                await self._propose(CloseJob(f"idle:{job}:{context.state.version}", job, wall))

@@ -1,0 +1,100 @@
+"""Known bugs to plant into simulated agents, and into the leader's duties towards them (see bugs.py)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import msgspec
+
+from depalma.agent.core.agent_core import AgentCore
+from depalma.leader.admission import Admission
+from depalma.leader.first_assignment import FirstAssignment
+from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leases import Leases
+from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
+from depalma.state.commands import AnyCommand, SubmitJob
+from depalma.state.commands.origin import Origin
+from depalma.state.hosts import Host
+from tests.support.sim_hosts import SimHosts
+
+
+@dataclass(frozen=True, slots=True)
+class AgentBug:
+    """The classes with the bug, which replace the product's."""
+
+    core: type[AgentCore] = AgentCore
+    duties: type[LeaderDuties] = LeaderDuties
+
+    def plant(self, hosts: SimHosts) -> None:
+        """Plants the bug into these hosts and their leaders."""
+        hosts.make_core = self.core
+        hosts.masters.make_duties = self.duties
+
+
+class _CountsFromAnswer(AgentCore):
+    """The lease runs from the arrival of the answer, not from the sending of the heartbeat."""
+
+    def _on_heartbeat_answer(self, frame: HeartbeatAnswer, now: float) -> None:
+        known = frame.sequence in self._heartbeats
+        super()._on_heartbeat_answer(frame, now)
+        if known and self.lease_until:
+            self._renew(now + self.lease_s)
+
+
+class _NoMarginDuties(LeaderDuties):
+    """Tasks move when the lease ends, without waiting for the margin."""
+
+    def begin(self) -> None:
+        times = self._leases._times
+        self._leases._times = msgspec.structs.replace(times, move_s=times.stop_s)
+        super().begin()
+
+
+class _ImpatientLeases(Leases):
+    def begin(self, now: float) -> None:
+        super().begin(now - 2 * self._times.move_s)
+
+
+class _ImpatientDuties(LeaderDuties):
+    """A new leader takes hosts that it has not heard yet for long silent."""
+
+    def begin(self) -> None:
+        self._leases.__class__ = _ImpatientLeases
+        super().begin()
+
+
+class _GullibleAdmission(Admission):
+    """Any agent that connects while the host has no connection is taken for the same agent."""
+
+    def _refuse_another(self, hello: Hello, host: Host) -> None:
+        super()._refuse_another(msgspec.structs.replace(hello, over=None), host)
+
+
+class _GullibleDuties(LeaderDuties):
+    def begin(self) -> None:
+        self.sessions._admission.__class__ = _GullibleAdmission
+        super().begin()
+
+
+class _HastyDuties(LeaderDuties):
+    """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
+
+    def first_assignments(self, command: AnyCommand, origin: Origin | None = None) -> list[FirstAssignment]:
+        proposals = super().first_assignments(command, origin)
+        for each in proposals:
+            planned, state = each.command, self._context.state
+            if isinstance(command, SubmitJob) and not command.spec.gpus:
+                job = JobTemplate(state.next_job, command.spec, 0, "")
+                tasks = tuple(Assignment(*ref, state.version + 2) for ref in planned.tasks)
+                order = Assign(self.sessions.orders.next_order(), planned.term, (job,), tasks)
+                self.sessions.by_host[planned.host].send(order)
+        return proposals
+
+
+AGENT_BUGS: dict[str, AgentBug] = {
+    "lease-from-answer": AgentBug(core=_CountsFromAnswer),
+    "moved-at-lease": AgentBug(duties=_NoMarginDuties),
+    "sent-before-commit": AgentBug(duties=_HastyDuties),
+    "any-twin-taken": AgentBug(duties=_GullibleDuties),
+    "new-leader-impatient": AgentBug(duties=_ImpatientDuties),
+}

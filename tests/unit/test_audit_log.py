@@ -1,0 +1,102 @@
+"""The files of the audit record: searched, kept for a year, and mended after damage and a full disk."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from depalma.audit.files import BLOCK_VERSIONS, AuditFiles
+from depalma.audit.log import FILES_PATH, AuditArchive, AuditQuery
+from depalma.state.audit import AuditEntry
+
+NOW = time.time()
+
+
+class Masters(dict[str, AuditArchive]):
+    """The other masters, without HTTP between them."""
+
+    def peers(self) -> list[str]:
+        return list(self)
+
+    async def ask_peer(self, peer: str, path: str, body: bytes) -> bytes:
+        asked = self[peer].names() if path == FILES_PATH else self[peer].block(int(path.rpartition("/")[2]))
+        return msgspec.msgpack.encode(await asked)
+
+
+@pytest.fixture(autouse=True)
+def small_disks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("depalma.audit.files.RESERVE_BYTES", 0)
+
+
+@pytest.fixture
+async def other(tmp_path: Path) -> AsyncIterator[AuditArchive]:
+    yield (made := AuditArchive(tmp_path / "other", Masters()))
+    await made.close()
+
+
+@pytest.fixture
+async def own(tmp_path: Path, other: AuditArchive) -> AsyncIterator[AuditArchive]:
+    yield (made := AuditArchive(tmp_path / "own", Masters(m2=other)))
+    await made.close()
+
+
+def entry(index: int, days_ago: float = 0, person: str = "ann") -> AuditEntry:
+    return AuditEntry(index, NOW - days_ago * 86_400, person, True, "t", "10.0.0.1", "job.submit", "1", "")
+
+
+async def found(archive: AuditArchive, **query: Any) -> tuple[list[int], str]:
+    pages = [await archive.search(AuditQuery(**query))]
+    while pages[-1].next is not None:
+        pages.append(await archive.search(AuditQuery(**query, after=pages[-1].next)))
+    return [each.index for page in pages for each in page.entries], " ".join(pages[-1].notes)
+
+
+async def test_pages_have_each_wanted_entry_once_whether_written_or_not(own: AuditArchive) -> None:
+    rng = random.Random(1)
+    indices = sorted({*rng.sample(range(1, 50 * BLOCK_VERSIONS), 300), 32 * BLOCK_VERSIONS - 1, 32 * BLOCK_VERSIONS})
+    entries = [entry(index, rng.uniform(0, 9), rng.choice(["ann", "bob"])) for index in indices]
+    own.take(entries[:250])
+    await own.write()
+    own.take(entries[100:])  # as after a crash
+    for _ in range(20):
+        since, person = NOW - rng.uniform(0, 12) * 86_400, rng.choice([None, "ann", "eve"])
+        wanted = [each.index for each in entries if each.at >= since and person in (None, each.person)]
+        assert await found(own, since=since, person=person, limit=rng.choice([7, 1000])) == (wanted, "")
+
+
+async def test_a_year_is_kept_and_what_is_missing_or_damaged_is_fetched(
+    own: AuditArchive, other: AuditArchive, tmp_path: Path
+) -> None:
+    entries = [entry(1, 367), entry(5000, 365), entry(5001), entry(9000)]
+    other.take(entries)
+    own.take(entries[:2], restored=True)
+    await own.write()
+    assert "still comparing" in (await found(own))[1]
+    assert await own.compare()
+    assert await found(own) == ([5000, 5001, 9000], "")
+
+    (file,) = (tmp_path / "own").glob("1-*")
+    file.write_bytes(file.read_bytes()[:-1])
+    indices, notes = await found(own)
+    assert (indices, "their file is damaged" in notes) == ([9000], True)
+    assert await own.compare()
+    assert await found(own) == ([5000, 5001, 9000], "")
+
+
+async def test_a_full_disk_loses_nothing(own: AuditArchive, tmp_path: Path) -> None:
+    await found(own)
+    (tmp_path / "own" / "new").symlink_to("/dev/full")
+    own.take([entry(1)])
+    await own.write()
+    indices, notes = await found(own)
+    assert (indices, "No space left" in notes) == ([1], True)
+    (tmp_path / "own" / "new").unlink()
+    await own.write()
+    assert await found(own) == ([1], "")
+    assert AuditFiles(tmp_path / "own").read(0) == [entry(1)]
