@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import click
@@ -17,6 +17,8 @@ from depalma import __version__
 from depalma.ctl import failures
 from depalma.ctl.command import command
 from depalma.ctl.commands.doctor_backups import backup_findings
+from depalma.ctl.commands.doctor_finding import Finding
+from depalma.ctl.commands.doctor_trust import trust_findings
 from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
@@ -29,14 +31,6 @@ _PROBE_S = 2.0
 #: Dates in answers have a resolution of one second.
 _SKEW_S = 3.0
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
-
-
-class Finding(NamedTuple):
-    """One line: `status` is ok, warn or fail."""
-
-    status: str
-    check: str
-    detail: str
 
 
 @command("doctor", examples=("depalmactl doctor", "depalmactl doctor -o json", "depalmactl --context lab doctor"))
@@ -77,8 +71,6 @@ def _findings(session: CliSession) -> Iterator[Finding]:
         return
     for check, probe in (("leader", _leader), ("hosts", _hosts), ("code", _code)):
         yield from _guarded(check, probe, session)
-    from depalma.ctl.commands.doctor_trust import trust_findings
-
     yield from _guarded("certificates", trust_findings, session)
 
 

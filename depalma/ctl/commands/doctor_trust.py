@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from depalma.ctl.commands.doctor import Finding
+from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import clean, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
