@@ -44,10 +44,21 @@ def own_digest() -> str:
 
 
 def pack_own(folder: Path) -> Path:
-    """Packs the wheel of this release. Errors: CannotPack."""
-    distribution = _distribution(_OWN)
-    about = [member for member in _installed(distribution) if ".dist-info/" in member[0]]
-    return _pack(distribution, [*_own_files(), *about], folder)
+    """Packs the wheel of this release. Errors: CannotPack.
+
+    The version is that of the code: the metadata of a checkout keeps the one that it had when it was installed.
+    """
+    stem = f"{_OWN}-{depalma.__version__}"
+    members: list[Member] = [*_own_files()]
+    for member, source in _installed(_distribution(_OWN)):
+        _, is_metadata, name = member.partition(".dist-info/")
+        if not is_metadata:
+            continue
+        if name == "METADATA":
+            version_line = f"Version: {depalma.__version__}".encode()
+            source = re.sub(rb"(?m)^Version: .*$", version_line, _contents(source), count=1)
+        members.append((f"{stem}.dist-info/{name}", source))
+    return _pack(stem, members, folder)
 
 
 def required(name: str, *, deep: bool = False) -> list[str]:
@@ -66,14 +77,14 @@ def required(name: str, *, deep: bool = False) -> list[str]:
 def pack_dependencies(folder: Path) -> list[Path]:
     """Packs a wheel of each dependency of this release, as installed here. Errors: CannotPack."""
     found = map(_distribution, required(_OWN, deep=True))
-    return [_pack(distribution, list(_installed(distribution)), folder) for distribution in found]
+    return [_pack(_stem(distribution), list(_installed(distribution)), folder) for distribution in found]
 
 
 def pack_pip(folder: Path) -> Path:
     """Packs pip's wheel, for machines whose Python has no pip. Errors: CannotPack."""
     try:
         distribution = importlib.metadata.distribution("pip")
-        return _pack(distribution, list(_installed(distribution)), folder)
+        return _pack(_stem(distribution), list(_installed(distribution)), folder)
     except PackageNotFoundError:
         pass
     spec = importlib.util.find_spec("ensurepip")
@@ -161,12 +172,12 @@ def _contents(source: Path | bytes) -> bytes:
     return source if isinstance(source, bytes) else source.read_bytes()
 
 
-def _pack(distribution: Distribution, members: Iterable[Member], folder: Path) -> Path:
+def _pack(stem: str, members: Iterable[Member], folder: Path) -> Path:
     sources = dict(members)
     about = next((found[1] for member in sources if (found := re.fullmatch(r"([^/]+-info)/WHEEL", member))), None)
     if about is None:
-        raise CannotPack(f"{_stem(distribution)} is incomplete here: install Depalma in a new virtual environment")
-    wheel = folder / f"{_stem(distribution)}-{_tags(_contents(sources[f'{about}/WHEEL']).decode())}.whl"
+        raise CannotPack(f"{stem} is incomplete here: install Depalma in a new virtual environment")
+    wheel = folder / f"{stem}-{_tags(_contents(sources[f'{about}/WHEEL']).decode())}.whl"
     record = []
     with zipfile.ZipFile(wheel, "w") as archive:
         for member, source in sorted(sources.items()):

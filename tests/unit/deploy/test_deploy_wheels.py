@@ -7,6 +7,8 @@ import hashlib
 import zipfile
 from pathlib import Path
 
+import pytest
+
 from depalma import __version__
 from depalma.deploy import wheels
 
@@ -28,6 +30,18 @@ def test_the_own_wheel_is_whole_and_twice_the_same(tmp_path: Path) -> None:
         for name in names - {f"{about}/RECORD"}:
             checksum = base64.urlsafe_b64encode(hashlib.sha256(archive.read(name)).digest()).rstrip(b"=").decode()
             assert record[name].split(",")[0] == f"sha256={checksum}"
+
+
+def test_the_own_wheel_has_the_version_of_the_code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A checkout that was updated after its installation still has the old version in its metadata."""
+    monkeypatch.setattr("depalma.__version__", "9.8.7")
+
+    wheel = wheels.pack_own(tmp_path)
+
+    assert wheel.name == "depalma-9.8.7-py3-none-any.whl"
+    with zipfile.ZipFile(wheel) as archive:
+        assert {name.split("/")[0] for name in archive.namelist()} == {"depalma", "depalma-9.8.7.dist-info"}
+        assert "Version: 9.8.7" in archive.read("depalma-9.8.7.dist-info/METADATA").decode().splitlines()
 
 
 def test_pip_can_be_sent(tmp_path: Path) -> None:
