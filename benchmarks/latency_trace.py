@@ -40,12 +40,12 @@ def commit(of: str) -> list[Hop]:
 
 HOPS = [
     Hop("client", ">client.single_calls:SingleCalls.submit", "pickles the function, makes the job"),
-    Hop("client", ">client.connections:HttpConnection.ask", "encodes it"),
+    Hop("client", ">client.http.connections:HttpConnection.ask", "encodes it"),
     Hop("leader", ">api.connection:HttpServerConnection.data_received", "wakes with the message"),
     Hop("leader", ">master:Master.execute", "decodes and checks the job"),
     Hop("leader", ">consensus.core:Core.propose", "chooses the host"),
     *commit("submission and assignment"),
-    Hop("leader", "<leader.agent_session:AgentSession.send", "sends the order, which it has made during the syncs"),
+    Hop("leader", "<leader.agent_session:AgentSession.send", "applies both, makes and sends the order"),
     Hop("agent", ">agent.driver:Agent._receive", "wakes with the order"),
     Hop("agent", ">agent.workers.worker_handle:WorkerHandle.send", "chooses the worker"),
     Hop("worker", "", "wakes, sets up the job, loads the function"),
@@ -53,7 +53,7 @@ HOPS = [
     Hop("agent", "<agent.session:LeaderSession._report_frames", "keeps and encodes the report"),
     Hop("leader", ">consensus.core:Core.propose", "wakes with the report"),
     *commit("the result"),
-    Hop("leader", "<api.result_streams:CompletionStream._collect", "has the frame, made during the syncs"),
+    Hop("leader", "<api.routes.result_streams:CompletionStream._collect", "applies it, makes the frame"),
     Hop("client", ">client.futures:LoneFuture.deliver", "the thread of results wakes"),
     Hop("caller", "", "wakes with the value"),
 ]

@@ -39,7 +39,7 @@ def before_each_proposal(extra: Callable[[bytes], Iterable[bytes]]) -> None:
 
     async def also(self: Replica, command: bytes, **options: Any) -> object:
         for data in extra(command):
-            outcome = await propose(self, data)  # what follows `command`, or is foreseen of it, is not about this one
+            outcome = await propose(self, data)  # the options are meant for `command` alone
             if not isinstance(outcome, CommandRejected) and data != LATER:
                 raise AssertionError(f"poison was accepted: {data!r}: {outcome!r}")
         return await propose(self, command, **options)

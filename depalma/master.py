@@ -30,14 +30,12 @@ from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
 from depalma.api.master_status import master_statuses
-from depalma.api.routes.result_streams import CompletionStreams
 from depalma.audit.log import AuditArchive
 from depalma.backup.schedule import BackupSchedule
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.config import ClusterConfig, Secrets
 from depalma.consensus import (
-    Foresee,
     Member,
     NotLeader,
     OperatorError,
@@ -187,7 +185,6 @@ class Master:
         self.backups = BackupSchedule(config, master_id, secrets.folder, lambda: self.state, self._current_snapshot)
         self._backup_task: asyncio.Task[None] | None = None
         self._runner: web.AppRunner | None = None
-        self._streams = CompletionStreams(self)
         self._listener: Listener | None = None
         self._own_config = own
 
@@ -219,17 +216,14 @@ class Master:
 
     async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
-        assignments = self._leader_duties.first_assignments(command, origin) if self.replica.is_quiet else ()
-        foresee: Foresee | None = None
-        if assignments:
-            foresee = assignments[0].foresee
-        elif type(command) is FinishTasks and len(command.reports) == 1:
-            foresee = partial(self._streams.foresee, command)
+        duties = self._leader_duties
+        assignments = duties.first_assignments(command) if self.replica.is_quiet else []
+        is_single_result = isinstance(command, FinishTasks) and len(command.reports) == 1
         outcome = await self.replica.propose(
             with_origin(encode(command), origin),
-            followed_by=[(encode(each.command), each.applied) for each in assignments],
-            at_once=foresee is not None,
-            foresee=foresee,
+            followed_by=[(encode(each), partial(duties.send_first_assignment, each)) for each in assignments],
+            # Both are signs of an idle cluster, where waiting for other commands to share the sync gains nothing.
+            at_once=bool(assignments) or is_single_result,
         )
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
@@ -312,9 +306,7 @@ class Master:
         self.state.changes.audited.clear()
         self.state.changes.restored = False
         self.event_loop_lag.start()
-        self._runner = web.AppRunner(
-            make_app(self, self._streams), access_log=None, handle_signals=False, shutdown_timeout=1.0
-        )
+        self._runner = web.AppRunner(make_app(self), access_log=None, handle_signals=False, shutdown_timeout=1.0)
         await self._runner.setup()
         assert self._runner.server is not None
         keys = None if self.trust is None else ServerKeys(self._files, self.trust)

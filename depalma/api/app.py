@@ -123,10 +123,10 @@ API: web.AppKey[Api] = web.AppKey("api", Api)
 IDLE_S = 60.0
 
 
-def make_app(services: Services, streams: CompletionStreams | None = None) -> web.Application:
+def make_app(services: Services) -> web.Application:
     """Returns the aiohttp application of one master; run it with AppRunner."""
     forwarder = Forwarder(services)
-    streams = CompletionStreams(services) if streams is None else streams
+    streams = CompletionStreams(services)
     totals = JobTotals()
     services.notifier.watch(totals.changed)
     api = Api(services, forwarder, streams, totals, ROUTES)

@@ -20,18 +20,15 @@ from depalma.consensus.errors import (
     TransferFailed,
     WrongDirectory,
 )
-from depalma.consensus.foresight import Action, Foresee
 from depalma.consensus.replica import Replica
 from depalma.consensus.settings import Member, ReplicaSettings, StateMachine
 
 __all__ = [
-    "Action",
     "ApplyFailed",
     "CommandTooLarge",
     "ConsensusError",
     "DirectoryInUse",
     "DiskFailed",
-    "Foresee",
     "InvariantBroken",
     "JournalDamaged",
     "Member",

@@ -27,7 +27,6 @@ from depalma.consensus.errors import (
     SnapshotDamaged,
     SnapshotFailed,
 )
-from depalma.consensus.foresight import Foresee, Foresight
 from depalma.consensus.journal import Journal
 from depalma.consensus.log import FIRST_INDEX
 from depalma.consensus.membership import Members, Membership
@@ -105,7 +104,6 @@ class Core:
         #: log index → size and callbacks of the entry's commands, for entries that this leader appended
         self._pending: dict[int, tuple[int, list[Callback] | None]] = {}
         self._uncommitted_bytes = 0
-        self._foresight = Foresight()
         self._answers: list[tuple[Callback, object, BaseException | None]] = []
         self._leadership_changes: list[tuple[bool, int]] = []
         self._reads: Reads
@@ -209,11 +207,6 @@ class Core:
             raise NotLeader(self.engine.leader_id)
         self._queue.append((command, callback))
 
-    def foresee(self, foresee: Foresee) -> None:
-        """Have the outcome of the commands that were proposed since the last tick foreseen, if that is possible."""
-        if self._queue and self.leads_term is not None:
-            self._foresight.wanted = self._queue[0][1], len(self._queue), foresee
-
     def barrier(self, callback: Callback) -> None:
         """Call back with `applied_index` once everything committed until now is applied here.
 
@@ -279,9 +272,6 @@ class Core:
         # Everything up to here is on disk; only now may it be sent and answered.
         if self._outbox:
             self._send_outbox()
-        if self._foresight.wanted and self._pending:
-            index, (_, callbacks) = next(iter(self._pending.items()))
-            self._foresight.prepare(index, callbacks or ())
         self._update_peers()
         if reads.count:
             self._answers.extend((callback, self.applied_index, None) for callback in reads.finished())
@@ -347,8 +337,6 @@ class Core:
         return commands, callbacks
 
     def apply_entry(self, index: int, entry: bytes) -> None:
-        if index == self._foresight.index:
-            self._foresight.action()
         size, callbacks = self._pending.pop(index, (0, None))
         self._uncommitted_bytes -= size
         for position, command in enumerate(envelope.unpack(entry)):
@@ -452,7 +440,6 @@ class Core:
         for _, callbacks in self._pending.values():
             self._answers.extend((callback, None, OutcomeUnknown(reason)) for callback in callbacks or ())
         self._pending = {}
-        self._foresight.give_up()
         self._uncommitted_bytes = 0
 
     # -- snapshots -----------------------------------------------------------------------------------------------

@@ -22,7 +22,6 @@ from depalma.consensus.errors import (
     ReplicaStopped,
     TransferFailed,
 )
-from depalma.consensus.foresight import Foresee
 from depalma.consensus.identity import ReplicaIdentity, claim
 from depalma.consensus.membership import Members
 from depalma.consensus.settings import Callback, ReplicaSettings, StateMachine
@@ -119,14 +118,12 @@ class Replica:
         timeout_s: float = 10.0,
         followed_by: Sequence[tuple[bytes, Callback]] = (),
         at_once: bool = False,
-        foresee: Foresee | None = None,
     ) -> object:
         """Replicate the command; returns the state machine's answer once a majority has the command on disk.
 
         `followed_by`: small commands that come right after it in the log. Their callbacks are called within a tick,
         also if this call is cancelled or times out.
         `at_once`: if the log is quiet, do not wait for the other proposals of this turn of the event loop.
-        `foresee`: see foresight.py; it may not be called.
 
         Raises NotLeader if it was not appended, OutcomeUnknown if leadership was lost or `timeout_s` has passed,
         CommandTooLarge, ReplicaStopped.
@@ -136,11 +133,8 @@ class Replica:
             self._core.propose(command, callback)
             for proposal in followed_by:
                 self._core.propose(*proposal)
-            if foresee is not None and is_quiet:
-                self._core.foresee(foresee)
 
-        is_quiet = self._core.is_quiet
-        return await self._ask(ask, timeout_s, at_once=at_once and is_quiet)
+        return await self._ask(ask, timeout_s, at_once=at_once and self._core.is_quiet)
 
     @property
     def is_quiet(self) -> bool:

@@ -10,22 +10,19 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Mapping
-from functools import partial
 
 from depalma import dispatcher
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
-from depalma.leader.first_assignment import FirstAssignment
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.waiting_tasks import WaitingTasks
 from depalma.model import AttemptRef
 from depalma.scheduler.first_tasks import FirstTasks
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
-from depalma.state.commands import AddTasks, AssignNested, AssignOutcome, AssignTasks, SubmitJob
-from depalma.state.commands.origin import Origin
+from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, SubmitJob
 
 log = logging.getLogger(__name__)
 
@@ -59,16 +56,19 @@ class DispatchLoop:
         if self._context.state.ready or self._waiting.need_a_look or not self._host_capacity.is_current:
             self._wake.set()
 
-    def first_assignments(self, command: SubmitJob | AddTasks, origin: Origin | None) -> list[FirstAssignment]:
+    def first_assignments(self, command: SubmitJob | AddTasks) -> list[AssignTasks]:
         """Returns the assignments of a submission's first tasks."""
         context = self._context
         if context.state.ready or (
             isinstance(command, AddTasks) and command.job in self._sessions.review.pauses.by_job
         ):
             return []
-        planned = self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term)
-        send = partial(self._send_to, at_once=True)
-        return [FirstAssignment(context, self._sessions, send, command, origin, each) for each in planned]
+        return self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term)
+
+    def send_first_assignment(self, command: AssignTasks, outcome: object) -> None:
+        """Sends the agent those tasks of an applied first assignment that the state has accepted."""
+        if isinstance(outcome, Applied) and isinstance(outcome.value, AssignOutcome) and outcome.value.accepted:
+            self._send_to(command.host, command.incarnation, outcome.value.accepted, at_once=True)
 
     async def run(self) -> None:
         """Runs rounds until cancelled."""

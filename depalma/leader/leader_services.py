@@ -18,7 +18,6 @@ from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.code_lag import LaggingHosts
 from depalma.leader.context import LeaderContext
 from depalma.leader.dispatch_loop import DispatchLoop
-from depalma.leader.first_assignment import FirstAssignment
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.host_reconciler import HostReconciler
 from depalma.leader.idle_jobs import IdleJobs
@@ -33,6 +32,7 @@ from depalma.state.commands import (
     AddHost,
     AddTasks,
     AnyCommand,
+    AssignTasks,
     CloseJob,
     HostLost,
     HostSuspect,
@@ -40,7 +40,6 @@ from depalma.state.commands import (
     SetOwner,
     SubmitJob,
 )
-from depalma.state.commands.origin import Origin
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import rest_of_gangs
 
@@ -107,11 +106,17 @@ class LeaderDuties:
                 {"message": f"duty '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
 
-    def first_assignments(self, command: AnyCommand, origin: Origin | None = None) -> list[FirstAssignment]:
+    def first_assignments(self, command: AnyCommand) -> list[AssignTasks]:
         """Returns what to propose right after a command that will be the next one to be applied."""
         if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
             return []
-        return self._dispatch_loop.first_assignments(command, origin)
+        return self._dispatch_loop.first_assignments(command)
+
+    def send_first_assignment(self, command: AssignTasks, outcome: object, error: BaseException | None) -> None:
+        """The replica's callback for a command from `first_assignments`: sends the tasks to their agent."""
+        # An error means that leadership is lost. The agent's hello to the next leader then settles the assignment.
+        if error is None:
+            self._dispatch_loop.send_first_assignment(command, outcome)
 
     def changed(self, changes: Changes) -> None:
         """Reacts to the changes of the commands that were just applied."""

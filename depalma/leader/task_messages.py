@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 from msgspec.structs import replace
@@ -72,28 +71,27 @@ class TaskOrders:
             self._send_live(session, templates, tasks)
 
     def assign_at_once(self, session: AgentSession, ref: AttemptRef) -> bool:
-        """Does the same for one attempt without a turn of the event loop. Returns False if it needs a blob for that."""
-        if (attempt := self._live(session, ref)) is None:
+        """Sends one attempt like `assign`, but without waiting. Returns False, and sends nothing, if a blob would have
+        to be read for it."""
+        attempt = self._live(session, ref)
+        if attempt is None:
             return True
-        job = self._context.state.jobs[ref[0]]
-        order = self.at_once(session, job, _bare(job, ref, attempt), *job.argument_of(ref[1]))
-        if order is not None:
-            order()
-        return order is not None
-
-    def at_once(
-        self, session: AgentSession, job: Job, bare: Assignment, arguments: Payload | None, position: int
-    ) -> Callable[[], None] | None:
-        """Returns what sends one attempt, with the argument at this position; None if that needs a blob."""
+        job_id, task, _ = ref
+        job = self._context.state.jobs[job_id]
         function = job.spec.function_pickle
+        arguments, position = job.argument_of(task)
         if (arguments and arguments.digest) or (function and function.digest):
-            return None
-        if job.spec.kind == "function" and any(tables := (_inline_table(function), _inline_table(arguments))):
-            bare = _with_attachments(bare, *tables, position)
+            return False
+        assignment = _bare(job, ref, attempt)
+        if job.spec.kind == "function":
+            of_function, of_calls = _inline_table(function), _inline_table(arguments)
+            if of_function or of_calls:
+                assignment = _with_attachments(assignment, of_function, of_calls, position)
         if arguments is not None:
-            bare = replace(bare, argument=items.read(arguments.inline, position))
-        templates = {} if job.id in session.sent_jobs else {job.id: self._template(session, job)}
-        return partial(self._send, session, templates, [bare])
+            assignment = replace(assignment, argument=items.read(arguments.inline, position))
+        templates = {} if job_id in session.sent_jobs else {job_id: self._template(session, job)}
+        self._send(session, templates, [assignment])
+        return True
 
     def kill(self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str) -> None:
         """Tells the agent to end attempts, each only once for an outcome."""

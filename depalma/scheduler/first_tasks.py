@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from heapq import heappop, heapreplace
-from operator import attrgetter
-
-from msgspec.structs import replace
 
 from depalma.model import JobSpec
 from depalma.model.nesting import PARENT
@@ -23,7 +20,6 @@ from depalma.state.queue.resource_requests import ResourceRequest, request_of
 
 #: More tasks are not worth a later answer to their submission.
 MOST_TASKS = 64
-_USED = attrgetter("used")
 
 
 class FirstTasks:
@@ -31,8 +27,6 @@ class FirstTasks:
 
     def __init__(self) -> None:
         self._job_class: JobClass | None = None  #: of the last submission: it knows which hosts fit
-        #: the offers and all else that the last lone task was placed by, and where it went
-        self._last: tuple[Mapping[str, HostOffer], object, AssignTasks] | None = None
 
     def plan(
         self, state: ClusterState, hosts: Mapping[str, HostOffer], command: SubmitJob | AddTasks, term: int
@@ -58,27 +52,27 @@ class FirstTasks:
             job_id, first, count, running = job.id, job.first + job.total, command.count, len(job.running)
         if not _is_plain(spec):
             return []
-        most = 1 if spec.limits or state.limits.are_set or state.quotas else MOST_TASKS
-        count = min(count, most, spec.max_running - running if spec.max_running else count)
-        is_lone = count == 1 and not request.needs
-        grounds = is_lone and (request, term, state.host_index.version, [*map(_USED, state.hosts.values())])
-        if self._last is not None and self._last[0] is hosts and self._last[1] == grounds:
-            return [replace(self._last[2], tasks=((job_id, first, 1),), at=command.at)]
+        count = min(count, MOST_TASKS)
+        if spec.max_running:
+            count = min(count, spec.max_running - running)
+        if spec.limits or state.limits.are_set or state.quotas:
+            # Limits and quotas are not counted here. The state refuses this one task if they leave no room for it.
+            count = min(count, 1)
         pool = HostPool(state, hosts, {}, ahead=False)
         self._place(pool, request, job_id, range(first, first + count))
-        planned = pool.commands(command.at, term)
-        self._last = (hosts, grounds, planned[0]) if is_lone and planned else None
-        return planned
+        return pool.commands(command.at, term)
 
     def _place(self, pool: HostPool, request: ResourceRequest, job: int, tasks: range) -> None:
+        """Gives each task to the best host that has room for it, until no host has."""
         if self._job_class is None or self._job_class.request != request:
             self._job_class = JobClass(0, request, ())
         choices = pool.choices(request, pool.state.host_index.of(self._job_class, pool.state.hosts))
         task = tasks.start
         while choices and task < tasks.stop:
-            best = choices[0][5]
-            full = best.used and best.used + request.slots > best.limit
-            if full or (request.needs and not best.host.has_room(request.needs, best.taken)):
+            best = choices[0][-1]  # a choice is the keys that the heap sorts by, followed by the host
+            lacks_slots = best.used and best.used + request.slots > best.limit
+            lacks_resources = request.needs and not best.host.has_room(request.needs, best.taken)
+            if lacks_slots or lacks_resources:
                 heappop(choices)
                 continue
             pool.give(best, request, (job, task, 1))

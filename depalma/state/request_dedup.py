@@ -78,11 +78,6 @@ class RequestDedup:
             raise ForgottenAnswer
         return None
 
-    def is_new(self, kind: str, request: str) -> bool:
-        """Returns whether `find` would return None; changes nothing."""
-        key = f"{kind}:{request}"
-        return not (key in self.younger or key in self.older or self._may_be_forgotten(request))
-
     def _may_be_forgotten(self, request: str) -> bool:
         _, says, seen = request.rpartition(_SEEN)
         return bool(says) and seen.isascii() and seen.isdigit() and int(seen) + 1 < self.complete_from

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from depalma.consensus.batching import BATCH_BYTES, BATCH_S
@@ -134,60 +132,3 @@ def test_large_commands_do_not_wait_for_the_time_of_a_batch() -> None:
         now = committed_at[cluster.nodes[leader].core.applied_index] = cluster.clock.monotonic()
         for name in followers:
             assert now - committed_at.get(cluster.nodes[name].core.applied_index + 1, now) < 4 * TICK_S
-
-
-def foreseen(cluster: Cluster, leader: str, *commands: bytes) -> list[tuple[str, int, int]]:
-    """Proposes commands. Returns a list that gets each step of foresight, with what is applied and committed then."""
-    core, steps = cluster.nodes[leader].core, []
-
-    def foresee() -> Callable[[], None]:
-        steps.append(("prepared", core.applied_index, core.commit_index))
-        return lambda: steps.append(("acted", core.applied_index, core.commit_index))
-
-    for command in commands:
-        cluster.propose(leader, command)
-    core.foresee(foresee)
-    return steps
-
-
-def test_what_is_foreseen_is_done_when_it_is_committed_and_not_yet_applied() -> None:
-    cluster, leader, *_ = started()
-    steps = foreseen(cluster, leader, b"submit", b"assign")
-    cluster.run_for(0.1)
-
-    assert steps == [("prepared", 1, 1), ("acted", 1, 3)]
-
-
-def test_nothing_is_foreseen_of_commands_that_do_not_commit_together() -> None:
-    cluster, leader, *_ = started(group_commands=1)
-    steps = foreseen(cluster, leader, b"submit", b"assign")
-    cluster.run_for(0.1)
-
-    assert steps == []
-    assert cluster.nodes[leader].core.applied_index == 3
-
-
-def test_nothing_is_foreseen_behind_a_command_that_is_not_applied() -> None:
-    cluster, leader, one, other = started()
-    cluster.network.partition([leader], [one, other])
-    cluster.propose(leader, b"earlier")
-    cluster.run_for(0.01)
-    steps = foreseen(cluster, leader, b"submit")
-    cluster.run_for(0.01)
-    cluster.network.heal()
-    cluster.run_for(2.0)
-
-    assert steps == []
-
-
-def test_what_was_foreseen_of_an_entry_that_another_leader_replaces_is_never_done() -> None:
-    cluster, leader, one, other = started()
-    cluster.network.partition([leader], [one, other])
-    steps = foreseen(cluster, leader, b"lost")
-    cluster.wait_until(lambda: cluster.leader() in (one, other), within_s=5.0, what="another leader")
-    acknowledged(cluster, cluster.leader(), b"in its place")
-    cluster.network.heal()
-    cluster.run_for(2.0)
-
-    assert cluster.nodes[leader].machine.entries == [b"first", b"in its place"]
-    assert steps == [("prepared", 1, 1)]

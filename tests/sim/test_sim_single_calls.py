@@ -1,16 +1,26 @@
-"""Some seeds make calls one at a time, so that orders leave ahead of the state under all faults."""
+"""Some seeds make calls one at a time, so that assignments share the log entry of their submission under all faults."""
 
 from __future__ import annotations
 
 import pytest
 
-from depalma.leader.first_assignment import FirstAssignment
+from depalma.leader.agent_session import AgentSession
+from depalma.leader.task_messages import TaskOrders
+from depalma.model import AttemptRef
 from tests.support.simulation import run
 
 
-def test_orders_leave_ahead_of_the_state_and_every_promise_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    ahead, send_ahead = [], FirstAssignment._send_ahead
-    monkeypatch.setattr(FirstAssignment, "_send_ahead", lambda *given: ahead.append(send_ahead(*given)))
+def test_single_calls_are_sent_from_the_apply_callback_and_no_check_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[AttemptRef] = []
+    assign_at_once = TaskOrders.assign_at_once
+
+    def recording(orders: TaskOrders, session: AgentSession, ref: AttemptRef) -> bool:
+        is_sent = assign_at_once(orders, session, ref)
+        if is_sent:
+            sent.append(ref)
+        return is_sent
+
+    monkeypatch.setattr(TaskOrders, "assign_at_once", recording)
 
     assert {run(seed).load for seed in (7, 16, 25)} == {"LoneCallLoad"}
-    assert len(ahead) > 5
+    assert len(sent) > 5

@@ -8,12 +8,10 @@ import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.leader.admission import Admission
-from depalma.leader.first_assignment import FirstAssignment
 from depalma.leader.leader_services import LeaderDuties
 from depalma.leader.leases import Leases
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
-from depalma.state.commands import AnyCommand, SubmitJob
-from depalma.state.commands.origin import Origin
+from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob
 from depalma.state.hosts import Host
 from tests.support.sim_hosts import SimHosts
 
@@ -79,10 +77,10 @@ class _GullibleDuties(LeaderDuties):
 class _HastyDuties(LeaderDuties):
     """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
 
-    def first_assignments(self, command: AnyCommand, origin: Origin | None = None) -> list[FirstAssignment]:
-        proposals = super().first_assignments(command, origin)
-        for each in proposals:
-            planned, state = each.command, self._context.state
+    def first_assignments(self, command: AnyCommand) -> list[AssignTasks]:
+        proposals = super().first_assignments(command)
+        state = self._context.state
+        for planned in proposals:
             if isinstance(command, SubmitJob) and not command.spec.gpus:
                 job = JobTemplate(state.next_job, command.spec, 0, "")
                 tasks = tuple(Assignment(*ref, state.version + 2) for ref in planned.tasks)

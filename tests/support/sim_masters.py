@@ -13,7 +13,7 @@ from typing import Any, cast
 from aiohttp import web
 
 from depalma.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Settings
-from depalma.consensus import Action, Foresee, NotLeader, OutcomeUnknown
+from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.leader_services import LeaderDuties
@@ -122,18 +122,10 @@ class SimMaster:
         assignments = self.duties.first_assignments(command) if self.is_quiet else []
         answer = self._cluster.propose(self.master_id, c.encode(command))
         for each in assignments:
-            assigned = self._cluster.propose(self.master_id, c.encode(each.command))
-            assigned.listen(partial(self._call_back, each.applied, assigned))
-        if assignments and self.node.core is not None:
-            self.node.core.foresee(partial(self._foresee, assignments[0].foresee))
+            assigned = self._cluster.propose(self.master_id, c.encode(each))
+            send = partial(self.duties.send_first_assignment, each)
+            assigned.listen(partial(self._call_back, send, assigned))
         return answer
-
-    def _foresee(self, foresee: Foresee) -> Action | None:
-        action = foresee()
-        return None if action is None else partial(self._act, action)
-
-    def _act(self, action: Action) -> None:
-        self.loop.call_soon(action)
 
     @property
     def is_quiet(self) -> bool:

@@ -1,6 +1,6 @@
 """A simulated client that submits one small job after the other, so that the queue is mostly empty.
 
-Then assignments share the entry of their submission, and orders leave ahead of the state, as in no busy cluster.
+Assignments then share the log entry of their submission, which does not happen in a busy cluster.
 """
 
 from __future__ import annotations

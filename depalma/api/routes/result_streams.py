@@ -19,7 +19,6 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
 from depalma.api.route import Mode, Right, Route
 from depalma.api.services import Services
-from depalma.consensus import Action
 from depalma.eager import EagerWriter
 from depalma.leader.change_notifier import LEADER
 from depalma.model.wire import (
@@ -33,9 +32,7 @@ from depalma.model.wire import (
     TaskResult,
     frame,
 )
-from depalma.state.commands import FinishTasks
 from depalma.state.jobs import Job
-from depalma.state.queries.foresight import success
 
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
@@ -50,14 +47,13 @@ class CompletionStreams:
         self._services = services
         self._by_session: dict[str, CompletionStream] = {}
         self._open: set[CompletionStream] = set()
-        self._by_job: dict[int, CompletionStream] = {}  #: the one that began to follow it last
 
     def __len__(self) -> int:
         return len(self._open)
 
     def open(self, session: str, cursors: Mapping[int, int]) -> CompletionStream:
         """Returns a new stream; ends an older one of the same session."""
-        stream = CompletionStream(self._services, cursors, self._by_job)
+        stream = CompletionStream(self._services, cursors)
         self._open.add(stream)
         if session:
             older = self._by_session.get(session)
@@ -81,11 +77,6 @@ class CompletionStreams:
         stream.add_new(job)
         return True
 
-    def foresee(self, command: FinishTasks) -> Action | None:
-        """Returns what writes the result of a lone call to its stream, once the command is committed."""
-        stream = self._by_job.get(command.reports[0].job)
-        return None if stream is None else stream.foresee(command)
-
     def close(self) -> None:
         """Ends all streams."""
         for stream in self._open:
@@ -95,16 +86,14 @@ class CompletionStreams:
 class CompletionStream:
     """Streams the results of some jobs, in order of completion, from a cursor in each job on."""
 
-    def __init__(self, services: Services, cursors: Mapping[int, int], by_job: dict[int, CompletionStream]) -> None:
+    def __init__(self, services: Services, cursors: Mapping[int, int]) -> None:
         self._services = services
-        self._by_job = by_job
         self._caller = CALLER.get()
         self._hub = services.notifier
         self._jobs: dict[int, int] = {}  #: job → cursor
         self._begun: set[int] = set()  #: jobs that have had a batch
         self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
-        self._foreseen = b""  #: frames that were made before their commands were applied, and are committed
         self._writer = EagerWriter()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
@@ -127,42 +116,19 @@ class CompletionStream:
             self._follow(job_id, 0)
             self._changed_jobs[job_id] = None
 
-    def foresee(self, command: FinishTasks) -> Action | None:
-        """See CompletionStreams."""
-        if (after := success(self._services.machine.state, command)) is None:
-            return None
-        job, (report,), cursor = after.job, command.reports, len(after.job.finished_order)
-        if self._jobs.get(job.id) != cursor or not self._caller.may_read(job):
-            return None
-        ending = report.exit_code, report.signal, "", report.result, command.host, report.attempt, report.error_code
-        results = (TaskResult(report.task, "succeeded", *ending),)
-        batch = ResultBatch(job.id, cursor + 1, results, after.state, after.is_final)
-        return partial(self._write_ahead, batch, frame(batch))
-
-    def _write_ahead(self, batch: ResultBatch, data: bytes) -> None:
-        self._advance(batch)
-        self._foreseen += data
-        self._writer.write_now()
-
     def _follow(self, job: int, cursor: int) -> None:
         self._jobs[job] = cursor
         if not self._closed:
-            self._by_job[job] = self
             self._unsubscribe[job] = self._hub.subscribe(("job", job), partial(self._changed, job))
-
-    def _unfollow(self, job: int) -> None:
-        if (unsubscribe := self._unsubscribe.pop(job, None)) is not None:
-            unsubscribe()
-        if self._by_job.get(job) is self:
-            del self._by_job[job]
 
     def close(self) -> None:
         """Ends the stream at its next step."""
         self._closed = True
         self._writer.wake()
         self._unsubscribe_leader()
-        for job in list(self._unsubscribe):
-            self._unfollow(job)
+        for unsubscribe in self._unsubscribe.values():
+            unsubscribe()
+        self._unsubscribe.clear()
 
     async def run(self, response: web.StreamResponse, *, follow: bool) -> None:
         """Writes frames until closed, or, without `follow`, until all present results are written.
@@ -173,9 +139,7 @@ class CompletionStream:
             async with asyncio.timeout(None) as stuck:
                 self._begin_period(stuck)
                 write = partial(self._write, response, stuck)
-                await self._writer.serve(
-                    write, lambda: self._closed or not (follow or self._changed_jobs or self._foreseen)
-                )
+                await self._writer.serve(write, lambda: self._closed or not (follow or self._changed_jobs))
         except TimeoutError:
             raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
         finally:
@@ -218,7 +182,7 @@ class CompletionStream:
 
     def _collect(self) -> bytes:
         """Returns frames for changed jobs, up to about the size of one batch."""
-        frames, self._foreseen = [self._foreseen], b""
+        frames: list[bytes] = []
         room = BATCH_BYTES
         while self._changed_jobs and room > 0:
             job = next(iter(self._changed_jobs))
@@ -246,23 +210,20 @@ class CompletionStream:
             return None
         if more:
             self._changed_jobs[job_id] = None
-        batch = ResultBatch(job_id, cursor, tuple(results), job.state(), final)
-        self._advance(batch)
-        return batch
-
-    def _advance(self, batch: ResultBatch) -> None:
-        """Notes that a batch goes to the reader."""
-        if batch.final:
-            self._drop(batch.job)
+        if final:
+            self._drop(job_id)
         else:
-            self._jobs[batch.job] = batch.cursor
-            self._begun.add(batch.job)
+            self._jobs[job_id] = cursor
+            self._begun.add(job_id)
+        return ResultBatch(job_id, cursor, tuple(results), job.state(), final)
 
     def _drop(self, job: int) -> None:
         del self._jobs[job]
         self._begun.discard(job)
         self._changed_jobs.pop(job, None)
-        self._unfollow(job)
+        unsubscribe = self._unsubscribe.pop(job, None)
+        if unsubscribe is not None:
+            unsubscribe()
 
 
 def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:

@@ -42,7 +42,7 @@ def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | Command
     if command.term < state.term:
         return _stale_term(state, command.term)
     fence = state.version
-    refusal = host_refusal(state, command.host, command.incarnation)
+    refusal = _host_refusal(state, command.host, command.incarnation)
     if refusal:
         return Applied(AssignOutcome((), fence, tuple((ref, refusal) for ref in command.tasks)), state.version)
     host = state.hosts[command.host]
@@ -55,7 +55,7 @@ def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | Command
     return Applied(AssignOutcome(accepted, fence, refused), state.version)
 
 
-def host_refusal(state: ClusterState, name: str, incarnation: str) -> str:
+def _host_refusal(state: ClusterState, name: str, incarnation: str) -> str:
     """Returns the word for why this life of the host's agent gets no task at all now; empty if it does."""
     host = state.hosts.get(name)
     if host is None:
@@ -93,7 +93,7 @@ def _assign_all(
             request = job.request if job is not None else _NO_REQUEST
             if alternative and 0 < alternative <= len(request.alternatives):
                 request = request.alternatives[alternative - 1]
-            barred, room = job_terms(state, job, host, request)
+            barred, room = _job_terms(state, job, host, request)
             if request.gang:
                 barred = "gang"  # all at once or none: see AssignGang
             elif alternative and job is not None and not 0 < alternative <= len(job.request.alternatives):
@@ -128,7 +128,7 @@ def _assign_all(
     return tuple(accepted), tuple(refused)
 
 
-def job_terms(state: ClusterState, job: Job | None, host: Host, request: ResourceRequest) -> tuple[str, int]:
+def _job_terms(state: ClusterState, job: Job | None, host: Host, request: ResourceRequest) -> tuple[str, int]:
     """Returns why no task of the job may go to the host now and take what the request says, and how many may at
     most."""
     if job is None:
@@ -220,11 +220,11 @@ def _part_refusal(
     given: tuple[AttemptRef, ...],
     size: int,
 ) -> str:
-    refusal = host_refusal(state, name, incarnation)
+    refusal = _host_refusal(state, name, incarnation)
     if refusal:
         return refusal
     host = state.hosts[name]
-    barred, room = job_terms(state, job, host, job.request)
+    barred, room = _job_terms(state, job, host, job.request)
     if barred:
         return barred
     if room < size:

@@ -17,7 +17,7 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Applied | CommandReje
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
         return Applied(known.value, state.version)
-    if wrong := bad_submission(state, command.spec):
+    if wrong := _bad_submission(state, command.spec):
         return wrong
     job = create(state, command.spec, command.at)
     begin(state, job, command.at)
@@ -26,7 +26,7 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Applied | CommandReje
     return Applied(job.id, state.version)
 
 
-def bad_submission(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
+def _bad_submission(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
     """Refuses a spec that could never run, or that names code or jobs which are not there."""
     if wrong := bad_spec(spec):
         return wrong
@@ -54,7 +54,7 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandReject
     job = state.jobs.get(command.job)
     if job is None:
         return _unknown(command.job)
-    if wrong := bad_addition(job, command):
+    if wrong := _bad_addition(job, command):
         return wrong
     index = job.add_tasks(command.count, command.arguments)
     state.timers.add_tasks(job, index - job.first, command.at)
@@ -63,7 +63,7 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandReject
     return Applied(index, state.version)
 
 
-def bad_addition(job: Job, command: AddTasks) -> CommandRejected | None:
+def _bad_addition(job: Job, command: AddTasks) -> CommandRejected | None:
     """Refuses tasks that the job cannot take."""
     if not job.open:
         return CommandRejected("job_closed", f"job {job.id} is closed: no task can be added")

@@ -11,10 +11,8 @@ import aiohttp
 import msgspec
 import pytest
 
-from depalma.api.app import API
-from depalma.model import Payload, Report
+from depalma.model import Payload
 from depalma.model.wire import FrameReader, ResultBatch
-from depalma.state.commands import FinishTasks
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -205,26 +203,3 @@ async def test_shutting_down_ends_the_streams(bench: Bench) -> None:
 async def test_a_bad_request_is_named(bench: Bench, body: Any, said: str) -> None:
     problem = await bench.post("/v1/results", body, 400)
     assert said in problem["detail"], problem["detail"]
-
-
-@pytest.mark.parametrize("is_open", [False, True])
-async def test_a_result_that_goes_ahead_of_the_state_is_the_same_and_comes_once(bench: Bench, is_open: bool) -> None:
-    bench.host_up()
-    job, later = bench.submit(open=is_open), bench.submit()
-    bench.assign(job, 0)
-    bench.assign(later, 0)
-    report = Report(job, 0, 1, "succeeded", 0, result=Payload(inline=b"v", size_bytes=1))
-    command = FinishTasks("h1", "h1-1", (report,), 1e9)
-    async with stream(bench, {job: 0}) as plain, stream(bench, {job: 0, later: 0}) as early:
-        for reader in (plain, early, early):
-            await reader.next()
-        write = bench.app[API].streams.foresee(command)
-        write()
-        ahead = await early.next()
-        bench.master.apply(command)
-        assert ahead == await plain.next()
-
-        bench.finish(later, 0)
-        assert (await early.next()).job == later
-        bench.app[API].streams.close()
-        assert not bench.app[API].streams._by_job

@@ -67,7 +67,7 @@ def test_the_plan_is_the_dispatcher_s(bench: Bench, seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.one_python
-def test_a_lone_task_goes_where_the_last_did_only_while_the_grounds_are_the_same(bench: Bench, seed: int) -> None:
+def test_single_tasks_go_where_the_dispatcher_would_put_them_while_hosts_change(bench: Bench, seed: int) -> None:
     random, first_tasks = Random(seed), FirstTasks()
     for name in ("h1", "h2", "h3"):
         bench.host(name, 4)
