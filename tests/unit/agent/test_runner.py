@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.events import AttemptsEnded, Connected, Launch, SendTasks, StartWorker, WorkerReady
+from depalma.agent.core.events import AttemptsEnded, Connected, Launch, Recalled, SendTasks, StartWorker, WorkerReady
 from depalma.agent.runner import Runner
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Welcome
@@ -115,12 +115,14 @@ async def test_what_is_no_answer_of_a_worker_ends_that_worker(agent: Agent) -> N
         assert agent.told == [("kill", handle.key, 0.0)]
 
 
-async def test_an_answer_to_a_recall_that_comes_after_everything_was_forgotten_is_none(agent: Agent) -> None:
+async def test_a_late_answer_to_a_recall_gives_back_no_forgotten_attempt(agent: Agent) -> None:
     agent.assign(COMMAND, (1, 0, 1))
     ((_, key, *_),) = [message for message in agent.told if message[0] == "spawn"]
     agent.runner.forget_all()
 
     agent.runner.recalled(1, [key])
+
+    assert agent.events == [Recalled(1, attempts=())]
 
 
 async def test_what_a_worker_of_the_incarnation_before_left_is_not_the_next_ones(agent: Agent, tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -10,7 +12,7 @@ import pytest
 from depalma.api.listener import ServerKeys
 from depalma.errors import ConfigError
 from depalma.security.certificates import Authority, CertificateFiles
-from depalma.security.trust import Trust
+from depalma.security.trust import Trust, context_of
 from tests.support.certificates import CLUSTER, throwaway_secrets
 
 LONG_AGO = datetime.now(UTC) - timedelta(days=30)
@@ -26,6 +28,16 @@ def put(file: Path, data: bytes) -> None:
     new.write_bytes(data)
     new.chmod(0o600)
     new.rename(file)
+
+
+def handshake(server_context: ssl.SSLContext, ca_file: Path) -> None:
+    """Connects a client that trusts the CA to the server, in memory."""
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = context_of(ca_file).wrap_bio(to_client, to_server)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
+    for side in (client, server, client):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            side.do_handshake()
 
 
 @pytest.mark.parametrize("wrong", ["another cluster's", "a host's", "half"])
@@ -59,6 +71,10 @@ def test_one_of_a_new_authority_is_shown_as_soon_as_that_is_known(files: Certifi
     assert keys.context is not shown
 
 
-def test_one_that_has_expired_is_no_reason_not_to_start(files: CertificateFiles) -> None:
+def test_an_expired_certificate_is_still_shown_after_a_start(files: CertificateFiles) -> None:
     put(files.member, Authority.load(files.authority.parent).issue(CLUSTER, "m1", now=LONG_AGO, days=1))
-    ServerKeys(files, Trust(files.authority))
+
+    keys = ServerKeys(files, Trust(files.authority))
+
+    with pytest.raises(ssl.SSLCertVerificationError, match="certificate has expired"):
+        handshake(keys.context, files.authority)
