@@ -176,7 +176,7 @@ def test_missing_secrets_are_looked_for_where_the_file_says(program: list[str], 
 def test_a_fresh_clone_gets_its_environment(tmp_path: Path, arguments: list[str], code: int, words: str) -> None:
     shutil.copytree(BIN, tmp_path / "bin")
     (tmp_path / "bin" / "environment.sh").write_text(BORROWING)
-    for name in ("depalma", "docs"):
+    for name in ("depalma", "docs", "tests"):
         (tmp_path / name).symlink_to(ROOT / name)
 
     program = [sys.executable, "-S", f"bin/{arguments[0]}", *arguments[1:]]  # -S: without any package
