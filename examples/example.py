@@ -13,6 +13,7 @@ program makes by itself, every file counted once. Exit code 0 says that it does.
 from __future__ import annotations
 
 import argparse
+import os
 import signal
 import sys
 import sysconfig
@@ -34,6 +35,8 @@ from rich.table import Table
 from depalma import Client, LocalCluster
 
 HERE = Path(__file__).resolve().parent
+#: Installed packages and Python's own tests. Only some builds have the tests, which are twice as large as the library.
+NOT_THE_LIBRARY = {"site-packages", "test", "tests", "idle_test"}
 T = TypeVar("T")
 console = Console()
 
@@ -87,8 +90,11 @@ def parse_arguments() -> argparse.Namespace:
 
 def source_files(limit: int | None) -> list[str]:
     """Returns the sources of the standard library that runs this program."""
-    root = Path(sysconfig.get_path("stdlib"))
-    files = sorted(str(path) for path in root.rglob("*.py") if "site-packages" not in path.parts)
+    files: list[str] = []
+    for directory, subdirectories, names in os.walk(sysconfig.get_path("stdlib")):
+        subdirectories[:] = [name for name in subdirectories if name not in NOT_THE_LIBRARY]
+        files += [os.path.join(directory, name) for name in names if name.endswith(".py")]
+    files.sort()
     if limit and limit < len(files):
         files = [files[position * len(files) // limit] for position in range(limit)]
     return files
