@@ -29,8 +29,8 @@ const ROUTES = [
   route(/^\/code\/(\d+)$/, "code-entry"),
   route(/^\/masters$/, "masters"),
   route(/^\/webhooks$/, "webhooks"),
-  route(/^\/people$/, "people"),
-  route(/^\/record$/, "record"),
+  route(/^\/people$/, "users"),
+  route(/^\/record$/, "audit"),
 ];
 
 export const routeOf = (path) => ROUTES.find(({ pattern }) => pattern.test(path));
