@@ -13,7 +13,7 @@ from depalma.api.submission import prepare_spec
 from depalma.model import JobSpec
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import SubmitGraph
-from depalma.state.handlers.graphs import bad_graph
+from depalma.state.handlers.graphs import bad_graph, check_acyclic
 
 
 class GraphToSubmit(Struct, frozen=True, forbid_unknown_fields=True):
@@ -30,7 +30,7 @@ _GRAPH = BodyDecoder(GraphToSubmit)
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates all jobs of a graph, or none."""
     wanted: GraphToSubmit = _GRAPH.decode(request, await api.body(request))
-    wrong = bad_graph(wanted.jobs)
+    wrong = bad_graph(wanted.jobs) or check_acyclic(wanted.jobs)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     specs = tuple([await prepare_spec(spec, api.services.blobs) for spec in wanted.jobs])

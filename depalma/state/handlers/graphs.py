@@ -12,8 +12,10 @@ from depalma.state.commands import Applied, CommandRejected, SubmitGraph
 from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, bad_spec
 from depalma.state.queue.dependencies import bad_each, begin
+from depalma.state.queue.job_graph import find_cycle, predecessors_of
 
 MAX_GRAPH = 10_000
+_NAMED_OF_CYCLE = 20
 
 
 def submit_graph(state: ClusterState, command: SubmitGraph) -> Applied | CommandRejected:
@@ -38,7 +40,7 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Applied | Command
 
 
 def bad_graph(specs: Sequence[JobSpec]) -> CommandRejected | None:
-    """Refuses a graph for what is wrong whatever the cluster: a bad spec, a member that is not there, a cycle."""
+    """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
     if not 1 <= len(specs) <= MAX_GRAPH:
         return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
     for place, spec in enumerate(specs):
@@ -48,13 +50,23 @@ def bad_graph(specs: Sequence[JobSpec]) -> CommandRejected | None:
         if missing is not None:
             allowed = f"-1 to -{len(specs)} for a job of the graph, or the id of a job that is there"
             return _within(specs, place, bad_field("after.job", missing, allowed))
-    cycle = find_cycle([[-1 - one.job for one in spec.after if one.job < 0] for spec in specs])
+    return None
+
+
+def check_acyclic(specs: Sequence[JobSpec]) -> CommandRejected | None:
+    """Refuses a graph with a cycle, whose jobs would wait for ever. Its specs must be valid.
+
+    The leader calls this before it proposes a graph; `submit_graph` must not. Releases before 0.4 missed some cycles,
+    and their logs have to replay to the state that they gave.
+    """
+    cycle = find_cycle(predecessors_of(specs))
     if not cycle:
         return None
-    words = " after ".join(_label(specs, place) for place in cycle)
-    return CommandRejected(
-        "bad_field", f"after: a cycle: {words}; allowed: a graph in which each job can start some time"
-    )
+    labels = [_label(specs, place) for place in cycle]
+    if len(labels) > _NAMED_OF_CYCLE:
+        labels[_NAMED_OF_CYCLE - 1 : -1] = ["…"]
+    allowed = "a graph in which each job can start some time"
+    return CommandRejected("bad_field", f"after: a cycle: {' after '.join(labels)}; allowed: {allowed}")
 
 
 def _bad_for(state: ClusterState, specs: Sequence[JobSpec]) -> CommandRejected | None:
@@ -70,28 +82,6 @@ def _bad_for(state: ClusterState, specs: Sequence[JobSpec]) -> CommandRejected |
             allowed = f"-1 (newest) to {state.code_index}"
             return _within(specs, place, bad_field("code_index", spec.code_index, allowed))
     return None
-
-
-def find_cycle(after: Sequence[Sequence[int]]) -> list[int]:
-    """Returns a cycle, its first member again at the end; empty when there is none. `after[n]`: what n waits for."""
-    done = [False] * len(after)
-    for start in range(len(after)):
-        path: dict[int, int] = {}  #: member → how many of what it waits for were looked at, in the order of the path
-        node = start
-        while not done[node]:
-            at = path.setdefault(node, 0)
-            if at < len(after[node]):
-                path[node] = at + 1
-                node = after[node][at]
-                if node in path and not done[node]:
-                    members = list(path)
-                    return [*members[members.index(node) :], node]
-                continue
-            done[node] = True
-            del path[node]
-            if path:
-                node = next(reversed(path))
-    return []
 
 
 def _resolved(one: Dependency, base: int) -> Dependency:

@@ -33,6 +33,16 @@ async def test_a_cycle_is_named_and_nothing_is_created(bench: Bench) -> None:
     assert bench.master.state.version == 0, "it went into the log"
 
 
+async def test_a_cycle_behind_another_dependency_is_refused(bench: Bench) -> None:
+    jobs = [
+        {**COMMAND, "name": "fetch"},
+        {**COMMAND, "name": "fit", "after": [{"job": -1}, {"job": -3}]},
+        {**COMMAND, "name": "plot", "after": [{"job": -1}, {"job": -2}]},
+    ]
+    problem = await bench.post("/v1/graphs", {"jobs": jobs}, 400)
+    assert problem["detail"].startswith("after: a cycle: fit after plot after fit; allowed: ")
+
+
 async def test_bad_members_are_named(bench: Bench) -> None:
     problem = await bench.post("/v1/graphs", {"jobs": [COMMAND, {**COMMAND, "name": "x", "retries": -1}]}, 400)
     assert problem["detail"].startswith("x: retries: -1 given")

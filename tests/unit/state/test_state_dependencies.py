@@ -8,7 +8,6 @@ import pytest
 
 from depalma.model import Dependency, JobSpec, Report
 from depalma.state import commands as c
-from depalma.state.handlers.graphs import find_cycle
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view, task_view, task_views
 
@@ -302,14 +301,9 @@ def test_jobs_without_tasks_end_in_their_turn(bench):
     ("specs", "said"),
     [
         ([], "jobs: '0 jobs' given; allowed: 1 to 10000"),
-        ([{"name": "a", "after": after(-1)}], "after: a cycle: a after a; allowed"),
         (
             [{"name": "a", "after": after(-3)}, {}, {"name": "c", "after": after(-2)}, {"after": after(-1)}],
             "",
-        ),
-        (
-            [{"name": "a", "after": after(-3)}, {"after": after(-1)}, {"name": "c", "after": after(-2)}],
-            "after: a cycle: a after c after jobs.1 after a; allowed",
         ),
         ([{}, {"name": "b", "after": after(-3)}], "b: after.job: -3 given; allowed: -1 to -2"),
         ([{}, {"name": "b", "after": after(4)}], "b: after: there is no job 4"),
@@ -325,11 +319,16 @@ def test_bad_graphs_leave_nothing(bench, specs, said):
     assert bench.state.jobs == {}
 
 
-def test_cycles_are_found():
-    assert find_cycle([[1], [2], [0]]) == [0, 1, 2, 0]
-    assert find_cycle([[1, 2], [2], []]) == []
-    assert find_cycle([[], [3], [], [1, 0]]) == [1, 3, 1]
-    assert find_cycle([[n + 1] for n in range(5000)] + [[]]) == []
+@pytest.mark.parametrize("each", [False, True])
+def test_a_cycle_in_a_stored_log_is_applied_as_it_was_and_can_be_cancelled(bench, each):
+    """Releases before 0.4 accepted this graph. The leader refuses it now, but the state must not."""
+    fit = (Dependency(-1), Dependency(-3, each=each))
+    plot = (Dependency(-1), Dependency(-2, each=each))
+
+    assert bench.ok(graph(bench, {"name": "fetch"}, {"after": fit}, {"after": plot})) == (1, 2, 3)
+
+    bench.ok(c.CancelJobs("", (2,), bench.now))
+    assert [job.state_of(0) for job in bench.state.jobs.values()] == ["queued", "cancelled", "cancelled"]
 
 
 # ---------------------------------------------------------------- what it costs
