@@ -45,7 +45,7 @@ HOPS = [
     Hop("leader", ">master:Master.execute", "decodes and checks the job"),
     Hop("leader", ">consensus.core:Core.propose", "chooses the host"),
     *commit("submission and assignment"),
-    Hop("leader", "<leader.agent_session:AgentSession.send", "applies both, makes and sends the order"),
+    Hop("leader", ">leader.agent_session:AgentSession._write", "applies both, makes the order"),
     Hop("agent", ">agent.driver:Agent._receive", "wakes with the order"),
     Hop("agent", ">agent.workers.worker_handle:WorkerHandle.send", "chooses the worker"),
     Hop("worker", "", "wakes, sets up the job, loads the function"),

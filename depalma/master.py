@@ -225,6 +225,8 @@ class Master:
             # Both are signs of an idle cluster, where waiting for other commands to share the sync gains nothing.
             at_once=bool(assignments) or is_single_result,
         )
+        if assignments:
+            await asyncio.sleep(0)  # lets the agents' connections write the tasks before the caller gets its answer
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):
@@ -373,7 +375,7 @@ class Master:
 
     def _applied(self, applied_index: int) -> None:
         changes = self.machine.drain_changes()
-        self.notifier.publish(_keys(changes))  # first: this sends results
+        self.notifier.publish(_keys(changes))
         self._blob_upkeep.referenced.changed(changes.jobs)
         self.audit.take(changes.audited, restored=changes.restored)
         self.archive.take(changes.forgotten)

@@ -16,7 +16,6 @@ from depalma.agent.core.events import AnyEvent, Connected, Disconnected, Heartbe
 from depalma.agent.host.incarnations import Incarnations
 from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
 from depalma.agent.slow_links import LinkProgress
-from depalma.eager import EagerWriter
 from depalma.model import HostFacts, Load, Report
 from depalma.model.health import HealthReport
 from depalma.model.protocol import (
@@ -50,17 +49,17 @@ class FrameQueue:
     def __init__(self) -> None:
         self._frames: list[bytes] = []
         self._bulk: deque[bytes] = deque()  #: gives way to all others; the sender limits how many there are
-        self.writer = EagerWriter()
+        self._has_work = asyncio.Event()
 
     def put(self, frame: bytes) -> None:
         """Adds a frame."""
         self._frames.append(frame)
-        self.writer.wake()
+        self.wake()
 
     def put_bulk(self, frame: bytes) -> None:
         """Adds a frame that gives way: before each of them all others are sent."""
         self._bulk.append(frame)
-        self.writer.wake()
+        self.wake()
 
     def clear(self) -> None:
         """Drops the frames of a connection that is gone."""
@@ -69,17 +68,20 @@ class FrameQueue:
 
     async def pump(self, socket: Socket, refill: Callable[[], list[bytes]]) -> None:
         """Sends until the connection fails; `refill` returns the reports that have collected, as frames."""
-
-        async def write() -> None:
+        while True:
+            await self._has_work.wait()
+            self._has_work.clear()
             frames, self._frames = self._frames, []
             for frame in (*frames, *refill()):
                 await socket.send_bytes(frame)
             if self._bulk:
                 await socket.send_bytes(self._bulk.popleft())
                 if self._bulk:
-                    self.writer.wake()
+                    self.wake()
 
-        await self.writer.serve(write)
+    def wake(self) -> None:
+        """Makes `pump` send what is queued, and call `refill`."""
+        self._has_work.set()
 
 
 class LeaderSession:
@@ -136,14 +138,12 @@ class LeaderSession:
 
     def report(self, reports: Iterable[Report]) -> None:
         """Sends reports, together with others that collect until the connection takes them."""
-        writer, are_first = self._queue.writer, not self._reports
+        are_first = not self._reports
         self._reports += reports
-        if not self._core.attempts:
-            writer.write_now()
-        elif len(self._core.attempts) < _BACKLOG_TASKS:
-            writer.wake()
+        if len(self._core.attempts) < _BACKLOG_TASKS:
+            self._queue.wake()
         elif are_first:
-            asyncio.get_running_loop().call_later(_COLLECT_S, writer.wake)
+            asyncio.get_running_loop().call_later(_COLLECT_S, self._queue.wake)
 
     def close(self) -> None:
         """Closes the connection."""

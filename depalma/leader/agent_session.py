@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import WSCloseCode, web
 
-from depalma.eager import EagerWriter
 from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -37,7 +36,7 @@ class NotAdmitted(Exception):
 
 
 class AgentSession:
-    """Sends frames in the order of `send`; does not use the state."""
+    """Sends frames in the order of `send`, from one writing task; does not use the state."""
 
     def __init__(self, host: str, incarnation: str, facts: HostFacts, websocket: web.WebSocketResponse) -> None:
         self.host = host
@@ -72,14 +71,14 @@ class AgentSession:
         self._bulk: deque[bytes] = deque()  #: frames that are sent after those in the outbox
         self._bulk_room = asyncio.Event()
         self._bulk_room.set()
-        self._writer = EagerWriter()
+        self._has_work = asyncio.Event()
         self._outbox_taken = asyncio.Event()  #: the outbox is being written, or the session is over
         self._is_over = False
         self._answers: dict[int, asyncio.Future[Answer]] = {}
         self._next_request = 0
 
     def send(self, frame: ToAgent) -> None:
-        """Sends a frame, or queues it behind others. Closes the session if the agent does not read."""
+        """Queues a frame. Closes the session if the agent does not read."""
         data = protocol.encode(frame)
         self._outbox.append(data)
         self._outbox_bytes += len(data)
@@ -87,7 +86,7 @@ class AgentSession:
             log.warning("host %s does not read its orders; closing its connection", self.host)
             self._outbox.clear()
             self.close()
-        self._writer.write_now()
+        self._has_work.set()
 
     def confirm(self, refs: Iterable[AttemptRef], *, at_once: bool) -> None:
         """Tells the agent that reports are committed: at once, or soon, in one frame with others."""
@@ -117,12 +116,15 @@ class AgentSession:
         self._bulk.append(protocol.encode(frame))
         if len(self._bulk) >= BULK_FRAMES:
             self._bulk_room.clear()
-        self._writer.wake()
+        self._has_work.set()
 
     async def write_outbox(self) -> None:
         """Writes queued frames until cancelled or disconnected."""
         with contextlib.suppress(ConnectionError):
-            await self._writer.serve(self._write, lambda: self._websocket.closed)
+            while not self._websocket.closed:
+                await self._has_work.wait()
+                self._has_work.clear()
+                await self._write()
 
     async def _write(self) -> None:
         """Writes the outbox, and then one bulk frame."""
@@ -131,7 +133,7 @@ class AgentSession:
         if self._bulk:
             frames.append(self._bulk.popleft())
             self._bulk_room.set()
-            self._writer.wake()
+            self._has_work.set()
         for data in frames:
             await self._websocket.send_bytes(data)
 

@@ -15,7 +15,6 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from depalma.consensus import CommandTooLarge, NotLeader, OutcomeUnknown
-from depalma.eager import start_eagerly
 from depalma.errors import Rejected
 from depalma.leader.admission import Admission, receive_hello, stranger
 from depalma.leader.agent_queries import AgentQueries
@@ -95,7 +94,7 @@ class AgentSessions:
         self._admission = Admission(context, leases, self.by_host)
         self._heartbeats: list[tuple[AgentSession, Heartbeat]] = []
         self._heartbeat_task: asyncio.Task[None] | None = None
-        self._tasks: set[asyncio.Future[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
         self._is_over = False  #: the leadership that these sessions belong to
         self.on_capacity: Callable[[], None] = lambda: None  #: called when a host can take new tasks
 
@@ -287,16 +286,15 @@ class AgentSessions:
             self._handle(session, frame)
 
     def _handle(self, session: AgentSession, frame: FromAgent) -> None:
+        # Tasks start in the order of their creation, so a report cannot overtake the `Started` that came before it.
         match frame:
-            case Reports((report,)) if report.outcome == "succeeded":
-                self._begin(self._record(session, frame))
             case Reports():
                 self._spawn(self._record(session, frame))
             case Heartbeat():
                 self._heartbeat(session, frame)
             case Started():
                 command = StartTasks(session.host, session.incarnation, frame.tasks, self._context.wall())
-                self._begin(self._propose(session, command))  # or a report that follows would overtake it
+                self._spawn(self._propose(session, command))
             case CodeAcknowledged():
                 self._code_acknowledged(session, frame)
             case CodeProblem():
@@ -442,19 +440,11 @@ class AgentSessions:
 
     def _spawn(self, work: Coroutine[object, object, object]) -> asyncio.Task[None]:
         task: asyncio.Task[None] = asyncio.create_task(work)  # type: ignore[arg-type]
-        self._keep(task)
-        return task
-
-    def _begin(self, work: Coroutine[object, object, object]) -> None:
-        """Does the same without a turn of the event loop."""
-        if (rest := start_eagerly(work)) is not None:
-            self._keep(rest)
-
-    def _keep(self, task: asyncio.Future[None]) -> None:
         self._tasks.add(task)
         task.add_done_callback(self._ended)
+        return task
 
-    def _ended(self, task: asyncio.Future[None]) -> None:
+    def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             # Not an expected refusal but a defect: the process ends, and another master takes over.

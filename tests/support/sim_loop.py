@@ -76,8 +76,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         """See asyncio."""
         task = asyncio.Task(coro, loop=self, **options)
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # the process may die before it
-        if inspect.iscoroutine(coro):  # else it has begun eagerly
-            self._unstarted.append(task)
+        self._unstarted.append(task)
         return task
 
     def get_debug(self) -> bool:

@@ -156,7 +156,7 @@ class SimMaster:
             self.loop.call_soon(here)
 
         answer.listen(listen)
-        timer = self.loop.call_later(_ANSWER_S, time_out)  # as in Replica: the caller may not have a task yet
+        timer = self.loop.call_later(_ANSWER_S, time_out)
         try:
             await done
         finally:

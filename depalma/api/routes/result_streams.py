@@ -19,7 +19,6 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
 from depalma.api.route import Mode, Right, Route
 from depalma.api.services import Services
-from depalma.eager import EagerWriter
 from depalma.leader.change_notifier import LEADER
 from depalma.model.wire import (
     BATCH_BYTES,
@@ -94,7 +93,7 @@ class CompletionStream:
         self._begun: set[int] = set()  #: jobs that have had a batch
         self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
-        self._writer = EagerWriter()
+        self._has_work = asyncio.Event()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
         self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
@@ -124,7 +123,7 @@ class CompletionStream:
     def close(self) -> None:
         """Ends the stream at its next step."""
         self._closed = True
-        self._writer.wake()
+        self._has_work.set()
         self._unsubscribe_leader()
         for unsubscribe in self._unsubscribe.values():
             unsubscribe()
@@ -138,8 +137,10 @@ class CompletionStream:
         try:
             async with asyncio.timeout(None) as stuck:
                 self._begin_period(stuck)
-                write = partial(self._write, response, stuck)
-                await self._writer.serve(write, lambda: self._closed or not (follow or self._changed_jobs))
+                while not self._closed and (follow or self._changed_jobs):
+                    await self._has_work.wait()
+                    self._has_work.clear()
+                    await self._write(response, stuck)
         except TimeoutError:
             raise ConnectionResetError(f"the reader took nothing for {STUCK_S:g} s") from None
         finally:
@@ -156,7 +157,7 @@ class CompletionStream:
         if data:
             await response.write(data)
         if self._changed_jobs:
-            self._writer.wake()
+            self._has_work.set()
             await asyncio.sleep(0)  # lets other work run even if this reader takes everything at once
 
     def _begin_period(self, stuck: asyncio.Timeout) -> None:
@@ -167,14 +168,11 @@ class CompletionStream:
 
     def _period_ended(self) -> None:
         self._keep_alive = None
-        self._writer.wake()
+        self._has_work.set()
 
     def _changed(self, job: int) -> None:
         self._changed_jobs[job] = None
-        if len(self._jobs) == 1:
-            self._writer.write_now()
-        else:
-            self._writer.wake()  # more of them may have changed in this tick
+        self._has_work.set()
 
     def _leader_changed(self) -> None:
         if not self._services.replica.is_leader:

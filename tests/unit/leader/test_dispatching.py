@@ -110,7 +110,7 @@ async def test_an_argument_that_does_not_come_holds_up_no_other_job(
                 await asked.wait()
                 await leader.execute(c.SubmitJob("", JobSpec(kind="command", argv=("true",), on_host="h2"), 3.0))
                 loop.wake()
-                await sessions.by_host["h2"]._writer._woken.wait()
+                await sessions.by_host["h2"]._has_work.wait()
             assert assigned(sessions.by_host["h2"]) == [(2, 0)]
             assert assigned(sessions.by_host["h1"]) == []
 
