@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from depalma.files.durable import sync_to_disk
 from depalma.jobarchive.files import RESERVE_BYTES
 from depalma.state.audit import AuditEntry
 
@@ -110,11 +111,7 @@ class AuditFiles:
             opened.flush()
             os.fsync(opened.fileno())
         new.replace(self._path(file))
-        descriptor = os.open(self._folder, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_to_disk(self._folder)
         self._blocks.setdefault(block, set()).add(file)
         self._drop(self._blocks[block] - {file})
 

@@ -25,6 +25,7 @@ import msgspec
 
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest
+from depalma.files.durable import sync_to_disk
 from depalma.jobarchive.files import RESERVE_BYTES
 
 #: In a master's own folder.
@@ -122,9 +123,9 @@ class BackupFolder:
         """Makes a backup of files that are here."""
         new = self._files / f"new-{os.getpid()}"
         self._write(new, [gzip.compress(msgspec.json.encode(manifest), 1)])
-        _sync(self._files)
+        _sync_if_supported(self._files)
         new.replace(self.root / f"{manifest.name}{ENDING}")
-        _sync(self.root)
+        _sync_if_supported(self.root)
 
     def keep_only(self, manifests: Iterable[Manifest]) -> None:
         """Deletes all other backups, and the files that these do not name."""
@@ -132,7 +133,7 @@ class BackupFolder:
         for path in self._manifest_files():
             if path.stem not in by_name:
                 path.unlink()
-        _sync(self.root)
+        _sync_if_supported(self.root)
         for name in set(os.listdir(self._files)).difference(*(manifest.sizes for manifest in by_name.values())):
             if not name.startswith("."):  # NFS keeps deleted files that are still open under such names
                 self.path(name).unlink()
@@ -184,12 +185,9 @@ class BackupFolder:
         return found.hexdigest() == digest
 
 
-def _sync(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+def _sync_if_supported(directory: Path) -> None:
     try:
-        os.fsync(descriptor)
+        sync_to_disk(directory)
     except OSError as error:
-        if error.errno != errno.EINVAL:  # some network file systems cannot sync folders
+        if error.errno != errno.EINVAL:  # some network file systems cannot sync directories
             raise
-    finally:
-        os.close(descriptor)

@@ -16,6 +16,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
+from depalma.files.durable import sync_to_disk
+
 CHUNK_BYTES = 1024 * 1024
 #: The disk is seldom further behind than this.
 _UNWRITTEN_BYTES = 16 * CHUNK_BYTES
@@ -62,9 +64,9 @@ class BlobStore:
         self._folders.update(self._directory.glob("[0-9a-f][0-9a-f]"))
         for folder in self._folders:
             if any(folder.iterdir()):
-                _sync_directory(folder)
-        _sync_directory(self._directory)
-        _sync_directory(self._directory.parent)
+                sync_to_disk(folder)
+        sync_to_disk(self._directory)
+        sync_to_disk(self._directory.parent)
 
     def path(self, digest: str) -> Path:
         """Returns the path of a blob's file, whether it exists or not. Errors: ValueError if this is no digest."""
@@ -125,7 +127,7 @@ class BlobStore:
     def _finish(self, writer: _Writer, chunks: list[bytes], digest: str, target: Path) -> None:
         if target.parent not in self._folders:
             target.parent.mkdir(exist_ok=True, mode=0o700)
-            _sync_directory(self._directory)
+            sync_to_disk(self._directory)
             self._folders.add(target.parent)
         writer.finish(chunks, digest, target)
 
@@ -198,7 +200,7 @@ class _Writer:
             os.fsync(self._file.fileno())
             self._file.close()
             self._path.rename(target)
-            _sync_directory(target.parent)
+            sync_to_disk(target.parent)
 
     def abort(self) -> None:
         with self._lock:
@@ -211,11 +213,3 @@ class _Writer:
         rest = memoryview(data)
         while rest:
             rest = rest[self._file.write(rest) :]
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

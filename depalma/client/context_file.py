@@ -6,7 +6,6 @@ It holds named contexts, each the masters and a token *file*: `{current: lab, co
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import msgspec
@@ -74,20 +73,11 @@ def load(file: Path | None = None) -> Contexts:
 
 def save(contexts: Contexts, file: Path | None = None) -> None:
     """Writes the contexts: all or nothing, readable by the user alone."""
-    import tempfile
-
     import yaml
+
+    from depalma.files.durable import replace_file
 
     file = file or path()
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     text = yaml.safe_dump(msgspec.to_builtins(contexts), sort_keys=True)
-    descriptor, temporary = tempfile.mkstemp(dir=file.parent, prefix=".config-")  # mode 0600
-    try:
-        with os.fdopen(descriptor, "w", encoding="utf-8") as stream:
-            stream.write(text)
-            stream.flush()
-            os.fsync(stream.fileno())
-        os.replace(temporary, file)
-    except BaseException:
-        Path(temporary).unlink(missing_ok=True)
-        raise
+    replace_file(file, text.encode())

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Protocol
 
 from depalma.consensus.errors import DirectoryInUse, DiskFailed
+from depalma.files.durable import sync_to_disk
 
 _LOCK_FILE = "lock"
 #: A child forked to write a snapshot also holds the lock until it has closed the inherited files. It dies with its
@@ -229,8 +230,4 @@ class FileDisk:
             threading.Thread(target=os.close, args=(fd,), name="free space", daemon=True).start()
 
     def sync_dir(self) -> None:
-        fd = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
+        sync_to_disk(self._directory)

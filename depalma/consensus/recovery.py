@@ -27,6 +27,7 @@ from depalma.consensus.settings import MIB, StateMachine
 from depalma.consensus.snapshot import SnapshotStore, follows, open_log
 from depalma.consensus.snapshot_format import Header, SnapshotReader, write
 from depalma.consensus.snapshotter import uncollected
+from depalma.files.durable import sync_to_disk
 
 #: added to term and index for a new cluster; more than any cluster reaches in its life
 TERM_JUMP = 1 << 20
@@ -107,7 +108,7 @@ def write_file(path: Path, header: Header, pieces: Iterable[bytes]) -> None:
 
         write(put, header, pieces)
         os.fsync(file.fileno())
-    _sync(path.parent)
+    sync_to_disk(path.parent)
 
 
 def restore(machine: StateMachine, pieces: Iterable[bytes], path: str) -> None:
@@ -185,7 +186,7 @@ def create_directory(
         _exchange(moved or building, directory)
         if moved is None:
             shutil.rmtree(building)
-        _sync(directory.parent)
+        sync_to_disk(directory.parent)
     return moved
 
 
@@ -222,11 +223,3 @@ def _begin_journal(disk: FileDisk, header: Header) -> None:
         journal.reset(header.index, header.term)
     finally:
         journal.close()
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

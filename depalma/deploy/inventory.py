@@ -6,8 +6,6 @@ are down.
 
 from __future__ import annotations
 
-import os
-import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -16,6 +14,7 @@ from msgspec import Struct
 
 from depalma.deploy.messages import Role
 from depalma.errors import ConfigError
+from depalma.files.durable import replace_file
 
 FILE = "machines.json"
 
@@ -43,12 +42,4 @@ def read(secrets: Path) -> list[Seen]:
 
 def write(secrets: Path, seen: Iterable[Seen]) -> None:
     """Replaces the file as a whole. Errors: OSError."""
-    handle, name = tempfile.mkstemp(dir=secrets, prefix=f".{FILE}.")
-    try:
-        with os.fdopen(handle, "wb") as file:
-            file.write(msgspec.json.format(msgspec.json.encode(sorted(seen))) + b"\n")
-            file.flush()
-            os.fsync(handle)
-        os.replace(name, secrets / FILE)
-    finally:
-        Path(name).unlink(missing_ok=True)
+    replace_file(secrets / FILE, msgspec.json.format(msgspec.json.encode(sorted(seen))) + b"\n")

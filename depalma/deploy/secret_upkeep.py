@@ -12,6 +12,7 @@ from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request
 from depalma.config import ClusterConfig, MasterConfig
 from depalma.errors import ConfigError, DepalmaError
+from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.identity import TrustView
 from depalma.security import secret_files
@@ -48,7 +49,7 @@ def refresh(config: ClusterConfig, folder: Path) -> None:
     secret, token = read_secret(folder / "raft.secret").encode(), read_secret(folder / "agent.token")
     present = common_tokens(secret, token, view.revoked_tokens)[-1]
     if present != token:
-        secret_files.replace_file(folder / "agent.token", f"{present}\n".encode())
+        replace_file(folder / "agent.token", f"{present}\n".encode())
     masters = [line for line in _lines(folder) if line.startswith("master ")]
     _write(folder, [*masters, *(f"agent {name}" for name in view.revoked)])
 
@@ -87,4 +88,4 @@ def _lines(folder: Path) -> list[str]:
 
 def _write(folder: Path, lines: list[str]) -> None:
     if lines != _lines(folder):
-        secret_files.replace_file(folder / REVOKED_FILE, "".join(line + "\n" for line in lines).encode())
+        replace_file(folder / REVOKED_FILE, "".join(line + "\n" for line in lines).encode())

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from depalma.files.durable import replace_file
 from depalma.model.owner_policy import HostPause
 
 FILE = "pause"
@@ -22,14 +23,7 @@ _MAX_BYTES = 10_000
 
 def begin(folder: Path, pause: HostPause) -> None:
     """Writes the pause file, in one step. Errors: OSError."""
-    new = folder / f"{FILE}.{os.getpid()}"
-    handle = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    try:
-        os.write(handle, msgspec.json.encode(pause))
-        os.fsync(handle)
-    finally:
-        os.close(handle)
-    os.rename(new, folder / FILE)
+    replace_file(folder / FILE, msgspec.json.encode(pause))
 
 
 def end(folder: Path) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import tempfile
 import time
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from depalma.errors import ConfigError
+from depalma.files.durable import replace_file, sync_to_disk, synced_temporary
 from depalma.security import certificates, cross_signing, preissued_certificates
 from depalma.security.certificates import (
     AUTHORITY_FILE,
@@ -181,15 +181,7 @@ def drop_old_authorities(folder: Path, cluster: str, master_ids: Iterable[str]) 
 def sync(folder: Path) -> None:
     """Writes everything in the folder to disk (fsync)."""
     for path in [*folder.iterdir(), folder]:
-        _sync(path)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+        sync_to_disk(path)
 
 
 def _prepare_token(file: Path) -> FileChange:
@@ -279,39 +271,13 @@ def replace_files(folder: Path, files: Mapping[str, bytes]) -> None:
     """Replaces files one after the other; returns when all are on disk. Errors: OSError."""
     for name, data in files.items():
         replace_file(folder / name, data)
-    _sync(folder)
-
-
-def replace_file(file: Path, data: bytes, mode: int = 0o600) -> None:
-    """Replaces a file as a whole. Errors: OSError."""
-    temporary = _temporary(file, data)
-    try:
-        temporary.chmod(mode)
-        os.replace(temporary, file)
-    except BaseException:
-        temporary.unlink(missing_ok=True)
-        raise
+    sync_to_disk(folder)
 
 
 def _create(file: Path, data: bytes) -> None:
     """Writes a new file. Errors: ConfigError if another process has just created it."""
-    temporary = _temporary(file, data)
-    try:
-        os.link(temporary, file)
-    except FileExistsError as error:
-        raise ConfigError(f"{file}: another process is creating it at this moment; try again") from error
-    finally:
-        temporary.unlink(missing_ok=True)
-
-
-def _temporary(file: Path, data: bytes) -> Path:
-    descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
-    try:
-        with os.fdopen(descriptor, "wb") as stream:
-            stream.write(data)
-            stream.flush()
-            os.fsync(descriptor)  # before the rename: a power failure leaves the old or the new file, no empty one
-    except BaseException:
-        os.unlink(name)
-        raise
-    return Path(name)
+    with synced_temporary(file, data) as temporary:
+        try:
+            os.link(temporary, file)
+        except FileExistsError as error:
+            raise ConfigError(f"{file}: another process is creating it at this moment; try again") from error

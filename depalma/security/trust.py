@@ -143,7 +143,8 @@ class Trust:
     def follow(self, url: str) -> None:
         """Trusts the authority of the master at a base URL if a master of ours has endorsed it, and updates the file if
         it can (blocking)."""
-        from depalma.security import cross_signing, secret_files
+        from depalma.files.durable import replace_file
+        from depalma.security import cross_signing
 
         self.refresh()
         offered = cross_signing.offered_at(url)
@@ -155,7 +156,7 @@ class Trust:
             if len(cross_signing.authorities_in(pem)) == 1:
                 try:
                     file = self.authority.resolve()
-                    secret_files.replace_file(file, pem.encode(), file.stat().st_mode & 0o777)
+                    replace_file(file, pem.encode(), file.stat().st_mode & 0o777)
                 except OSError as error:
                     _log().warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from depalma.deploy import launch
+from depalma.files.durable import replace_file, sync_to_disk
 from depalma.service import machine_marks
 
 #: Environment variable of every daemon and its children, with the daemon's folder: finds children that outlived it.
@@ -144,22 +145,8 @@ def write(file: Path, data: bytes, mode: int = 0o600) -> None:
     """Replaces a file as a whole and on the disk, unless it is as it should be."""
     if file.exists() and file.read_bytes() == data and file.stat().st_mode & 0o777 == mode:
         return
-    temporary = file.with_name(f".{file.name}.new")
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as stream:
-        stream.write(data)
-        stream.flush()
-        os.fsync(stream.fileno())
-    os.replace(temporary, file)
-    sync_folder(file.parent)
-
-
-def sync_folder(path: Path) -> None:
-    """Returns when new and deleted names in the folder are on the disk."""
-    folder = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)
+    replace_file(file, data, mode)
+    sync_to_disk(file.parent)
 
 
 def _own_byte() -> int:

@@ -10,8 +10,9 @@ import zipfile
 from pathlib import Path
 
 from depalma.deploy import launch
+from depalma.files import durable
 from depalma.service import autostart, systemd
-from depalma.service.directory import Definition, ServiceFolder, sync_folder, write
+from depalma.service.directory import Definition, ServiceFolder, write
 
 _SCRIPT = """\
 #!/bin/sh
@@ -54,7 +55,7 @@ def uninstall(folder: ServiceFolder) -> bool:
         autostart.remove(definition.unit, folder.script)
     for file in (folder.definition_file, folder.script, folder.ending_file):
         file.unlink(missing_ok=True)
-    sync_folder(folder.path)
+    durable.sync_to_disk(folder.path)
     return True
 
 
@@ -78,8 +79,10 @@ def mount_of(data: str) -> str:
 
 def _program() -> bytes:
     """Returns this package as a program for any Python, so that it can also run a release that does not have it."""
-    files = {"__main__.py": _MAIN.encode(), "depalma/__init__.py": b"", "depalma/deploy/__init__.py": b""}
-    for source in (Path(launch.__file__), *sorted(Path(__file__).parent.glob("*.py"))):
+    files = {"__main__.py": _MAIN.encode()}
+    for package in ("depalma", "depalma/deploy", "depalma/files"):
+        files[f"{package}/__init__.py"] = b""
+    for source in (Path(launch.__file__), Path(durable.__file__), *sorted(Path(__file__).parent.glob("*.py"))):
         files[f"depalma/{source.parent.name}/{source.name}"] = source.read_bytes()
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from depalma.agent.host.host_facts import printable
 from depalma.agent.host.incarnations import Incarnations, boot_id, machine_id
+from depalma.files.durable import replace_file
 from depalma.model.identity import HostIdentity
-from depalma.security.secret_files import replace_file
 from depalma.security.tokens import token_hash
 
 log = logging.getLogger(__name__)

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-import os
 import re
 import secrets
 import ssl
@@ -20,6 +19,7 @@ import aiohttp
 import msgspec
 
 from depalma.errors import DepalmaError
+from depalma.files.durable import replace_file
 from depalma.model.protocol import MAX_FRAME_BYTES
 from depalma.security.certificates import host_request
 from depalma.security.joining import (
@@ -78,7 +78,7 @@ async def join(invitation: JoinString, folder: Path, *, patience_s: float = PATI
         *([(OWN_FILE, answer.certificate + key.decode())] if answer.certificate else []),
         (CLUSTER_FILE, answer.cluster_file + note),  # the last one: when it is there, all is
     ):
-        write(folder / name, text)
+        replace_file(folder / name, text.encode())
     (folder / _REQUEST).unlink(missing_ok=True)
     log.info("joined cluster %s as host %s: %s", invitation.cluster, invitation.host, file)
     return file
@@ -87,18 +87,8 @@ async def join(invitation: JoinString, folder: Path, *, patience_s: float = PATI
 def _request_id(file: Path) -> str:
     """Returns the id of this machine's joining: the same after a crash, so that the secret is not spent for nothing."""
     if not file.exists():
-        write(file, secrets.token_hex(16))
+        replace_file(file, secrets.token_hex(16).encode())
     return file.read_text()
-
-
-def write(file: Path, text: str) -> None:
-    """Replaces a file as a whole, mode 0600, on the disk."""
-    temporary = file.with_name(f".{file.name}.new")
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as stream:
-        stream.write(text)
-        stream.flush()
-        os.fsync(stream.fileno())
-    os.replace(temporary, file)
 
 
 async def _ask_all(invitation: JoinString, request: JoinRequest, deadline: float) -> JoinAnswer:

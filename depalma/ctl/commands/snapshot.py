@@ -17,6 +17,7 @@ from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import count, listed, moment, size
 from depalma.ctl.session import CliSession
+from depalma.files.durable import sync_to_disk
 
 if TYPE_CHECKING:
     from depalma.backup.master_directories import RestoreResult
@@ -110,19 +111,11 @@ def _replacing(file: Path) -> Iterator[Path]:
     temporary = Path(name)
     try:
         yield temporary
-        _sync(temporary)
+        sync_to_disk(temporary)
         temporary.rename(file)
-        _sync(file.parent)
+        sync_to_disk(file.parent)
     finally:
         temporary.unlink(missing_ok=True)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) -> int:

@@ -104,14 +104,14 @@ async def test_a_blob_is_not_said_to_be_here_before_its_name_is_durable(
     store: BlobStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     digest = digest_of(b"data")
-    sync: Callable[[Path], None] = blobstore._sync_directory
+    sync: Callable[[Path], None] = blobstore.sync_to_disk
     seen: list[tuple[bool, int | None]] = []
 
     def spy(path: Path) -> None:
         seen.append((store.path(digest).exists(), store.size(digest)))
         sync(path)
 
-    monkeypatch.setattr(blobstore, "_sync_directory", spy)
+    monkeypatch.setattr(blobstore, "sync_to_disk", spy)
     await store.put(stream(b"data"), digest, LIMIT)
     assert seen == [(False, None), (True, None)]  # the name of its folder, then its own
     assert store.size(digest) == 4

@@ -57,7 +57,8 @@ def test_at_every_moment_there_is_a_state(tmp_path: Path, steps: int, monkeypatc
         return acting
 
     with monkeypatch.context() as patch:
-        for module, name in ((os, "rename"), (recovery.shutil, "rmtree"), (recovery, "_exchange"), (recovery, "_sync")):
+        acts = (os, "rename"), (recovery.shutil, "rmtree"), (recovery, "_exchange"), (recovery, "sync_to_disk")
+        for module, name in acts:
             patch.setattr(module, name, step(getattr(module, name)), raising=False)
         try:
             found(tmp_path / "raft", NEW)

@@ -13,6 +13,7 @@ from cryptography import x509
 from depalma.consensus.credentials import CredentialStore
 from depalma.ctl.commands.doctor_trust import findings_of
 from depalma.errors import ConfigError
+from depalma.files.durable import replace_file
 from depalma.security import cross_signing, preissued_certificates, secret_files
 from depalma.security.certificates import Authority, CertificateFiles
 from depalma.security.cross_signing import authorities_in, successor
@@ -33,13 +34,13 @@ def test_each_month_of_nineteen_years_has_a_certificate_with_time_to_spare() -> 
 
 def old_files(folder: Path) -> tuple[Authority, CertificateFiles]:
     authority = Authority.make("lab", now=THEN)
-    secret_files.replace_file(folder / "ca.crt", authority.certificate_pem())
+    replace_file(folder / "ca.crt", authority.certificate_pem())
     return authority, CertificateFiles.of(folder, "lab", "m1", renew_for="10.0.0.1")
 
 
 def test_a_running_master_renews_when_the_time_has_come(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     authority, files = old_files(tmp_path)
-    secret_files.replace_file(files.member, preissued_certificates.issue(authority, "lab", "m1", ""))
+    replace_file(files.member, preissued_certificates.issue(authority, "lab", "m1", ""))
     store, later = CredentialStore(files, "m1"), time.time() + 700 * DAY_S
     store.load()
     assert store._read_if_changed() is None
@@ -51,11 +52,11 @@ def test_a_running_master_renews_when_the_time_has_come(tmp_path: Path, monkeypa
 
 def test_a_file_of_the_first_release_gets_a_reserve_where_the_key_is(tmp_path: Path) -> None:
     authority, files = old_files(tmp_path)
-    secret_files.replace_file(files.member, authority.issue("lab", "m1", now=THEN))
+    replace_file(files.member, authority.issue("lab", "m1", now=THEN))
     store = CredentialStore(files, "m1")
     store.load()
     assert store.seconds_left() < 0
-    secret_files.replace_file(tmp_path / "ca.key", authority.key_pem())
+    replace_file(tmp_path / "ca.key", authority.key_pem())
     store.load()
     assert store.seconds_left() > 700 * DAY_S
     assert (
