@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Callable
 from itertools import accumulate
 
 #: Text, whether the case of its ASCII letters counts, and the most lines to find.
@@ -11,8 +9,6 @@ Search = tuple[bytes, bool, int]
 MAX_LINES = 2_000
 #: Of a line that was found, so many bytes before and after the text are shown.
 _AROUND = 200
-#: So much of a text rules pieces out; looking for more may take quadratic time.
-_QUICK_BYTES = 32
 _CONTINUATION = bytes(range(0x80, 0xC0))
 
 
@@ -39,14 +35,7 @@ def numbered(data: bytes, offset: int) -> list[tuple[int, str]]:
     return [(begin, line.decode(errors="replace")) for begin, line in zip(offsets, lines, strict=False)]
 
 
-def search(
-    data: bytes,
-    offset: int,
-    wanted: Search,
-    *,
-    last: bool,
-    contains: Callable[[bytes, bytes], bool] = operator.contains,
-) -> tuple[list[tuple[int, str]], int]:
+def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[list[tuple[int, str]], int]:
     """Returns the lines of a piece that have the text, and the offset of the next piece. Unless it is the `last` one,
     a piece must be longer than the text. A line that is longer than a piece counts as several."""
     text, case, most = wanted
@@ -61,11 +50,9 @@ def search(
     if capitals:
         # Folding takes longer than all else. The parts of the text without these letters are found without it.
         parts = text.translate(bytes.maketrans(capitals.lower(), b"\n" * len(capitals))).split(b"\n")
-        if not contains(data, max(parts, key=len)[:_QUICK_BYTES]):
+        if max(parts, key=len) not in data:
             return hits, offset + following
         folded = data.lower()
-    if not contains(folded, text[:_QUICK_BYTES]):
-        return hits, offset + following
     place = folded.find(text, 0, end)
     while place >= 0:
         begin, stop = data.rfind(b"\n", 0, place) + 1, data.find(b"\n", place)

@@ -1,8 +1,7 @@
-"""Searches a file of output, as fast as it can be read."""
+"""Searches a file of output, piece by piece."""
 
 from __future__ import annotations
 
-import ctypes
 import time
 from pathlib import Path
 
@@ -14,9 +13,6 @@ _PIECE_BYTES = 256 * 1024
 #: A search tells after this time how far it came.
 _SEARCH_S = 0.1
 
-_strstr = ctypes.CDLL(None).strstr
-_strstr.argtypes, _strstr.restype = (ctypes.c_char_p, ctypes.c_char_p), ctypes.c_void_p
-
 
 def search_file(path: Path, offset: int, wanted: output_lines.Search) -> tuple[list[tuple[int, str]], int, int]:
     """Returns the next lines that have the text, how far it has searched, and the file's size. Errors: OSError."""
@@ -26,12 +22,7 @@ def search_file(path: Path, offset: int, wanted: output_lines.Search) -> tuple[l
     while True:
         data, size_bytes = read_slice(path, offset, _PIECE_BYTES)
         last = len(data) < _PIECE_BYTES
-        found, offset = output_lines.search(data, offset, (text, case, most - len(hits)), last=last, contains=contains)
+        found, offset = output_lines.search(data, offset, (text, case, most - len(hits)), last=last)
         hits += found
         if last or len(hits) >= most or time.monotonic() > deadline:
             return hits, offset, size_bytes
-
-
-def contains(data: bytes, text: bytes) -> bool:
-    """Returns `text in data`; the C library is five times as fast, but stops at a zero."""
-    return text in data if 0 in data or 0 in text else bool(_strstr(data, text))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import copy
 import json
-import operator
 import os
 import pickle
 import re
@@ -18,7 +17,6 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from depalma.agent.files import output_search
 from depalma.api.views.call_text import MAX_CHARACTERS, call_text
 from depalma.api.views.file_changes import file_change
 from depalma.client.functions import pack_call
@@ -105,8 +103,7 @@ def test_windows_in_either_direction_give_all_output_once_and_split_no_character
 
 
 @pytest.mark.parametrize("case", [True, False])
-@pytest.mark.parametrize("contains", [operator.contains, output_search.contains])
-def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: bool, contains: Any) -> None:
+def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: bool) -> None:
     chance = Random(3)
     for _ in range(600):
         letters = chance.choice([b"aAb", b"abB.", b"aAbB", b"aAb\0"])
@@ -116,7 +113,7 @@ def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: boo
         while offset < len(data):
             piece, last = data[offset : offset + 16], offset + 16 >= len(data)
             wanted = text, case, chance.randint(1, 3)
-            hits, offset = output_lines.search(piece, offset, wanted, last=last, contains=contains)
+            hits, offset = output_lines.search(piece, offset, wanted, last=last)
             found += hits
         pattern = re.compile(re.escape(text.decode()), re.I * (not case))
         assert found == [line for line in output_lines.numbered(data, 0) if pattern.search(line[1])]
