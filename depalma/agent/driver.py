@@ -114,101 +114,140 @@ class Agent:
         """Runs until told to stop. Returns the exit code."""
         process_tree.become_subreaper()
         asyncio.get_running_loop().set_exception_handler(self._failed)
-        reserve = Reserve(self._root)
-        if write_problem(self._root):
-            reserve.release()
-        self._lock = await asyncio.to_thread(lock_folder, self._root, _LOCK_WAIT_S)
-        if killed := await asyncio.to_thread(process_tree.kill_strays, str(self._root)):
-            log.warning("killed %d processes that an earlier agent left behind", killed)
+        await self._claim_directory()
         credentials = self._identify()
         self._incarnations.begin(self._core.incarnation)
         pause_file.name_folder(self._root, self._host.name)
-        self._journal = ReportKeeper(ReportJournal(self._root / "reports"), reserve, self._tell_unwritten)
+        await self._make_task_execution()
+        self._http = self._make_http_session(credentials)
+        async with self._http:
+            self._make_host_checks()
+            self._make_leader_session()
+            self._make_data_transfer()
+            self._make_request_handlers()
+            self._handling = False  # all parts exist, so events can be handled from here on
+            await self._start_local_parts()
+            await self._start_background_tasks(credentials)
+            log.info("host %s, incarnation %s, %d slots", self._host.name, self._core.incarnation, self._facts.slots)
+            await self._exit.wait()
+            await self._end()
+        return self._exit_code
+
+    async def _claim_directory(self) -> None:
+        """Locks the agent's directory, and kills the processes that an earlier agent has left running."""
+        self._reserve = Reserve(self._root)
+        if write_problem(self._root):
+            self._reserve.release()  # the disk may be full, and the start needs some room
+        self._lock = await asyncio.to_thread(lock_folder, self._root, _LOCK_WAIT_S)
+        killed = await asyncio.to_thread(process_tree.kill_strays, str(self._root))
+        if killed:
+            log.warning("killed %d processes that an earlier agent left behind", killed)
+
+    async def _make_task_execution(self) -> None:
+        """Makes the parts that run tasks and keep their reports and output. None of them needs the network."""
+        settings = self._settings
+        self._journal = ReportKeeper(ReportJournal(self._root / "reports"), self._reserve, self._tell_unwritten)
         self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
         sandboxes = Sandboxes(self._root, self._config, self._file)
         self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
-        limits_bytes = self._settings.output_limit_bytes, self._settings.max_blob_bytes
         self._runner = Runner(
             self._root,
             self._host.name,
             self._link,
             self.deliver,
-            *limits_bytes,
-            people_only=self._settings.run_as == "person",
+            settings.output_limit_bytes,
+            settings.max_blob_bytes,
+            people_only=settings.run_as == "person",
         )
-        settings = self._settings
-        keep = settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
-        self._output_retention = OutputRetention(self._runner.output, *keep)
-        headers = headers_of(self._token, self._host.name)
-        connector, traces = RoamingConnector(limit=0, keepalive_timeout=30), [credentials.trace]
-        async with aiohttp.ClientSession(headers=headers, connector=connector, trace_configs=traces) as http:
-            self._http = http
-            self._finder = LeaderFinder(
-                http,
-                [self._config.url(master) for master in self._config.masters],
-                self._host.name,
-                trust=self._trust,
-                learned=known_masters.read(self._root),
-                on_learned=partial(known_masters.write, self._root),
-                election_s=settings.election_s[0],
-            )
-            gpus = GpuMeter()
-            self._health = HealthChecks(self._root, self._host.name, settings, gpus.problem, self._tell_health)
-            self._meter = meter = LoadMeter(str(self._root), lambda: self._link.pid, gpus)
-            deliver, receive, name = self.deliver, self._receive, self._host.name
-            self._session = LeaderSession(
-                self._finder,
-                self._core,
-                self._facts,
-                name,
-                deliver,
-                receive,
-                lambda: meter.latest,
-                self._incarnations,
-                settings.election_s[0],
-            )
-            self._blobs = BlobTransfer(
-                self._root, http, self._finder.ordered, self._settings.max_blob_bytes, self._trust
-            )
-            self._staging = StagingFolder(self._root, self._settings.max_blob_bytes)
-            core, session = self._core, self._session
-            session.health = self._health.report
-            self._leader_queries = LeaderQueries(name, self._runner, self._link, core, meter, session.send)
-            self._exec_sessions = ExecSessions(self._runner, self._link, core, session.send_bulk)
-            self._task_access = TaskAccessServer(self._runner, core, self._finder.ordered, self._trust)
-            self._code_reconciler = self._make_code_reconciler()
-            self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
-            tails = OutputTails(self._runner.output, self._blobs)
-            self._task_data = TaskData(
-                self._blobs, self._code_reconciler.sync, self._staging, tails, core.uses_blob, self.deliver
-            )
-            self._handling = False
-            self._adopt_old_reports()
-            self._start_monitor()
-            meter.start()
-            await self._learn_limits()
-            await self._health.start(self._spawn)
-            await self._owner_watch.look()  # a pause holds from the start
-            certificate = await keeping(self._trust, http, self._finder, name)
-            self._spawn(self._output_retention.watch(lambda: self._staging.kept_bytes))
-            works = (
-                credentials.watch(),
-                self._task_access.serve(),
-                self._tick_forever(),
-                self._clean_up_forever(),
-                session.send_heartbeats(),
-                session.run(),
-                self._code_reconciler.watch(),
-                self._owner_watch.watch(),
-                self._health.watch(reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
-                self._runner.scratch_meter.watch(),
-            )
-            for work in (*certificate, *works):
-                self._spawn(work)
-            log.info("host %s, incarnation %s, %d slots", self._host.name, self._core.incarnation, self._facts.slots)
-            await self._exit.wait()
-            await self._end()
-        return self._exit_code
+        self._output_retention = OutputRetention(
+            self._runner.output, settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
+        )
+
+    def _make_http_session(self, credentials: HostCredentials) -> aiohttp.ClientSession:
+        return aiohttp.ClientSession(
+            headers=headers_of(self._token, self._host.name),
+            connector=RoamingConnector(limit=0, keepalive_timeout=30),
+            trace_configs=[credentials.trace],
+        )
+
+    def _make_host_checks(self) -> None:
+        """Makes the parts that measure the host's health and load."""
+        gpus = GpuMeter()
+        self._health = HealthChecks(self._root, self._host.name, self._settings, gpus.problem, self._tell_health)
+        self._meter = LoadMeter(str(self._root), lambda: self._link.pid, gpus)
+
+    def _make_leader_session(self) -> None:
+        """Makes the parts that find the leader and stay connected to it; they do not connect yet."""
+        election_s = self._settings.election_s[0]
+        self._finder = LeaderFinder(
+            self._http,
+            [self._config.url(master) for master in self._config.masters],
+            self._host.name,
+            trust=self._trust,
+            learned=known_masters.read(self._root),
+            on_learned=partial(known_masters.write, self._root),
+            election_s=election_s,
+        )
+        self._session = LeaderSession(
+            self._finder,
+            self._core,
+            self._facts,
+            self._host.name,
+            deliver=self.deliver,
+            on_frame=self._receive,
+            load=lambda: self._meter.latest,
+            incarnations=self._incarnations,
+            election_s=election_s,
+        )
+        self._session.health = self._health.report
+
+    def _make_data_transfer(self) -> None:
+        """Makes the parts that fetch code and inputs for tasks, and upload their results."""
+        max_blob_bytes = self._settings.max_blob_bytes
+        self._blobs = BlobTransfer(self._root, self._http, self._finder.ordered, max_blob_bytes, self._trust)
+        self._staging = StagingFolder(self._root, max_blob_bytes)
+        self._code_reconciler = self._make_code_reconciler()
+        tails = OutputTails(self._runner.output, self._blobs)
+        self._task_data = TaskData(
+            self._blobs, self._code_reconciler.sync, self._staging, tails, self._core.uses_blob, self.deliver
+        )
+
+    def _make_request_handlers(self) -> None:
+        """Makes the parts that respond to the leader's queries, exec sessions, tasks and the host's owner."""
+        core, runner, session = self._core, self._runner, self._session
+        self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
+        self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
+        self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
+        self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
+
+    async def _start_local_parts(self) -> None:
+        """Starts the monitor, and finds out what the agent must know before it first connects to the leader."""
+        self._adopt_old_reports()
+        self._start_monitor()
+        self._meter.start()
+        await self._learn_limits()
+        await self._health.start(self._spawn)
+        await self._owner_watch.look()  # a pause holds from the start
+
+    async def _start_background_tasks(self, credentials: HostCredentials) -> None:
+        """Starts the loops that run until the agent ends, among them the connection to the leader."""
+        certificate_loops = await keeping(self._trust, self._http, self._finder, self._host.name)
+        loops = (
+            self._output_retention.watch(lambda: self._staging.kept_bytes),
+            *certificate_loops,
+            credentials.watch(),
+            self._task_access.serve(),
+            self._tick_forever(),
+            self._clean_up_forever(),
+            self._session.send_heartbeats(),
+            self._session.run(),
+            self._code_reconciler.watch(),
+            self._owner_watch.watch(),
+            self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
+            self._runner.scratch_meter.watch(),
+        )
+        for loop in loops:
+            self._spawn(loop)
 
     def _identify(self) -> HostCredentials:
         name, hardware, key = self._host.name, hardware_id(), host_key(self._root, self._host.name)
