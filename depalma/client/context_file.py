@@ -9,11 +9,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgspec
+import yaml
 from msgspec import Struct
 
-from depalma.client import plain_context
 from depalma.errors import ConfigError
 from depalma.files import yaml_files
+from depalma.files.durable import replace_file
 from depalma.model.names import normalised, with_normalised_names
 
 
@@ -56,8 +57,11 @@ class Contexts(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def path() -> Path:
-    """Returns the path of the configuration file."""
-    return Path(plain_context.path())
+    """Returns the path of the configuration file. Errors: RuntimeError if the user has no home directory."""
+    base = Path(os.environ.get("XDG_CONFIG_HOME", ""))
+    if not base.is_absolute():  # the XDG specification says to ignore a relative path
+        base = Path.home() / ".config"
+    return base / "depalma" / "config.yaml"
 
 
 def load(file: Path | None = None) -> Contexts:
@@ -73,10 +77,6 @@ def load(file: Path | None = None) -> Contexts:
 
 def save(contexts: Contexts, file: Path | None = None) -> None:
     """Writes the contexts: all or nothing, readable by the user alone."""
-    import yaml
-
-    from depalma.files.durable import replace_file
-
     file = file or path()
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     text = yaml.safe_dump(msgspec.to_builtins(contexts), sort_keys=True)

@@ -1,6 +1,6 @@
 """Which cluster to use: arguments, then environment, then the current context of the user's file (context_file.py).
 
-What only one of these needs is imported when it is used: YAML, msgspec and TLS are a third of a short `depalmactl`.
+What only one of these needs is imported when it is used: YAML, msgspec and TLS are slow to import.
 """
 
 from __future__ import annotations
@@ -10,14 +10,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
-from depalma.client import plain_context
 from depalma.client.http.connections import NEEDS_AUTHORITY
-from depalma.client.plain_context import PlainContext
 from depalma.errors import ConfigError
 from depalma.model import saved_text
 from depalma.model.nesting import AGENT_SOCKET
 
 if TYPE_CHECKING:
+    from depalma.client.context_file import Context
     from depalma.security.trust import Trust
 
 
@@ -45,7 +44,7 @@ def resolve(
     the cluster that runs this task, the current context.
     """
     urls, origin = _urls(masters), "argument"
-    chosen: PlainContext | None = None
+    chosen: Context | None = None
     if not (urls or context) and AGENT_SOCKET in environ:
         from depalma.client.task_cluster import access_of_task, file_with
 
@@ -53,13 +52,13 @@ def resolve(
             urls, origin, ca = access.masters, "the cluster of this task", ca or file_with(access.authority)
             token = _token(token, token_file, environ) or access.token
     if not urls and context:
-        chosen = _of_the_file(context)
+        name, chosen = _saved_context(context)
     elif not urls and environ.get("DEPALMA_MASTERS"):
         urls, origin = _urls(environ["DEPALMA_MASTERS"]), "DEPALMA_MASTERS"
     elif not urls:
-        chosen = _of_the_file(environ.get("DEPALMA_CONTEXT", ""))
+        name, chosen = _saved_context(environ.get("DEPALMA_CONTEXT", ""))
     if chosen is not None:
-        urls, origin = _urls(chosen.masters), f"context {chosen.name}"
+        urls, origin = _urls(chosen.masters), f"context {name}"
         from_environment = not context and bool(environ.get("DEPALMA_TOKEN") or environ.get("DEPALMA_TOKEN_FILE"))
         if not (token or token_file or from_environment):
             token_file = chosen.token_file or None
@@ -72,20 +71,18 @@ def resolve(
     return ConnectionSettings(masters=urls, token=chosen_token, origin=origin, trust=trust)
 
 
-def _of_the_file(name: str) -> PlainContext:
-    """Returns the context of that name, or without a name the current one. Errors: ConfigError."""
-    if found := plain_context.find(name):
-        return found
+def _saved_context(name: str) -> tuple[str, Context]:
+    """Returns the named context (without a name, the current one) together with its name. Errors: ConfigError."""
     from depalma.client import context_file
 
     contexts = context_file.load()
-    if not (name := name or contexts.current):
+    name = name or contexts.current
+    if not name:
         raise ConfigError(
             "no cluster is named: give masters (--masters), set DEPALMA_MASTERS, or choose a context with "
             "`depalmactl context use`"
         )
-    context = contexts.get(name)
-    return PlainContext(name, context.masters, context.token_file, context.ca)
+    return name, contexts.get(name)
 
 
 def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trust | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable, Sequence
 from functools import partial
+from html import escape
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from depalma.client import api_call
@@ -95,7 +96,6 @@ def counts_text(counts: TaskCounts) -> str:
 
 def escaped(value: object) -> str:
     """Returns any value as HTML text."""
-    from html import escape
 
     return escape(str(value))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import tempfile
 from collections.abc import Mapping
 from functools import cache
 
@@ -41,7 +42,6 @@ def file_with(text: str) -> str:
     """Returns the path of a nameless file that lasts as long as this process; empty for no text."""
     if not text:
         return ""
-    import tempfile  # not for every start of `depalmactl`
 
     with tempfile.TemporaryFile() as file:  # not `os.memfd_create`, which the Pythons of conda lack
         file.write(text.encode())

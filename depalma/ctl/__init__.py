@@ -2,8 +2,5 @@
 
 import gc
 
-from depalma.ctl.deferred_imports import import_libraries
-
-# Looking for cycles among modules, while they are imported and again at exit, would be a sixth of a short command.
+# Imports create many objects and no garbage; searching them for cycles again and again would slow every command.
 gc.set_threshold(50_000)
-import_libraries()

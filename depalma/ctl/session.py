@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import time
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -178,8 +179,6 @@ class CliSession:
 
     def send(self, method: str, path: str, body: object = None, **params: Any) -> Any:
         """Returns the decoded answer to a write of any method, done once however often it had to be sent."""
-        import json
-
         from depalma.client.http.transport import JSON, Request, with_query
 
         data = b"" if body is None else json.dumps(body, ensure_ascii=False).encode()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import secrets
+
 import click
 
 from depalma.ctl.commands.hosts import host
@@ -32,7 +34,6 @@ def host_invite(session: CliSession, name: str, valid_s: float) -> None:
     Before it sends anything it checks that it talks to a master of this cluster. Whoever has the string can join as
     that host: treat it like a password.
     """
-    import secrets
 
     from depalma.security.joining import JoinString, hash_of
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import time
 from pathlib import Path
 from typing import Any
@@ -67,7 +68,6 @@ def restore(
     COPY is `settings.backup_dir`, a master's folder `backups`, one backup in them, or a file of `snapshot save`. Lost
     secrets are taken from it. What happened after it was saved is lost; tasks that had not ended by then run again.
     """
-    import dataclasses
 
     from depalma import config
     from depalma.backup.access import without_tokens

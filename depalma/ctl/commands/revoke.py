@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
@@ -159,7 +160,6 @@ def _hosts_at(session: CliSession, config: ClusterConfig, master_id: str, addres
 
 
 def _addresses(name: str) -> set[str]:
-    import socket
 
     try:
         return {name, *(str(found[4][0]) for found in socket.getaddrinfo(name, None))} if name else set()

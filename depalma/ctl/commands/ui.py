@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
+import webbrowser
 from urllib.parse import quote
 
 import click
@@ -69,8 +71,6 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
 
 
 def _open(url: str) -> bool:
-    import threading
-    import webbrowser
 
     # Without a display a text browser would be started, which cannot show the page.
     if sys.platform == "linux" and not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import getpass
+import io
 import os
 import posixpath
 import sys
@@ -300,10 +302,9 @@ def _stdin(name: str | None) -> bytes:
 
 def stored(session: CliSession, data: bytes) -> dict[str, Any]:
     """Returns the bytes as the API takes them, after large ones were uploaded."""
-    import base64
-    import hashlib
+    import hashlib  # loads OpenSSL, which a plain command does not need
 
-    from depalma.model import INLINE_LIMIT_BYTES  # none of these for a plain command
+    from depalma.model import INLINE_LIMIT_BYTES
 
     if len(data) <= INLINE_LIMIT_BYTES:
         return {"inline": base64.b64encode(data).decode(), "size_bytes": len(data)}
@@ -320,8 +321,6 @@ def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
 
 
 def _stage_inputs(session: CliSession, paths: Sequence[str], spec: dict[str, Any]) -> None:
-    import io
-
     from depalma.archive import ArchiveError
     from depalma.files import task_files
 

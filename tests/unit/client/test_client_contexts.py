@@ -96,3 +96,14 @@ def test_a_token_of_the_environment_wins_over_the_current_contexts_file(
     monkeypatch.setenv("DEPALMA_TOKEN", "from-env")
     assert resolve().token == "from-env"
     assert resolve(context="lab").token == "from-file"  # named by an argument, so are its parts
+
+
+def test_without_a_home_no_directory_is_named_after_the_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("XDG_CONFIG_HOME", "HOME"):
+        monkeypatch.delenv(name, raising=False)
+    with monkeypatch.context() as patch:
+        patch.setattr("os.getuid", lambda: 2**31 - 5)  # of no account
+        with pytest.raises(RuntimeError, match="home"):
+            context_file.save(Contexts())
+    assert not (tmp_path / "~").exists()

@@ -31,9 +31,9 @@ def imported(*arguments: str, tmp_path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("words", ["--version", "--help", "version", "jobs --help"])
-def test_a_trivial_call_imports_no_connection_either(words: str, tmp_path: Path) -> None:
+def test_a_trivial_call_imports_nothing_heavy(words: str, tmp_path: Path) -> None:
     found = imported(*words.split(), tmp_path=tmp_path)
-    assert not found & (HEAVY | {"msgspec", "yaml", "http.client", "ssl", "threading.local", "email"})
+    assert not found & HEAVY
 
 
 @pytest.mark.parametrize(
@@ -46,42 +46,15 @@ def test_a_call_to_the_cluster_imports_nothing_heavy(words: str, tmp_path: Path)
         masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
         found = imported("--timeout", "0.05", "--masters", masters, *words.split(), tmp_path=tmp_path)
     assert "depalma.client.http.connections" in found
-    assert not found & {"http.client", "logging", "tempfile", "traceback"}
     assert not found & HEAVY
-    assert not found & {"yaml", "msgspec", "hashlib"}
-    assert "depalma.client.client" not in found
 
 
-def test_a_run_by_a_saved_context_imports_no_more_than_it_uses(tmp_path: Path) -> None:
+def test_a_run_by_a_saved_context_imports_nothing_heavy(tmp_path: Path) -> None:
     (token := tmp_path / "token").write_text("secret")
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         masters = f"http://127.0.0.1:{taken.getsockname()[1]}"
         imported("context", "add", "lab", masters, "--token-file", str(token), tmp_path=tmp_path)
         found = imported("--timeout", "0.05", "run", "--", "true", tmp_path=tmp_path)
-    assert {"depalma.client.http.connections", "depalma.model.saved_text"} <= found
-    assert not found & {"yaml", "msgspec", "ipaddress", "locale", "depalma.model.times"}
-    assert "inspect" not in found or sys.version_info >= (3, 15)  # there `contextlib.ExitStack` needs it
-
-
-WITH_STAND_INS = """
-import sys, depalma.ctl, click, urllib.parse, uuid
-
-assert click.DateTime().convert("2026-11-27", None, None).day == 27
-assert uuid.UUID(str(uuid.uuid4())).version == 4
-assert urllib.parse.urlsplit("http://[::1]:7070").hostname == "::1"
-texts = "plain", " indented", "two\\n    lines", "a\\ttab", "blanks at the end  "
-cleaned = [click.core.inspect.cleandoc(text) for text in texts]
-assert click.core.inspect.isfunction(lambda: 0)
-assert [click.core.ngettext("one", "many", count) for count in range(3)] == ["many", "one", "many"]
-
-import datetime, gettext, inspect, ipaddress, platform
-
-assert cleaned == [inspect.cleandoc(text) for text in texts]
-assert click.types.datetime is datetime.datetime
-assert all(module.__file__ for module in (datetime, gettext, inspect, ipaddress, platform))
-"""
-
-
-def test_libraries_work_with_stand_ins_and_others_get_the_real_modules() -> None:
-    subprocess.run([sys.executable, "-c", WITH_STAND_INS], timeout=60, check=True)
+    assert "depalma.client.http.connections" in found
+    assert not found & HEAVY
