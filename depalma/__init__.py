@@ -29,13 +29,13 @@ from depalma.integrations import joblib_registration
 if TYPE_CHECKING:
     from depalma.archive import ArchiveError
     from depalma.client.aio import AsyncClient
+    from depalma.client.aio import AsyncGraph as AsyncGraph
     from depalma.client.aio import AsyncJobHandle as AsyncJobHandle
     from depalma.client.aio import AsyncTaskHandle as AsyncTaskHandle
     from depalma.client.client import Client
     from depalma.client.exec import ExecResult as ExecResult
     from depalma.client.executor import Executor
     from depalma.client.futures import TaskFuture
-    from depalma.client.graphs import AsyncGraph as AsyncGraph
     from depalma.client.graphs import Graph as Graph
     from depalma.client.graphs import GraphError
     from depalma.client.job import JobHandle as JobHandle
@@ -75,7 +75,7 @@ _HOME = {
     "progress": "depalma.client.progress",
     "JobOptions": "depalma.client.specs",
     "Graph": "depalma.client.graphs",
-    "AsyncGraph": "depalma.client.graphs",
+    "AsyncGraph": "depalma.client.aio",
     "GraphError": "depalma.client.graphs",
     "CodeVersion": "depalma.client.methods.cluster",
     "ExecResult": "depalma.client.exec",

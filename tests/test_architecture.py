@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import graphlib
 import re
 import subprocess
 import sys
@@ -154,6 +155,38 @@ def test_parts_do_not_reach_into_each_other(part: str) -> None:
     ]
 
     assert not found, offences(found)
+
+
+def module_name(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+
+
+def test_no_modules_import_each_other_in_a_circle() -> None:
+    """Imports inside functions count too: they only hide a circle. Those for annotations alone do not."""
+    paths = {module_name(path): path for path in MODULES}
+    graph = graphlib.TopologicalSorter[str]()
+    for module, path in paths.items():
+        for _, name in imports_of(path):
+            # The name is that of a module, or of something in a module.
+            imported = name if name in paths else name.rpartition(".")[0]
+            if imported in paths:
+                graph.add(module, imported)
+
+    try:
+        graph.prepare()
+    except graphlib.CycleError as error:
+        pytest.fail(" imports ".join(reversed(error.args[1])))
+
+
+def test_a_master_loads_nothing_of_the_client() -> None:
+    """Not even by way of a third module, which the rules above would miss."""
+    program = "import sys, depalma.master; print(*sys.modules)"
+
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
+
+    loaded = done.stdout.split()
+    assert "depalma.master" in loaded
+    assert [name for name in loaded if name.startswith("depalma.client")] == []
 
 
 def test_monitor_and_watchdog_load_the_standard_library_only() -> None:

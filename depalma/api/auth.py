@@ -19,9 +19,9 @@ from depalma.api.route_permissions import Role
 from depalma.blobs.service import master_token
 from depalma.model.protocol import HOST_HEADER
 from depalma.model.users import SHARED
+from depalma.security.certificate_names import host_in
 from depalma.security.joining import common_tokens, host_token
 from depalma.security.tokens import BROWSER, PERSONAL, TASK, browser_token, task_token, token_hash
-from depalma.security.trust import host_in
 from depalma.state.printable_text import moment
 
 if TYPE_CHECKING:

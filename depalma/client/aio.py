@@ -20,11 +20,12 @@ from depalma.accounting import JobUse
 from depalma.client import api_call, calls, display, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, AsyncCaller
 from depalma.client.client import Client
+from depalma.client.core import DEADLINE_S, PATIENCE_S, core_of
 from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor
 from depalma.client.functions import Function
 from depalma.client.futures import LoneFuture
-from depalma.client.graphs import AsyncGraph
+from depalma.client.graphs import JobGraph, resolved
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
 from depalma.client.job_results import JobResults
@@ -63,8 +64,8 @@ class AsyncClient(
         token_file: str | os.PathLike[str] | None = None,
         context: str | None = None,
         ca: str | os.PathLike[str] | None = None,
-        deadline_s: float = 30.0,
-        patience_s: float = 300.0,
+        deadline_s: float = DEADLINE_S,
+        patience_s: float = PATIENCE_S,
     ) -> None:
         self._sync = Client(
             masters,
@@ -75,6 +76,7 @@ class AsyncClient(
             deadline_s=deadline_s,
             patience_s=patience_s,
         )
+        self._core = core_of(self._sync)
         self._deadline_s = deadline_s
         #: for each event loop its connections, and what closes them
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, AsyncGenerator[None, None]]] = {}
@@ -90,10 +92,10 @@ class AsyncClient(
         """Runs `fn(*args, **kwargs)`; returns its future, to be awaited. Cancelling it cancels the job."""
         option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [functions.pack_call(None, args, kwargs)], options={})
-        future = LoneFuture(self._sync._with_data, self._sync._cancel_soon)
+        future = LoneFuture(self._core.with_data, self._core.cancel_soon)
         session = await self._prepared()
         submitted = await self._run(calls.submit(prepared, session))
-        self._sync._single_calls.watch(future, submitted, session)
+        self._core.single_calls.watch(future, submitted, session)
         return asyncio.wrap_future(future)
 
     async def map(
@@ -132,7 +134,7 @@ class AsyncClient(
         return handle
 
     async def _prepared(self) -> str:
-        return self._sync._stream.session or await _in_thread(self._sync._stream.prepare)
+        return self._core.stream.session or await _in_thread(self._core.stream.prepare)
 
     # ------------------------------------------------------------ jobs
 
@@ -174,7 +176,7 @@ class AsyncClient(
         async def grant() -> ExecGranted:
             return await self._run(exec.ask(job_id, task, argv))
 
-        return await exec_session.run_in(self._sync._connections, grant, input, timeout_s)
+        return await exec_session.run_in(self._core.connections, grant, input, timeout_s)
 
     # ------------------------------------------------------------ cluster
 
@@ -235,7 +237,7 @@ class AsyncClient(
             if isinstance(step, Wait):
                 await asyncio.sleep(step.seconds)
                 continue
-            trace, trust = RequestTrace(), self._sync._connections.trust
+            trace, trust = RequestTrace(), self._core.connections.trust
             context = verifying(trust)
             try:
                 answer = await self._send(step, request, exchange.headers, trace)
@@ -258,7 +260,7 @@ class AsyncClient(
         if loop not in self._sessions:
             session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=30),
-                headers={"Authorization": f"Bearer {self._sync._connections.token}"},
+                headers={"Authorization": f"Bearer {self._core.connections.token}"},
                 trace_configs=[noting()],
             )
             closer = self._close_with_loop(loop)
@@ -284,12 +286,29 @@ class AsyncClient(
             headers=list(headers),
             timeout=aiohttp.ClientTimeout(total=attempt.timeout_s),
             allow_redirects=False,
-            ssl=verifying(self._sync._connections.trust),
+            ssl=verifying(self._core.connections.trust),
             trace_request_ctx=trace,
             skip_auto_headers=("Content-Type", "User-Agent", "Accept-Encoding"),
         ) as response:
             lowered = {name.lower(): value for name, value in response.headers.items()}
             return Response(response.status, lowered, await response.read())
+
+
+class AsyncGraph(JobGraph):
+    """A graph of an `AsyncClient`."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        super().__init__()
+        self._client = client
+
+    async def submit(self) -> dict[str, AsyncJobHandle]:
+        """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
+        prepared_jobs = resolved(self._jobs)
+        ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
+        return {
+            name: AsyncJobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
+            for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
+        }
 
 
 class AsyncTaskHandle(TaskOutcome):
@@ -323,6 +342,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
     def __init__(self, client: AsyncClient, job_id: int, *, count: int | None = None, first: int = 0) -> None:
         self.id = job_id
         self._client = client
+        self._core = client._core
         self._count = count
         self._first = first
         self._waiters: set[asyncio.Future[None]] = set()
@@ -368,7 +388,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         return f"<AsyncJobHandle {self.id}>"
 
     def _repr_html_(self) -> str:
-        return display.job_html(self.id, display.glance(self._client._sync._connections, calls.job_as_known(self.id)))
+        return display.job_html(self.id, display.glance(self._core.connections, calls.job_as_known(self.id)))
 
     # ------------------------------------------------------------ inside
 
@@ -378,7 +398,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
     def _watch(self, session: str = "", master: str = "") -> JobResults:
         if self._results is None or self._results.process != os.getpid():
             self._results = JobResults(self.id, notify=self._ring)
-            self._client._sync._stream.watch(self.id, self._results, session, master)
+            self._core.stream.watch(self.id, self._results, session, master)
         return self._results
 
     def _ring(self) -> None:
@@ -388,7 +408,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
                 waiter.get_loop().call_soon_threadsafe(_wake, waiter)
 
     async def _until(self, ready: Callable[[], bool]) -> None:
-        self._client._sync._stream.follow_here(ready)
+        self._core.stream.follow_here(ready)
         while not ready():
             waiter = asyncio.get_running_loop().create_future()
             self._waiters.add(waiter)

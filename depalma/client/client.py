@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import os
-import threading
-import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar, Unpack, overload
 
 from depalma.accounting import JobUse
 from depalma.client import api_call, calls, contexts, display, exec, functions, lifetime, option_checks, specs
 from depalma.client.api_call import ApiCall, Caller
-from depalma.client.background import ThreadPool, in_background, start_thread
-from depalma.client.cancellations import Cancellations
+from depalma.client.core import DEADLINE_S, PATIENCE_S, ClientCore, CoreOwner, core_of
 from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor, ExecutorOptions
-from depalma.client.executor_job import ExecutorJob
 from depalma.client.functions import Function
-from depalma.client.futures import LoneFuture, PendingFutures, TaskFuture
+from depalma.client.futures import LoneFuture, TaskFuture
 from depalma.client.graphs import Graph
-from depalma.client.http.connections import ConnectionPool
-from depalma.client.http.transport import Endpoints, Request, Response
+from depalma.client.http.transport import Request, Response
 from depalma.client.job import JobHandle
 from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
@@ -30,21 +25,24 @@ from depalma.client.methods.scheduling_policy import OrderMethods
 from depalma.client.methods.users import PeopleMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
-from depalma.client.single_calls import SingleCalls
 from depalma.client.specs import JobOptions
-from depalma.client.stream import ResultStream
-from depalma.errors import DepalmaError
-from depalma.model import EventView, JobView, Payload
+from depalma.model import EventView, JobView
 from depalma.model.views import ExecGranted
-from depalma.shipping import large_data
 
 T = TypeVar("T")
-_FETCHERS = 4
-_CLOSE_S = 5.0  #: after this time a closed client gives up background work that waits for a master
+_clients: lifetime.WeakList[Client] = lifetime.WeakList()
 
 
 class Client(
-    JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, ValueMethods, WebhookMethods, Caller
+    JobMethods,
+    HostMethods,
+    ClusterMethods,
+    OrderMethods,
+    PeopleMethods,
+    ValueMethods,
+    WebhookMethods,
+    CoreOwner,
+    Caller,
 ):
     """A connection to one cluster; it follows the leader, and is thread-safe.
 
@@ -64,30 +62,14 @@ class Client(
         token_file: str | os.PathLike[str] | None = None,
         context: str | None = None,
         ca: str | os.PathLike[str] | None = None,
-        deadline_s: float = 30.0,
-        patience_s: float = 300.0,
+        deadline_s: float = DEADLINE_S,
+        patience_s: float = PATIENCE_S,
     ) -> None:
         chosen = contexts.resolve(masters, token, token_file, context, ca=ca)
+        super().__init__(ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s))
         self.origin = chosen.origin
-        self.endpoints = Endpoints(chosen.masters)
-        self._connections = ConnectionPool(self.endpoints, chosen.token, deadline_s=deadline_s, trust=chosen.trust)
-        self._stream = ResultStream(self._connections, patience_s=patience_s)
-        self._executors: lifetime.WeakList[Executor] = lifetime.WeakList()
-        self._closed = False
-        self._given_up = False  #: the end of the program does not wait for it
-        self._of_executor = False  #: an executor made it for itself
-        self._begin_in_process()
-        # A client that is collected without close leaves no thread and no socket. Pending futures keep it alive.
-        self._finalizer = weakref.finalize(self, _end, self._connections, self._stream)
-        self._finalizer.atexit = False
-        lifetime.clients.add(self)
-
-    def _begin_in_process(self) -> None:
-        """Makes what a forked child cannot take over."""
-        self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
-        self._single_calls = SingleCalls(self._connections, self._stream)
-        self._cancellations = Cancellations()
-        self._executor_jobs: lifetime.WeakList[ExecutorJob] = lifetime.WeakList()
+        self.endpoints = self._core.endpoints
+        _clients.add(self)
 
     # ------------------------------------------------------------ work
 
@@ -106,8 +88,8 @@ class Client(
         """
         option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [functions.pack_call(None, args, kwargs)], options={})
-        future = LoneFuture(self._with_data, self._cancel_soon)
-        self._single_calls.submit(prepared, future, at_once=lifetime.ending or self._closed)
+        future = LoneFuture(self._core.with_data, self._core.cancel_soon)
+        self._core.single_calls.submit(prepared, future, at_once=lifetime.ending or self._core.closed)
         return future
 
     @overload
@@ -153,12 +135,12 @@ class Client(
         return Graph(self)
 
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
-        session = self._stream.prepare() if watch else ""
+        session = self._core.stream.prepare() if watch else ""
         submitted = self._run(calls.submit(prepared, session))
         results = None
         if watch:
             results = JobResults(submitted.id)
-            self._stream.watch(submitted.id, results, session, submitted.master)
+            self._core.stream.watch(submitted.id, results, session, submitted.master)
         return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)
 
     # ------------------------------------------------------------ jobs
@@ -242,7 +224,7 @@ class Client(
         async def grant() -> ExecGranted:
             return self._run(exec.ask(job_id, task, argv))
 
-        return exec_session.in_a_thread(exec_session.run_in(self._connections, grant, input, timeout_s))
+        return exec_session.in_a_thread(exec_session.run_in(self._core.connections, grant, input, timeout_s))
 
     # ------------------------------------------------------------ cluster
 
@@ -279,32 +261,18 @@ class Client(
 
     def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the answer to any request."""
-        self._single_calls.flush()
-        return self._connections.call(request, deadline_s=deadline_s)
+        return self._core.request(request, deadline_s=deadline_s)
 
     # ------------------------------------------------------------ life
 
     def flush(self) -> None:
         """Returns when the cluster has every call that was submitted so far, or its future has failed."""
-        self._flush(None)
+        self._core.flush(None)
 
     def close(self) -> None:
         """Sends what was submitted, and closes executors and connections. Work on the cluster goes on; futures that are
         not done get an error."""
-        if self._closed:
-            return
-        self._closed = True
-        try:
-            self._single_calls.flush()
-            for job in self._executor_jobs:
-                job.close()
-                while not job.flush(_CLOSE_S) and job.pending.unsent() and not in_background():
-                    pass
-            self._cancellations.wait(_CLOSE_S)
-            self._end_fetchers()
-        finally:
-            self._finalizer()
-            large_data.recent.forget()
+        self._core.close()
 
     def __enter__(self) -> Client:
         return self
@@ -316,76 +284,17 @@ class Client(
         return f"<Client {', '.join(self.endpoints.urls)}>"
 
     def _repr_html_(self) -> str:
-        return display.client_html(self.endpoints.urls, display.glance(self._connections, ClusterMethods.masters()))
+        return display.client_html(
+            self.endpoints.urls, display.glance(self._core.connections, ClusterMethods.masters())
+        )
 
     # ------------------------------------------------------------ inside
 
     def _run(self, call: ApiCall[T]) -> T:
         return api_call.run(call, self.request)
 
-    def _flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
-        jobs = [job.flush(timeout_s, close=close_jobs) for job in self._executor_jobs]
-        return self._single_calls.flush(timeout_s) and all(jobs)
-
-    def _pending(self) -> list[PendingFutures]:
-        return [self._single_calls.pending, *(job.pending for job in self._executor_jobs)]
-
-    def _end_fetchers(self) -> None:
-        ended = threading.Event()
-
-        def refuse_late() -> None:
-            if not ended.wait(_CLOSE_S):
-                self._connections.refuse()
-
-        timer = start_thread(refuse_late, "depalma-close")
-        self._fetchers.shutdown(wait=not in_background())
-        ended.set()
-        if timer is not None:
-            timer.join()
-
-    def _fetch(self, payload: Payload) -> bytes:
-        return self._run(calls.blob(payload))
-
-    def _with_data(
-        self, payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]
-    ) -> None:
-        if payload is None or not payload.digest:
-            then(payload.inline if payload is not None else None)
-            return
-
-        def fetch() -> None:
-            try:
-                data = self._fetch(payload)
-            except DepalmaError as error:
-                fail(error)
-            else:
-                then(data)
-
-        try:
-            self._fetchers.submit(fetch)
-        except RuntimeError as error:  # the client is closed: do not leave it pending
-            fail(DepalmaError(f"the result of {payload.size_bytes} bytes was not fetched: {error}"))
-
-    def _cancel_soon(self, job: int, task: int | None = None) -> None:
-        if self._finalizer.alive:
-            self._cancellations.add(self._run, job, task)
-
-    def _after_fork(self) -> None:
-        for futures in self._pending():
-            futures.of_parent = True
-        self._connections.after_fork()
-        self._stream.after_fork()
-        self._begin_in_process()
-        for executor in self._executors:
-            executor._after_fork()
-
-
-def _end(connections: ConnectionPool, stream: ResultStream) -> None:
-    connections.refuse()
-    stream.close()
-    connections.close()
-
 
 def newest_open_client() -> Client | None:
     """Returns the client that the program made last and has not closed."""
-    return next((client for client in reversed(lifetime.open_clients()) if not client._of_executor), None)
+    still_open = [client for client in _clients if not core_of(client).closed]
+    return still_open[-1] if still_open else None

@@ -34,6 +34,6 @@ def expiry_warning(expires: str) -> str:
 
 def log_warning(text: str) -> None:
     """Logs it: a Python warning would end programs that take warnings for errors."""
-    import logging
+    import logging  # slow to import, and depalmactl prints its warnings itself
 
     logging.getLogger("depalma").warning("%s", text)

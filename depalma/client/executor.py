@@ -18,12 +18,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
-from depalma.client import functions, lifetime, option_checks, specs
+from depalma.client import contexts, functions, lifetime, option_checks, specs
 from depalma.client.background import in_background
+from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference
 from depalma.client.futures import MapFuture, TaskFuture
+from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.shipping import definitions
 
@@ -53,36 +55,34 @@ class Executor(StandardExecutor):
 
     def __init__(
         self,
-        client: Client | int | None = None,
+        client: Client | CoreOwner | int | None = None,
         *,
         max_workers: int | None = None,
         mp_context: object = None,
         **options: Unpack[ExecutorOptions],
     ) -> None:
-        from depalma.client.client import Client
-
         if isinstance(client, int) and max_workers is None:
             client, max_workers = None, client
-        if not isinstance(client, Client | None):
+        if not isinstance(client, CoreOwner | None):
             raise TypeError(f"client: {client!r} given; allowed: a Client, or None for the current context")
         initializer, initargs = options.pop("initializer", None), options.pop("initargs", ())
         self._options = option_checks.of_executor(options, max_workers)
         self._initializer = None if initializer is None else functions.Initializer(initializer, initargs or ())
         self._own_client = client is None
-        self._client = client or Client()
-        self._client._of_executor |= self._own_client
+        self._client = client or CoreOwner(ClientCore(contexts.resolve()))
+        self._core = core_of(self._client)
         self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None
         #: what stands for each function in a call; None: it is the job's own
         self._pickled = weakref.WeakKeyDictionary[Any, tuple[Pickled | None, definitions.Definitions]]()
         self._siblings: dict[str, Executor] = {}
         self._begin()
-        self._client._executors.add(self)
+        self._core.executors.add(self)
 
     def _begin(self) -> None:
         self._lock = threading.RLock()
-        self._job = ExecutorJob(self._client)
-        self._client._executor_jobs.add(self._job)
+        self._job = ExecutorJob(self._core)
+        self._core.executor_jobs.add(self._job)
         weakref.finalize(self, self._job.close).atexit = False
 
     # ------------------------------------------------------------ the standard's methods
@@ -208,7 +208,7 @@ class Executor(StandardExecutor):
     def _max_workers(self) -> int:
         """Dask and others read here how many calls to keep in flight."""
         limit = self._options.get("max_running")
-        return limit or sum(host.slots for host in self._client.hosts() if host.state == "up") or 1
+        return limit or sum(host.slots for host in self._core.run(HostMethods.hosts()) if host.state == "up") or 1
 
     def __repr__(self) -> str:
         job = self._job
@@ -256,7 +256,7 @@ class Executor(StandardExecutor):
         """In an atexit handler nobody may come later to wait for the calls, and there may be no threads."""
         if lifetime.is_late() or not self._job.has_thread:
             self._job.flush()
-            self._client._stream.follow_here(lambda: not len(self._job.pending))
+            self._core.stream.follow_here(lambda: not len(self._job.pending))
 
     def _jobs(self) -> list[ExecutorJob]:
         with self._lock:
@@ -266,7 +266,7 @@ class Executor(StandardExecutor):
         for job in jobs:
             job.flush()
             job.pending.wait()
-        cancellations = self._client._cancellations
+        cancellations = self._core.cancellations
         cancellations.wait()
         for job in jobs:
             if job.id in cancellations.refused:  # all that is left of it was cancelled here
@@ -274,7 +274,7 @@ class Executor(StandardExecutor):
                 job.cancel()
         cancellations.wait()
         if self._own_client:
-            self._client.close()
+            self._core.close()
 
     def _interrupt(self) -> None:
         """Does what Ctrl-C does to the processes of a pool."""
@@ -282,7 +282,7 @@ class Executor(StandardExecutor):
         for job in jobs:
             job.cancel()
         if all(job.flush(_INTERRUPTED_S) for job in jobs):
-            self._client._cancellations.wait(_INTERRUPTED_S)
+            self._core.cancellations.wait(_INTERRUPTED_S)
 
     def _after_fork(self) -> None:
         """The child's calls get a job of their own."""

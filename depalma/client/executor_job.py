@@ -10,22 +10,19 @@ import logging
 import queue
 import threading
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.client import calls, lifetime
 from depalma.client.background import start_thread
+from depalma.client.core import ClientCore
 from depalma.client.futures import PendingFutures, TaskFuture
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
 from depalma.model.wire import TaskResult
-
-if TYPE_CHECKING:
-    from depalma.client.client import Client
 
 log = logging.getLogger("depalma")
 
@@ -52,11 +49,11 @@ class _Mark(Struct):
 class ExecutorJob:
     """The job that takes an executor's calls. When it can take no more, and was not cancelled, another follows."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, core: ClientCore) -> None:
         self.id = 0
         self.pending = PendingFutures()
         self.closed = False
-        self._client = client
+        self._core = core
         self._lock = threading.RLock()  # the garbage collector may close it
         self._queue: queue.SimpleQueue[Call | _Mark] = queue.SimpleQueue()
         self._sender: threading.Thread | None = None
@@ -101,13 +98,13 @@ class ExecutorJob:
         self._cancelled = True
         self.close()
         if self.id:
-            self._client._cancel_soon(self.id)
+            self._core.cancel_soon(self.id)
         self.pending.cancel()
 
     def cancel_task(self, job: int, task: int) -> None:
         """Has the task of a cancelled future cancelled."""
         if not self._cancelled or job != self.id:
-            self._client._cancel_soon(job, task)
+            self._core.cancel_soon(job, task)
 
     def _put_mark(self, mark: _Mark) -> None:
         self._queue.put(mark)
@@ -165,7 +162,7 @@ class ExecutorJob:
             return False
         try:
             adding = calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed)
-            first = self._client._single_calls.add_tasks(adding)
+            first = self._core.single_calls.add_tasks(adding)
         except Rejected as error:
             # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
             if error.code == "unknown_job" or (error.code == "job_closed" and not self._was_cancelled(tasks.job)):
@@ -176,26 +173,26 @@ class ExecutorJob:
         return True
 
     def _was_cancelled(self, job: int) -> bool:
-        return self._client._run(calls.job(job)).reason.startswith("cancelled")
+        return self._core.run(calls.job(job)).reason.startswith("cancelled")
 
     def _begin_job(self, batch: list[Call]) -> None:
-        client, empty = self._client, batch[0].job
+        core, empty = self._core, batch[0].job
         prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
-        session = client._stream.prepare()
-        submitted = client._run(calls.submit(prepared, session))
+        session = core.stream.prepare()
+        submitted = core.run(calls.submit(prepared, session))
         self.id = submitted.id
         if self._cancelled:
-            client._cancel_soon(self.id)
-        self._tasks = _Tasks(client, submitted.id, empty)
+            core.cancel_soon(self.id)
+        self._tasks = _Tasks(core, submitted.id, empty)
         self._tasks.sent(0, batch)
-        client._stream.watch(submitted.id, self._tasks, session, submitted.master)
+        core.stream.watch(submitted.id, self._tasks, session, submitted.master)
 
     def _close_job(self) -> None:
         tasks, self._tasks = self._tasks, None
         if tasks is None or self._cancelled:
             return
         try:
-            self._client._run(calls.close_job(tasks.job))
+            self._core.run(calls.close_job(tasks.job))
         except DepalmaError as error:  # results still come, and the cluster closes an idle job by itself
             log.info("job %d was not closed: %s", tasks.job, error)
 
@@ -203,13 +200,13 @@ class ExecutorJob:
 class _Tasks:
     """The sink of one job: which future waits for which index."""
 
-    def __init__(self, client: Client, job: int, prepared: PreparedJob) -> None:
+    def __init__(self, core: ClientCore, job: int, prepared: PreparedJob) -> None:
         self.job = job
         self.prepared = prepared
         self.count = 0
         self.confirmed = Confirmed()
         self.unwatched = False  #: the job lives, but its results do not come here any more
-        self._client = client
+        self._core = core
         self._lock = threading.Lock()
         self._waiting: dict[int, TaskFuture] = {}
         self._unmatched: dict[int, TaskResult] = {}  #: results that arrived before the response that tells their index
@@ -227,7 +224,7 @@ class _Tasks:
             self._waiting.update(futures)
             error = self._error
         for future, result in early:
-            future.settle(self.job, result, self._client._with_data, original=True)
+            future.settle(self.job, result, self._core.with_data, original=True)
         if error is not None:
             self._fail(error)
 
@@ -239,7 +236,7 @@ class _Tasks:
                 if future is None:
                     self._unmatched[result.task] = result
                     continue
-            future.settle(self.job, result, self._client._with_data, original=True)
+            future.settle(self.job, result, self._core.with_data, original=True)
 
     def ended(self, state: str) -> None:
         """Fails the futures that are left: the job is over."""

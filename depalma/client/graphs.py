@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 import msgspec
 
 from depalma.client import calls, functions, specs
+from depalma.client.core import core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
 from depalma.client.specs import JobOptions, PreparedJob
@@ -18,7 +19,6 @@ from depalma.model.id_lists import parse_ids
 from depalma.model.names import normalised
 
 if TYPE_CHECKING:
-    from depalma.client.aio import AsyncClient, AsyncJobHandle
     from depalma.client.client import Client
 
 _WHENS = ("ok", "fail", "any")
@@ -77,28 +77,9 @@ class Graph(JobGraph):
         Errors: GraphError for a name that is not there; Rejected, which names the cycle if there is one.
         """
         prepared_jobs = resolved(self._jobs)
-        ids = self._client._run(calls.submit_graph(list(prepared_jobs.values())))
+        ids = core_of(self._client).run(calls.submit_graph(list(prepared_jobs.values())))
         return {
             name: JobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
-            for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
-        }
-
-
-class AsyncGraph(JobGraph):
-    """A graph of an `AsyncClient`."""
-
-    def __init__(self, client: AsyncClient) -> None:
-        super().__init__()
-        self._client = client
-
-    async def submit(self) -> dict[str, AsyncJobHandle]:
-        """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
-        from depalma.client.aio import AsyncJobHandle
-
-        prepared_jobs = resolved(self._jobs)
-        ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
-        return {
-            name: AsyncJobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from depalma.client import calls, display
 from depalma.client.api_call import ApiCall, Caller
+from depalma.client.core import core_of
 from depalma.client.futures import R
 from depalma.client.job_results import JobResults
 from depalma.client.methods.jobs import JobHandleMethods
@@ -67,27 +68,27 @@ class TaskHandle(TaskOutcome):
 
     def __init__(self, client: Client, job_id: int, result: TaskResult) -> None:
         super().__init__(job_id, result)
-        self._client = client
+        self._core = core_of(client)
 
     @property
     def error(self) -> Exception | None:
         """What `result` would raise."""
         if self.state == "succeeded":
             return None
-        return error_of(self.job_id, self._result, payload_data(self._result.result, self._client._fetch))
+        return error_of(self.job_id, self._result, payload_data(self._result.result, self._core.fetch))
 
     def result(self) -> Any:
         """Returns what the function returned (a command: its exit code).
 
         Errors: JobFailed (the remote exception is its cause), JobTimeout, JobLost, JobCancelled.
         """
-        data = payload_data(self._result.result, self._client._fetch)
+        data = payload_data(self._result.result, self._core.fetch)
         return value_of(self.job_id, self._result, data)
 
     def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Returns the folder with the files that the task was asked to keep: `folder`, which must be new or empty, or
         a new temporary one. Errors: Rejected (no_outputs), ArchiveError, FileExistsError."""
-        return unpack_outputs(self._client._run(calls.output_files(self.id)), folder)
+        return unpack_outputs(self._core.run(calls.output_files(self.id)), folder)
 
 
 class JobHandle(JobHandleMethods, Caller, Generic[R]):
@@ -104,6 +105,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
     ) -> None:
         self.id = job_id
         self._client = client
+        self._core = core_of(client)
         self._count = count
         self._first = first
         self._results = results
@@ -156,7 +158,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
     def wait(self, timeout: float | None = None) -> JobHandle:
         """Returns this job when it is over. Errors: TimeoutError."""
         if self._view is None or self._view.state not in FINAL_STATES:
-            self._view = self._client._run(calls.wait_job(self.id, timeout))
+            self._view = self._core.run(calls.wait_job(self.id, timeout))
         return self
 
     # ------------------------------------------------------------ what is known
@@ -178,7 +180,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
     # ------------------------------------------------------------ inside
 
     def _run(self, call: ApiCall[T]) -> T:
-        return self._client._run(call)
+        return self._core.run(call)
 
     def _latest_view(self) -> ApiCall[JobView]:
         if self._view is None or self._view.state not in FINAL_STATES:
@@ -186,13 +188,13 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         return self._view
 
     def _await(self, results: JobResults, ready: Callable[[], bool], deadline: float | None) -> None:
-        self._client._stream.follow_here(lambda: ready() or _left(deadline) == 0)
+        self._core.stream.follow_here(lambda: ready() or _left(deadline) == 0)
         results.wait(ready, _left(deadline))
 
     def _watched(self) -> JobResults:
         if self._results is None or self._results.process != os.getpid():
             self._results = JobResults(self.id)
-            self._client._stream.watch(self.id, self._results)
+            self._core.stream.watch(self.id, self._results)
         return self._results
 
     def __repr__(self) -> str:
@@ -200,9 +202,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
 
     def _repr_html_(self) -> str:
         final = self._view if self._view is not None and self._view.state in FINAL_STATES else None
-        return display.job_html(
-            self.id, final or display.glance(self._client._connections, calls.job_as_known(self.id))
-        )
+        return display.job_html(self.id, final or display.glance(self._core.connections, calls.job_as_known(self.id)))
 
 
 def _left(deadline: float | None) -> float | None:

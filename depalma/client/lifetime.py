@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from depalma.client.ctrl_c import is_ctrl_c
 
 if TYPE_CHECKING:
-    from depalma.client.client import Client
+    from depalma.client.core import ClientCore
 
 T = TypeVar("T")
 #: A program that waits at its end says so after this time, …
@@ -45,13 +45,13 @@ class WeakList(Generic[T]):
         return iter([value for reference in self._references.copy().values() if (value := reference()) is not None])
 
 
-clients: WeakList[Client] = WeakList()
+clients: WeakList[ClientCore] = WeakList()
 ending = False  #: the program's own code is over
 
 
-def open_clients() -> list[Client]:
+def open_clients() -> list[ClientCore]:
     """Returns the clients that are not closed, oldest first."""
-    return [client for client in clients if not client._closed]
+    return [client for client in clients if not client.closed]
 
 
 def is_late() -> bool:
@@ -62,21 +62,21 @@ def is_late() -> bool:
 def send_all() -> None:
     """Sends all that was submitted and closes executors' jobs, for a process that may end without Python's help."""
     for client in open_clients():
-        client._flush(None, close_jobs=True)
-        client._cancellations.wait()
+        client.flush(None, close_jobs=True)
+        client.cancellations.wait()
 
 
 def cluster_stopped(masters: Collection[str]) -> None:
     """Notes that this program has stopped a cluster: its end does not wait for it."""
     for client in open_clients():
         if not set(masters).isdisjoint(client.endpoints.urls):
-            client._given_up = True
+            client.given_up = True
 
 
 def _at_end() -> None:
     global ending
     ending = True
-    awaited = [client for client in open_clients() if not client._given_up]
+    awaited = [client for client in open_clients() if not client.given_up]
     # A notebook that is restarted is killed if it lingers, and at a prompt the last error may be long ago.
     interactive = hasattr(sys, "ps1")
     interrupted = not interactive and is_ctrl_c(getattr(sys, "last_value", None))
@@ -91,35 +91,35 @@ def _at_end() -> None:
         for client in awaited:
             if interrupted:
                 _interrupt(client)
-            if not client._flush(LAST_WORDS_S, close_jobs=True) or not client._cancellations.wait(LAST_WORDS_S):
-                client._given_up = True
+            if not client.flush(LAST_WORDS_S, close_jobs=True) or not client.cancellations.wait(LAST_WORDS_S):
+                client.given_up = True
     except BaseException as error:
         if not is_ctrl_c(error):
             raise
 
 
-def _wait(awaited: list[Client], *, for_results: bool) -> None:
+def _wait(awaited: list[ClientCore], *, for_results: bool) -> None:
     announce_at = time.monotonic() + ANNOUNCE_S
     for client in awaited:
-        while pending := [futures for futures in client._pending() if len(futures)]:
-            if client._flush(0.1):
+        while pending := [futures for futures in client.pending() if len(futures)]:
+            if client.flush(0.1):
                 if not for_results:
                     break
-                if client._stream.down_s > client._connections.deadline_s:
+                if client.stream.down_s > client.connections.deadline_s:
                     _say(f"no master answers; not waiting for {_calls([client])}, which the cluster has")
-                    client._given_up = True
+                    client.given_up = True
                     break
             if not pending[0].wait(0.1) and time.monotonic() > announce_at:
                 _say(f"waiting for {_calls(awaited)} before the program ends (Ctrl-C: do not wait)")
                 announce_at = float("inf")
 
 
-def _interrupt(client: Client) -> None:
-    client._given_up = True
-    for job in client._executor_jobs:
+def _interrupt(client: ClientCore) -> None:
+    client.given_up = True
+    for job in client.executor_jobs:
         if len(job.pending):
             job.cancel()
-    if left := len(client._single_calls.pending):
+    if left := len(client.single_calls.pending):
         _say(f"jobs of client.submit go on ({left}); `depalmactl jobs` lists them")
 
 
@@ -129,8 +129,8 @@ def is_notebook() -> bool:
     return ipython is not None and hasattr(ipython.get_ipython(), "kernel")
 
 
-def _calls(awaited: list[Client]) -> str:
-    count = sum(len(futures) for client in awaited for futures in client._pending())
+def _calls(awaited: list[ClientCore]) -> str:
+    count = sum(len(futures) for client in awaited for futures in client.pending())
     return f"{count:,} call{'' if count == 1 else 's'}"
 
 
@@ -142,7 +142,7 @@ def _say(text: str) -> None:
 
 def _after_fork() -> None:
     for client in open_clients():
-        client._after_fork()
+        client.after_fork()
 
 
 class _AfterAllHandlers:

@@ -59,13 +59,13 @@ def _steps_of_job(job: JobHandle) -> Iterator[_Step]:
     counts, heard_at = _counts(job._count or 0), time.monotonic()
     yield counts, "", False
     while True:
-        view = display.glance(job._client._connections, calls.job_as_known(job.id))
+        view = display.glance(job._core.connections, calls.job_as_known(job.id))
         if not isinstance(view, DepalmaError):
             counts, heard_at = view.tasks, time.monotonic()
             yield counts, display.job_note(view), view.state in FINAL_STATES
         elif not isinstance(view, NoLeader):
             job.view()  # raises, unless it was a master that lags behind
-        elif time.monotonic() - heard_at > job._client._stream.patience_s:
+        elif time.monotonic() - heard_at > job._core.stream.patience_s:
             raise view
         else:
             yield counts, str(view), False

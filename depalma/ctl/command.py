@@ -111,7 +111,7 @@ class LazyGroup(SubGroup):
                 command.short_help = short_help
                 return command
         if cmd_name in SLURM_COMMANDS:
-            from depalma.ctl.slurm.commands import SlurmCommand
+            from depalma.ctl.slurm.dispatch import SlurmCommand
 
             return SlurmCommand(cmd_name)
         return None
@@ -128,7 +128,8 @@ class Root(LazyGroup):
     def main(self, args: Sequence[str] | None = None, *main_args: Any, **extra: Any) -> Any:
         arguments = list(sys.argv[1:] if args is None else args)
         extra["standalone_mode"] = False
-        failures.passes_job_code = False
+        # Made here and filled in by the global options, because it is still needed after click has given up.
+        session = extra["obj"] = CliSession()
         standard_streams.open_streams()
         try:
             with plain_ctrl_c():
@@ -138,7 +139,7 @@ class Root(LazyGroup):
         except (KeyboardInterrupt, click.Abort):
             code = 130
         except Exception as error:
-            code = failures.report(error, as_json=_wants_json(arguments))
+            code = failures.report(error, as_json=_wants_json(arguments), passes_job_code=session.passes_job_code)
         standard_streams.give_up_what_cannot_be_written()
         sys.exit(code if isinstance(code, int) else 0)
 

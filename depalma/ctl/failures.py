@@ -36,14 +36,13 @@ class Failure(DepalmaError):
         self.code = code
 
 
-#: Set by the commands that pass a job's exit code through: own failures then end with 125, so that none is ever
-#: taken for the job's. What names nothing (usage, an unknown job) keeps its code: no job was run or waited for.
-passes_job_code = False
-
-
-def report(error: Exception, *, as_json: bool) -> int:
+def report(error: Exception, *, as_json: bool, passes_job_code: bool) -> int:
     """Prints the error on stderr and returns the exit code."""
-    code, word = classify(error)
+    code, word = _classify(error)
+    # A command that exits with its job's code reports its own failures as 125, so that none is taken for the job's.
+    # Wrong usage and an unknown job keep their codes: no job was run or waited for.
+    if passes_job_code and code not in (USAGE, NOT_FOUND, WAIT_TIMED_OUT):
+        code = OWN_FAILURE
     message = _message(error)
     if as_json:
         click.echo(json.dumps({"error": {"code": word, "message": message, "exit_code": code}}), err=True)
@@ -56,15 +55,8 @@ def report(error: Exception, *, as_json: bool) -> int:
     return code
 
 
-def classify(error: Exception) -> tuple[int, str]:
+def _classify(error: Exception) -> tuple[int, str]:
     """Returns the exit code and the stable word."""
-    code, word = _plain(error)
-    if passes_job_code and code not in (USAGE, NOT_FOUND, WAIT_TIMED_OUT):
-        return OWN_FAILURE, word
-    return code, word
-
-
-def _plain(error: Exception) -> tuple[int, str]:
     if isinstance(error, (click.UsageError, UnicodeEncodeError)):
         return USAGE, "usage"
     if isinstance(error, Failure):

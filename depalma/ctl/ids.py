@@ -36,7 +36,7 @@ class JobType(AnyType):
         return str(value)
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
-        from depalma.ctl.commands.completion import job_ids
+        from depalma.ctl.job_completion import job_ids
 
         return job_ids(ctx, incomplete)
 

@@ -17,6 +17,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_folders
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_job
+from depalma.ctl.waiting import wait_for
 
 _PROMPTS = r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave"
 _FIFO = 'd="$DEPALMA_SCRATCH/.depalma"; mkdir -p "$d"; mkfifo "$d/exit" 2>/dev/null; '
@@ -34,7 +35,6 @@ def wants_terminal(words: Sequence[str]) -> bool:
 def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits a job of one task, and runs its command on this terminal. Returns its exit code."""
     from depalma.ctl.commands.exec import run_in_task
-    from depalma.ctl.commands.wait import wait_for
 
     words = spec["argv"]
     once = {"restartable": False, "retries": 0, "timeout_retries": 0}

@@ -14,6 +14,8 @@ import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
 from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import login_name
+from depalma.ctl.waiting import wait_for
 from depalma.errors import DepalmaError, NoLeader
 
 #: By number, as Windows has no names for them.
@@ -72,9 +74,6 @@ def _goes_on(jobs: Sequence[int]) -> str:
 
 def _cancel(session: CliSession, job: int) -> None:
     """Asks for the end of the job and waits for it; another Ctrl-C leaves that to the cluster."""
-    from depalma.ctl.commands.wait import wait_for
-    from depalma.ctl.spec.job_options import login_name
-
     taken = False
     try:
         if not session.quiet:

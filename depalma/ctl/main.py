@@ -140,17 +140,16 @@ def cli(
 
     Data goes to stdout, messages to stderr. Without options, the current context says which cluster.
     """
-    ctx.obj = CliSession(
-        context=context,
-        masters=tuple(url.strip() for url in masters.split(",") if url.strip()) if masters else (),
-        token_file=token_file,
-        ca=ca,
-        output=output,
-        quiet=quiet,
-        color=not (no_color or os.environ.get("NO_COLOR")),
-        timeout_s=timeout,
-    )
-    ctx.call_on_close(ctx.obj.close)
+    session = ctx.ensure_object(CliSession)
+    session.context = context
+    session.masters = tuple(url.strip() for url in (masters or "").split(",") if url.strip())
+    session.token_file = token_file
+    session.ca = ca
+    session.output = output
+    session.quiet = quiet
+    session.color = not (no_color or os.environ.get("NO_COLOR"))
+    session.timeout_s = timeout
+    ctx.call_on_close(session.close)
 
 
 def main() -> NoReturn:

@@ -50,6 +50,8 @@ class CliSession:
         self.quiet = quiet
         self.color = color
         self.timeout_s = timeout_s
+        #: Whether the command exits with the code of a job; see `failures.report`.
+        self.passes_job_code = False
         self._connection: ConnectionSettings | None = None
         self._connections: ConnectionPool | None = None
         self._patient = False

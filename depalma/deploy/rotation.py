@@ -23,11 +23,12 @@ from depalma.config import ClusterConfig
 from depalma.deploy.secret_upkeep import ROTATION_FILE, read_secret
 from depalma.errors import ConfigError, DepalmaError
 from depalma.security import cross_signing, preissued_certificates, secret_files
+from depalma.security.certificate_names import names_in
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, Authority, member_file, member_of
 from depalma.security.pem_files import read_pem
 from depalma.security.secret_files import NewSecrets
 from depalma.security.tokens import master_token
-from depalma.security.trust import context_from, names_in
+from depalma.security.trust import context_from
 
 _ASK_S = 15.0
 

@@ -16,8 +16,8 @@ from urllib.parse import quote, unquote
 from msgspec import Struct
 
 from depalma.errors import ConfigError
+from depalma.security.certificate_names import MASTER, role_of, uri_hosts
 from depalma.security.pem_files import read_pem
-from depalma.security.trust import MASTER, role_of, uri_hosts
 
 if TYPE_CHECKING:
     from cryptography import x509

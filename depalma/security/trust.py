@@ -1,23 +1,19 @@
 """TLS contexts for clients of the API, which accept only certificates of masters from the cluster's own authority.
 
 `context_from` needs the standard library only, as an agent's monitor uses it too.
-A certificate names its owner in one URI, `depalma://CLUSTER/ROLE/NAME` (docs/adr/0007, 0011).
 """
 
 from __future__ import annotations
 
+import logging
 import os
-import re
 import ssl
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, unquote
+from typing import Any
 
-if TYPE_CHECKING:
-    from logging import Logger
+from depalma.security.certificate_names import MASTER, names_in, role_of
 
-MASTER, HOST = "master", "host"
-_PREFIX = "depalma://"
+log = logging.getLogger(__name__)
 
 
 class NotAMaster(ssl.SSLCertVerificationError):
@@ -29,37 +25,6 @@ class NotAMaster(ssl.SSLCertVerificationError):
 
 class BadAuthority(Exception):
     """The file with the authority's certificate cannot be used; the message names it."""
-
-
-def names_in(certificate: Any) -> list[str]:
-    """Returns the URIs in a certificate, as `getpeercert` returns it."""
-    found = certificate.get("subjectAltName", ()) if isinstance(certificate, dict) else ()
-    return [value for kind, value in found if kind == "URI"]
-
-
-def role_of(certificate: Any) -> str:
-    """Returns the role of a certificate's owner, master or host; empty unless it has exactly one URI of ours."""
-    names = names_in(certificate)
-    parts = names[0].removeprefix(_PREFIX).split("/") if len(names) == 1 and names[0].startswith(_PREFIX) else []
-    return parts[1] if len(parts) == 3 and all(parts) else ""
-
-
-def uri_hosts(cluster: str) -> tuple[str, str]:
-    """Returns the host part of a cluster's URIs, and the one that the first release wrote.
-
-    Go refuses a whole certificate if that part is no domain name, so other names stand there in hex.
-    """
-    is_domain = re.fullmatch(r"[\w~-]+(\.[\w~-]+)*", cluster, re.ASCII)
-    labels = [cluster] if is_domain else [*re.findall(".{1,62}", cluster.encode().hex()), "hex"]
-    return ".".join(labels), quote(cluster, safe="")
-
-
-def host_in(certificate: Any, cluster: str) -> str:
-    """Returns the host of the cluster that a certificate is for; empty if it is for none."""
-    if role_of(certificate) != HOST:
-        return ""
-    its_cluster, _, name = names_in(certificate)[0].removeprefix(_PREFIX).split("/")
-    return unquote(name) if its_cluster in uri_hosts(cluster) else ""
 
 
 def _check(certificate: Any) -> None:
@@ -138,7 +103,7 @@ class Trust:
             try:
                 self.context, self.pem = self._read()
             except BadAuthority as error:
-                _log().error("%s; the previous one stays in use", error)
+                log.error("%s; the previous one stays in use", error)
 
     def follow(self, url: str) -> None:
         """Trusts the authority of the master at a base URL if a master of ours has endorsed it, and updates the file if
@@ -151,14 +116,14 @@ class Trust:
         if pem := cross_signing.successor(self.pem, offered):
             self._followed = fingerprint(self.authority), pem
             self.context, self.pem = self._read()
-            _log().info("the cluster's authority was replaced; following it")
+            log.info("the cluster's authority was replaced; following it")
             # Not half way through a replacement: nothing would ever take the old authority out again.
             if len(cross_signing.authorities_in(pem)) == 1:
                 try:
                     file = self.authority.resolve()
                     replace_file(file, pem.encode(), file.stat().st_mode & 0o777)
                 except OSError as error:
-                    _log().warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
+                    log.warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
 
     def _look(self) -> object:
         return fingerprint(self.authority), fingerprint(self.own), self.show_own
@@ -181,9 +146,3 @@ def fingerprint(file: Path | None) -> object:
     except OSError as error:
         return error.errno
     return (found.st_ino, found.st_size, found.st_ctime_ns) if found else None
-
-
-def _log() -> Logger:
-    import logging  # not for every start of `depalmactl`
-
-    return logging.getLogger(__name__)

@@ -29,6 +29,7 @@ from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
 from depalma.errors import ConfigError, NoLeader, Rejected
 from depalma.security import secret_files
+from depalma.security.certificate_names import role_of
 from depalma.security.certificates import (
     AUTHORITY_FILE,
     HOSTS_FILE,
@@ -40,7 +41,7 @@ from depalma.security.certificates import (
     member_file,
 )
 from depalma.security.joining import JoinString, authority_hash
-from depalma.security.trust import Trust, role_of, verifying
+from depalma.security.trust import Trust, verifying
 from tests.support.certificates import CLUSTER, throwaway_secrets
 from tests.support.fake_leader import wait_until
 

@@ -144,7 +144,7 @@ def test_what_is_done_while_the_master_is_dead_takes_effect_or_fails_aloud(
         cluster.kill("m1")
         running.cancel()
         burst = [client.submit(oct, n) for n in range(20)]
-        impatient._connections.deadline_s = 0.1
+        impatient._core.connections.deadline_s = 0.1
         assert isinstance(impatient.submit(abs, 1).exception(60), NoLeader)
         with pytest.raises(NoLeader):
             impatient.submit(abs, 1)

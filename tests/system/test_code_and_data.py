@@ -192,7 +192,9 @@ def test_what_the_masters_have_just_confirmed_is_not_asked_for(client: Client, m
     def requests(*pickles: bytes) -> list[str]:
         sent: list[str] = []
         call = uploads.upload_attachments(pickles, confirmed)
-        assert api_call.run(call, lambda request: sent.append(request.method) or client._connections.call(request)).data
+        assert api_call.run(
+            call, lambda request: sent.append(request.method) or client._core.connections.call(request)
+        ).data
         return sent
 
     assert [requests(one), requests(one)] == [["POST", "PUT"], []]

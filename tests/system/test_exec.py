@@ -289,7 +289,7 @@ async def test_who_does_not_read_costs_the_leader_nothing(
     leader = cluster.leader()
     (entry,) = [entry for entry in cluster.processes if entry.id == leader]
     size_bytes = psutil.Process(entry.pid).memory_info().rss
-    connections: ConnectionPool = client._connections
+    connections: ConnectionPool = client._core.connections
     async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {connections.token}"}) as http:
         users = []
         for _ in range(4):

@@ -73,7 +73,7 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
     own, 128+n for signal n, 126 and 127 when it cannot be started, 125 when Depalma itself failed, the task ended, or
     its host or the leader was lost.
     """
-    failures.passes_job_code = True
+    session.passes_job_code = True
     name, task = target
     wants_tty = False if wants_tty is None and words else wants_tty
     words = words[1:] if words[:1] == ("--",) else words

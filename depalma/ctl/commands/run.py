@@ -10,7 +10,6 @@ from typing import Any
 
 import click
 
-from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.copy_output import copy_until_final
 from depalma.ctl.interactive import run_interactive, wants_terminal
@@ -48,7 +47,7 @@ def run(session: CliSession, /, words: tuple[str, ...], tty: bool | None, **opti
     Ctrl-C cancels the job; if the terminal closes, it goes on. The output continues across retries and leader changes.
     Exit codes: the job's own, 128+n for signal n, 125 when Depalma itself failed.
     """
-    failures.passes_job_code = True
+    session.passes_job_code = True
     spec = build_spec(words, options, default_name=os.path.basename(words[0]))
     if len(words) == 1 and _is_shell_line(words[0]):
         name = options["name"] or os.path.basename(words[0].split()[0])[:200]

@@ -8,7 +8,6 @@ from typing import Any
 
 import click
 
-from depalma.ctl import failures
 from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, command
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import count
@@ -49,7 +48,7 @@ def submit(
     """
     session = ctx.find_object(CliSession)
     assert session is not None
-    failures.passes_job_code = wait
+    session.passes_job_code = wait
     if graph is not None:
         from depalma.ctl.spec.graph import submit_file
 
@@ -59,7 +58,7 @@ def submit(
         raise click.UsageError("Missing argument '-- CMD ARG… | SCRIPT ARG…'.", ctx)
     if _is_script(ctx, words):
         spec, wait, dry_run = _script_job(ctx, session, words)
-        failures.passes_job_code = wait
+        session.passes_job_code = wait
     else:
         spec = build_spec(words, options, default_name=Path(words[0]).name)
         put_after(session, spec, options)

@@ -22,10 +22,7 @@ from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import duration
 from depalma.ctl.render.working_directories import tell_folders
 from depalma.ctl.session import CliSession
-
-#: One blocking read; waiting goes on with another one. Short, as a frozen leader looks like a long wait.
-SLICE_S = 5.0
-_DRAW_S = 0.5
+from depalma.ctl.waiting import wait_for
 
 
 @command(
@@ -49,7 +46,7 @@ def wait(session: CliSession, jobs: tuple[list[str], ...], limit_s: float | None
     failed. After the first answer it continues through five minutes without any master, as do run, submit --wait, logs
     -f, events -f and jobs -w.
     """
-    failures.passes_job_code = True
+    session.passes_job_code = True
     wait_and_exit(session, ids.resolve(session, jobs), limit_s=limit_s)
 
 
@@ -78,28 +75,6 @@ def wait_and_exit(
     print_endings(session, views)
     codes = [exit_code(session, view) for view in views]
     sys.exit(next((code for code in codes if code), 0))
-
-
-def wait_for(
-    session: CliSession,
-    job: int,
-    *,
-    deadline: float | None = None,
-    watcher: Callable[[Mapping[str, Any]], None] | None = None,
-) -> dict[str, Any]:
-    """Returns the job's view once it is over, or as it is at the deadline (monotonic seconds)."""
-    slice_s = SLICE_S if watcher is None else _DRAW_S
-    # The first look does not block: a blocking read is tried for as long as it may block, even when nobody is there.
-    view: dict[str, Any] = session.get(f"/v1/jobs/{job}")
-    session.be_patient(deadline)
-    while True:
-        if watcher is not None:
-            watcher(view)
-        now = time.monotonic()
-        if view["state"] in FINAL or (deadline is not None and now >= deadline):
-            return view
-        left_s = slice_s if deadline is None else min(slice_s, deadline - now)
-        view = session.get(f"/v1/jobs/{job}", wait=f"{left_s:.3f}s", until="final")
 
 
 def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:

@@ -111,7 +111,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     assert session is not None
     options["prints"] = any(options[name] for name in _PRINTING)
     follows = bool(options["prints"] or options["log"] or options["halt"])
-    waits = failures.passes_job_code = options["wait"] or options["eta"] or follows
+    waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
     tasks = _tasks(ctx, session, words, options)
     name = words[0].split()[0].partition("=")[0]  # everybody sees names: not the value of `KEY=secret program`

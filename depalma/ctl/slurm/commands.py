@@ -1,4 +1,4 @@
-"""`depalmactl sbatch` and its like, and `slurm install`, which makes them programs of their own."""
+"""`slurm install`, which makes `depalmactl sbatch` and its like programs of their own."""
 
 from __future__ import annotations
 
@@ -6,53 +6,18 @@ import os
 import shlex
 import shutil
 import sys
-import textwrap
-from importlib import import_module
 from pathlib import Path
 
 import click
 
-from depalma import __version__
-from depalma.ctl.command import ARGUMENTS, SLURM_COMMANDS, SubGroup
+from depalma.ctl.command import SLURM_COMMANDS, SubGroup
 from depalma.ctl.failures import Failure
 from depalma.ctl.render.output import show_value
 from depalma.ctl.session import CliSession
-from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import UnknownOption
-from depalma.errors import DepalmaError
 
-#: The release whose manual the commands follow; tools read it from --version.
-_LIKE = "22.05.8"
 _HEAD = "#!/bin/sh\n# Made by `depalmactl slurm install`.\n"
 #: In a job whose script has put this folder first in its PATH, srun still starts a step.
 _STEP = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/srun" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/srun" "$@"\n'
-
-
-class SlurmCommand(click.Command):
-    """Runs `main` of the module of its name. It reads options and fails as Slurm's commands do."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        ctx.meta[ARGUMENTS] = args
-        return []
-
-    def invoke(self, ctx: click.Context) -> int:
-        module = import_module(f"depalma.ctl.slurm.{self.name}")
-        try:
-            options, words = module.OPTIONS.parse(ctx.meta[ARGUMENTS], anywhere=self.name == "scancel")
-            if options.keys() & {"help", "usage"}:
-                click.echo(f"Usage: {self.name} [OPTIONS] ...\n\n{module.main.__doc__}\n")
-                click.echo(textwrap.fill(f"Options, as in Slurm: {module.OPTIONS}", 100, break_on_hyphens=False))
-            elif "version" in options:
-                click.echo(f"slurm {_LIKE} (depalma {__version__})")
-            else:
-                return int(module.main(Lab(ctx.obj), options, words))
-        except BrokenPipeError:
-            raise
-        except (ValueError, OSError, DepalmaError, click.UsageError) as error:
-            hint = f"; see: {self.name} --help" if isinstance(error, UnknownOption) else ""
-            click.echo(f"{self.name}: error: {error}{hint}", err=True)
-            return 1
-        return 0
 
 
 @click.group("slurm", cls=SubGroup, examples=("depalmactl slurm install",))

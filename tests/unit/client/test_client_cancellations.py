@@ -16,7 +16,7 @@ def test_many_go_together_and_nobody_waits_for_the_master(play: Any) -> None:
     master = play.master(lambda seen: thaw.wait(600) and play.answer({"cancelled": []}))
     with Client([master.url], token="t") as client:
         for task in range(15_000):
-            client._cancel_soon(7, task)
+            client._core.cancel_soon(7, task)
         thaw.set()
     requests = [json.loads(seen.body)["tasks"] for seen in master.seen]
     assert [task for tasks in requests for task in tasks] == [f"7.{task}" for task in range(15_000)]

@@ -15,8 +15,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from depalma.errors import ConfigError
 from depalma.security import certificates
+from depalma.security.certificate_names import host_in
 from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, Authority, member_of, member_uri
-from depalma.security.trust import host_in
 
 NAMES = ["m1", "M1", "a.b", "a_b-c", "x" * 63]
 CLUSTERS = ["lab", "", "two words", "a/master/b", "Köln", "%2F"]

@@ -1,0 +1,165 @@
+"""The inside of a client, which its handles, graphs and executors share. Nothing here is part of the public API."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from depalma.client import api_call, calls, lifetime
+from depalma.client.api_call import ApiCall
+from depalma.client.background import ThreadPool, in_background, start_thread
+from depalma.client.cancellations import Cancellations
+from depalma.client.contexts import ConnectionSettings
+from depalma.client.futures import PendingFutures
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import Endpoints, Request, Response
+from depalma.client.single_calls import SingleCalls
+from depalma.client.stream import ResultStream
+from depalma.errors import DepalmaError
+from depalma.model import Payload
+from depalma.shipping import large_data
+
+if TYPE_CHECKING:
+    from depalma.client.executor import Executor
+    from depalma.client.executor_job import ExecutorJob
+
+T = TypeVar("T")
+#: The defaults of the arguments of `Client` that have these names.
+DEADLINE_S = 30.0
+PATIENCE_S = 300.0
+_FETCHERS = 4
+_CLOSE_S = 5.0  #: after this time a closed client gives up background work that waits for a master
+
+
+class ClientCore:
+    """The connections to one cluster, the stream of results, and the work that is sent in the background."""
+
+    def __init__(
+        self, settings: ConnectionSettings, *, deadline_s: float = DEADLINE_S, patience_s: float = PATIENCE_S
+    ) -> None:
+        self.endpoints = Endpoints(settings.masters)
+        self.connections = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
+        self.stream = ResultStream(self.connections, patience_s=patience_s)
+        self.executors: lifetime.WeakList[Executor] = lifetime.WeakList()
+        self.closed = False
+        self.given_up = False  #: the end of the program does not wait for it
+        self._begin_in_process()
+        # A client that is collected without close leaves no thread and no socket. Pending futures keep it alive.
+        self._finalizer = weakref.finalize(self, _end, self.connections, self.stream)
+        self._finalizer.atexit = False
+        lifetime.clients.add(self)
+
+    def _begin_in_process(self) -> None:
+        """Makes what a forked child cannot take over."""
+        self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
+        self.single_calls = SingleCalls(self.connections, self.stream)
+        self.cancellations = Cancellations()
+        self.executor_jobs: lifetime.WeakList[ExecutorJob] = lifetime.WeakList()
+
+    def request(self, request: Request, *, deadline_s: float | None = None) -> Response:
+        """Returns the answer to a request, which is sent after all single calls that were submitted before it."""
+        self.single_calls.flush()
+        return self.connections.call(request, deadline_s=deadline_s)
+
+    def close(self) -> None:
+        """Sends what was submitted, and closes the jobs of executors and the connections."""
+        if self.closed:
+            return
+        self.closed = True
+        try:
+            self.single_calls.flush()
+            for job in self.executor_jobs:
+                job.close()
+                while not job.flush(_CLOSE_S) and job.pending.unsent() and not in_background():
+                    pass
+            self.cancellations.wait(_CLOSE_S)
+            self._end_fetchers()
+        finally:
+            self._finalizer()
+            large_data.recent.forget()
+
+    def run(self, call: ApiCall[T]) -> T:
+        """Returns the result of a call of the API."""
+        return api_call.run(call, self.request)
+
+    def flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
+        """Returns whether all submitted calls were sent in time."""
+        jobs = [job.flush(timeout_s, close=close_jobs) for job in self.executor_jobs]
+        return self.single_calls.flush(timeout_s) and all(jobs)
+
+    def pending(self) -> list[PendingFutures]:
+        """Returns the futures that are not done: those of single calls, and those of each executor."""
+        return [self.single_calls.pending, *(job.pending for job in self.executor_jobs)]
+
+    def _end_fetchers(self) -> None:
+        ended = threading.Event()
+
+        def refuse_late() -> None:
+            if not ended.wait(_CLOSE_S):
+                self.connections.refuse()
+
+        timer = start_thread(refuse_late, "depalma-close")
+        self._fetchers.shutdown(wait=not in_background())
+        ended.set()
+        if timer is not None:
+            timer.join()
+
+    def fetch(self, payload: Payload) -> bytes:
+        """Returns the bytes of a payload, from the cluster if they are not inline."""
+        return self.run(calls.blob(payload))
+
+    def with_data(
+        self, payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]
+    ) -> None:
+        """Calls `then` with the bytes of a payload: at once if they are inline, otherwise from a background thread."""
+        if payload is None or not payload.digest:
+            then(payload.inline if payload is not None else None)
+            return
+
+        def fetch() -> None:
+            try:
+                data = self.fetch(payload)
+            except DepalmaError as error:
+                fail(error)
+            else:
+                then(data)
+
+        try:
+            self._fetchers.submit(fetch)
+        except RuntimeError as error:  # the client is closed: do not leave it pending
+            fail(DepalmaError(f"the result of {payload.size_bytes} bytes was not fetched: {error}"))
+
+    def cancel_soon(self, job: int, task: int | None = None) -> None:
+        """Has a job or a task cancelled in the background."""
+        if self._finalizer.alive:
+            self.cancellations.add(self.run, job, task)
+
+    def after_fork(self) -> None:
+        """Gives a forked child connections, threads and jobs of its own."""
+        for futures in self.pending():
+            futures.of_parent = True
+        self.connections.after_fork()
+        self.stream.after_fork()
+        self._begin_in_process()
+        for executor in self.executors:
+            executor._after_fork()
+
+
+class CoreOwner:
+    """Holds a core. As the base of `Client`, it lets the modules that `Client` imports recognise a client."""
+
+    def __init__(self, core: ClientCore) -> None:
+        self._core = core
+
+
+def core_of(client: CoreOwner) -> ClientCore:
+    """Returns the inside of a client. It is no public attribute, so that users do not come to depend on it."""
+    return client._core
+
+
+def _end(connections: ConnectionPool, stream: ResultStream) -> None:
+    connections.refuse()
+    stream.close()
+    connections.close()

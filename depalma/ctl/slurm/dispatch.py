@@ -1,0 +1,43 @@
+"""Runs `depalmactl sbatch` and its like, which parse their arguments themselves, as Slurm does."""
+
+from __future__ import annotations
+
+import textwrap
+from importlib import import_module
+
+import click
+
+from depalma import __version__
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.options import UnknownOption
+from depalma.errors import DepalmaError
+
+#: The release whose manual the commands follow; tools read it from --version.
+_LIKE = "22.05.8"
+
+
+class SlurmCommand(click.Command):
+    """Runs `main` of the module of its name. It reads options and fails as Slurm's commands do."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.params["arguments"] = args
+        return []
+
+    def invoke(self, ctx: click.Context) -> int:
+        module = import_module(f"depalma.ctl.slurm.{self.name}")
+        try:
+            options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name == "scancel")
+            if options.keys() & {"help", "usage"}:
+                click.echo(f"Usage: {self.name} [OPTIONS] ...\n\n{module.main.__doc__}\n")
+                click.echo(textwrap.fill(f"Options, as in Slurm: {module.OPTIONS}", 100, break_on_hyphens=False))
+            elif "version" in options:
+                click.echo(f"slurm {_LIKE} (depalma {__version__})")
+            else:
+                return int(module.main(Lab(ctx.obj), options, words))
+        except BrokenPipeError:
+            raise
+        except (ValueError, OSError, DepalmaError, click.UsageError) as error:
+            hint = f"; see: {self.name} --help" if isinstance(error, UnknownOption) else ""
+            click.echo(f"{self.name}: error: {error}{hint}", err=True)
+            return 1
+        return 0

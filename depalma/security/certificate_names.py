@@ -1,0 +1,44 @@
+"""Whom a certificate names: one URI, `depalma://CLUSTER/ROLE/NAME` (docs/adr/0007, 0011).
+
+It needs the standard library only, as an agent's monitor uses it too.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+from urllib.parse import quote, unquote
+
+MASTER, HOST = "master", "host"
+_PREFIX = "depalma://"
+
+
+def names_in(certificate: Any) -> list[str]:
+    """Returns the URIs in a certificate, as `getpeercert` returns it."""
+    found = certificate.get("subjectAltName", ()) if isinstance(certificate, dict) else ()
+    return [value for kind, value in found if kind == "URI"]
+
+
+def role_of(certificate: Any) -> str:
+    """Returns the role of a certificate's owner, master or host; empty unless it has exactly one URI of ours."""
+    names = names_in(certificate)
+    parts = names[0].removeprefix(_PREFIX).split("/") if len(names) == 1 and names[0].startswith(_PREFIX) else []
+    return parts[1] if len(parts) == 3 and all(parts) else ""
+
+
+def uri_hosts(cluster: str) -> tuple[str, str]:
+    """Returns the host part of a cluster's URIs, and the one that the first release wrote.
+
+    Go refuses a whole certificate if that part is no domain name, so other names stand there in hex.
+    """
+    is_domain = re.fullmatch(r"[\w~-]+(\.[\w~-]+)*", cluster, re.ASCII)
+    labels = [cluster] if is_domain else [*re.findall(".{1,62}", cluster.encode().hex()), "hex"]
+    return ".".join(labels), quote(cluster, safe="")
+
+
+def host_in(certificate: Any, cluster: str) -> str:
+    """Returns the host of the cluster that a certificate is for; empty if it is for none."""
+    if role_of(certificate) != HOST:
+        return ""
+    its_cluster, _, name = names_in(certificate)[0].removeprefix(_PREFIX).split("/")
+    return unquote(name) if its_cluster in uri_hosts(cluster) else ""
