@@ -6,6 +6,7 @@ It holds named contexts, each the masters and a token *file*: `{current: lab, co
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import msgspec
@@ -14,7 +15,6 @@ from msgspec import Struct
 
 from depalma.errors import ConfigError
 from depalma.files import yaml_files
-from depalma.files.durable import replace_file
 from depalma.model.names import normalised, with_normalised_names
 
 
@@ -77,6 +77,8 @@ def load(file: Path | None = None) -> Contexts:
 
 def save(contexts: Contexts, file: Path | None = None) -> None:
     """Writes the contexts: all or nothing, readable by the user alone."""
+    from depalma.files.durable import replace_file  # loads tempfile, and nearly every command only reads
+
     file = file or path()
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     text = yaml.safe_dump(msgspec.to_builtins(contexts), sort_keys=True)
