@@ -23,7 +23,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
-from depalma.errors import DepalmaError
+from depalma.errors import ConfigError, DepalmaError
 from depalma.model import saved_text
 from depalma.model.ignore_rules import IgnoreRules
 
@@ -87,7 +87,7 @@ def pack(path: Path, name: str | None = None) -> tuple[str, str, bytes]:
 
 
 def _folder_members(root: Path) -> Iterator[tuple[str, Path]]:
-    rules = IgnoreRules(_ignored(root))
+    rules = _ignore_rules(root / IGNORE_FILE)
     inside = root.resolve()
     for folder, folders, files in os.walk(root):
         below = Path(folder).relative_to(root).as_posix()
@@ -109,12 +109,12 @@ def _folder_members(root: Path) -> Iterator[tuple[str, Path]]:
             yield prefix + name, path
 
 
-def _ignored(root: Path) -> list[str]:
+def _ignore_rules(file: Path) -> IgnoreRules:
     try:
-        return saved_text.lines(saved_text.decode((root / IGNORE_FILE).read_bytes(), root / IGNORE_FILE))
+        return IgnoreRules(saved_text.lines(saved_text.decode(file.read_bytes(), file)), file)
     except FileNotFoundError:
-        return []
-    except saved_text.BadText as error:
+        return IgnoreRules([], file)
+    except ConfigError as error:
         raise ArchiveError(str(error)) from error
 
 

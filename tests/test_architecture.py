@@ -37,6 +37,7 @@ HOMES = {
     "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/"),
     "cryptography": ("security/certificates.py",),
+    "pathspec": ("model/ignore_rules.py",),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),

@@ -1,9 +1,6 @@
-"""Which files of a folder are left out of its archive: `.depalmaignore`, read as Git reads `.gitignore`. [pure]
+"""Which files of a directory are not sent: `.depalmaignore`, which has the syntax of a `.gitignore`. [pure]
 
-One pattern a line; `#` begins a comment; `!` takes back what earlier lines left out; a slash before the end anchors the
-pattern at the folder, without one it is for a name at any depth; a slash at the end means folders only; `*`, `?` and
-`[…]` stop at slashes, `**` does not. The last pattern that fits decides. What lies in a folder that is left out is
-never looked at, so it cannot be taken back.
+`pathspec` does the matching. docs/code.md lists where the result differs from Git's.
 """
 
 from __future__ import annotations
@@ -11,60 +8,58 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from depalma.errors import ConfigError
 from depalma.model.names import normalised
 
-#: Left out always, unless the file takes it back.
+#: Always left out, unless the file takes it back.
 JUNK = ("__pycache__/", "*.pyc", "*.pyo", "*.egg-info", ".*")
+#: pathspec also applies a pattern to everything below a directory that it matches, so `!src` would take back
+#: `src/.git`. But it prefers a pattern that matches the path itself, and this one matches every path.
+_KEEP_ALL = "!*"
+_NAMED_CLASS = re.compile(r"\[[^]]*(\[:[a-z]+:\])")
 
 
 class IgnoreRules:
-    """The patterns of one folder."""
+    """The patterns of one directory: `JUNK`, then `defaults`, then the lines of the file. The last match decides.
 
-    def __init__(self, lines: Iterable[str]) -> None:
-        self._rules = [rule for line in (*JUNK, *lines) if (rule := _rule(line)) is not None]
+    Errors: ConfigError, which names the file and the line.
+    """
+
+    def __init__(self, lines: Iterable[str], file: object, *, defaults: Iterable[str] = ()) -> None:
+        from pathspec import GitIgnoreSpec  # slow to import, and most processes only unpack archives
+
+        patterns = [_KEEP_ALL, *JUNK, *defaults]
+        for number, line in enumerate(lines, 1):
+            pattern = normalised(line.lstrip())
+            if pattern.startswith("#"):
+                continue
+            where = f"{file}: line {number}: {pattern}"
+            if named_class := _NAMED_CLASS.search(pattern):  # pathspec would take its letters one by one
+                raise ConfigError(f"{where}: {named_class[1]} is not supported; list the characters, as in [0-9]")
+            try:
+                GitIgnoreSpec.from_lines([_without_final_slash(pattern)], backend="simple")
+            except (ValueError, re.error) as error:
+                hint = "a range goes upwards, as in [a-z], and a backslash or a ! needs a character after it"
+                raise ConfigError(f"{where}: this is not a valid pattern; {hint}") from error
+            patterns.append(pattern)
+
+        # pathspec is made for the paths of files: given `data/`, it lets `data/**` match the directory itself. So
+        # directories are looked up by their bare path, in patterns of their own. The backend is named so that the
+        # result does not depend on which optional packages are installed.
+        for_files = [pattern for pattern in patterns if not _is_for_directories(pattern)]
+        self._files = GitIgnoreSpec.from_lines(for_files, backend="simple")
+        self._directories = GitIgnoreSpec.from_lines(map(_without_final_slash, patterns), backend="simple")
 
     def leaves_out(self, path: str, *, is_folder: bool) -> bool:
-        """Returns whether the path, relative to the folder, is left out."""
-        path, left_out = normalised(path), False
-        for pattern, only_folders, leaves_out in self._rules:
-            if (is_folder or not only_folders) and pattern.fullmatch(path):
-                left_out = leaves_out
-        return left_out
+        """Returns whether a relative path is left out. The directories above it are for the caller to check."""
+        spec = self._directories if is_folder else self._files
+        # pathspec finds nothing below a directory with a line break in its name, not even hidden files.
+        return spec.match_file(normalised(path).replace("\n", "\0"))
 
 
-def _rule(line: str) -> tuple[re.Pattern[str], bool, bool] | None:
-    line = normalised(line.strip())
-    if not line or line.startswith("#"):
-        return None
-    leaves_out = not line.startswith("!")
-    if not leaves_out or line.startswith(("\\#", "\\!")):
-        line = line[1:]
-    only_folders = line.endswith("/")
-    line = line.rstrip("/")
-    if not line:
-        return None
-    anchored = "/" in line
-    regex = ("" if anchored else "(?:.*/)?") + _translated(line.lstrip("/"))
-    return re.compile(regex, re.DOTALL), only_folders, leaves_out
+def _is_for_directories(pattern: str) -> bool:
+    return pattern.rstrip().endswith("/")
 
 
-def _translated(pattern: str) -> str:
-    """Returns the regular expression of a pattern with slashes."""
-    found = []
-    place = 0
-    while place < len(pattern):
-        if pattern.startswith("**/", place):
-            found.append("(?:.*/)?")
-            place += 3
-        elif pattern.startswith("**", place):
-            found.append(".*")
-            place += 2
-        elif pattern[place] == "[" and (end := pattern.find("]", place + 2)) > 0:
-            inside = pattern[place + 1 : end].replace("\\", "\\\\").replace("[", "\\[")
-            found.append(f"(?!/)[{'^' + inside[1:] if inside[0] in '!^' else inside}]")
-            place = end + 1
-        else:
-            sign = pattern[place]
-            found.append({"*": "[^/]*", "?": "[^/]"}.get(sign) or re.escape(sign))
-            place += 1
-    return "".join(found)
+def _without_final_slash(pattern: str) -> str:
+    return pattern.rstrip().rstrip("/") if _is_for_directories(pattern) else pattern

@@ -14,6 +14,7 @@ from importlib.machinery import PathFinder
 from itertools import islice
 from typing import Any, NamedTuple
 
+from depalma.model import saved_text
 from depalma.model.ignore_rules import IgnoreRules
 from depalma.shipping import bundle, import_scan, installed
 
@@ -254,10 +255,10 @@ def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
 
 @lru_cache(maxsize=256)
 def _rules(file: str, stamp: Stamp | None, for_package: bool) -> IgnoreRules:
-    lines = [] if for_package else list(NOT_SENT)
-    with suppress(OSError), open(file, encoding="utf-8-sig", errors="replace") as opened:
-        lines += opened.read().splitlines()
-    return IgnoreRules(lines)
+    lines = []
+    with suppress(OSError), open(file, "rb") as opened:
+        lines = saved_text.lines(saved_text.decode(opened.read(), file, keep_bytes=True))
+    return IgnoreRules(lines, file, defaults=() if for_package else NOT_SENT)
 
 
 def _search_path() -> list[str]:
