@@ -1,0 +1,98 @@
+"""Chooses the shell for a line or script that names none: /bin/sh, or bash if only bash understands it. [pure]
+
+Asking `sh -n` would not do. dash accepts much of bash's syntax with another meaning: `work &> log` starts `work` in
+the background and succeeds at once. Always taking bash would change other lines, such as `echo 'a\\tb'`.
+"""
+
+from __future__ import annotations
+
+import re
+
+_COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
+_ARGUMENTS = r"[ \t](?:[^;&|\n(]*[ \t])?"
+#: What only bash has at the place of a command.
+_COMMANDS = (
+    r"(?:\[\[|source|declare|typeset|let|shopt|pushd|popd|mapfile|readarray|function|select|coproc|disown|builtin"
+    r"|compgen)(?![^\s;&|)])",
+    r"(?:for[ \t]*)?\(\(",
+    r"\w+(?:=\(|\+=|\[[^\]\s]+\]\+?=)",
+    r"time[ \t]+[^-\s]",  # with options it is the program of that name
+    r"echo[ \t]+(?:-n[ \t]+)?-n?[eE]n?\s",
+    r"(?:printf[ \t]+-v|wait[ \t]+-n|export[ \t]+-[fn]|exec[ \t]+-[acl]|type[ \t]+-[atpP]|local[ \t]+-\w+)\b",
+    rf"read{_ARGUMENTS}-r?[adnNstu]",
+    rf"set{_ARGUMENTS}(?:pipefail|-[a-z]*E)",
+    rf"trap{_ARGUMENTS}(?:ERR|DEBUG|RETURN|SIG[A-Z0-9]+)\b",
+    rf"(?:\[|test){_ARGUMENTS}(?:==|-v)[ \t]",
+)
+#: What only bash has anywhere outside of quotes.
+_OPERATORS = (
+    r"&>|\|&|;&|<<<|[<>]\(|\$'|\$\([ \t]*<[^\s()]*[ \t]*[^\s()]*\)",
+    r">&[ \t]*(?:[A-Za-z_~]|[^\s;&|<>]*[./])",  # to a file; after `>&`, sh takes only a descriptor
+    r"(?<![^\s)])(?:[0-9]{2,3}|\{\w+\})[<>]",  # a descriptor above 9, or in a variable
+    r"(?<!\$)\{(?=[^\s{};|&]*(?:,|\w\.\.-?\w))[^\s{};|&]*\}",  # {a,b} and {1..9}
+)
+#: Expansions that only bash has. They also work within double quotes.
+_EXPANSIONS = (
+    r"\$\{(?:!\w|#?\w+\[|(?:\w+|[@*])(?:[/^,@]|:[^-=?+]))",
+    r"\$\{?(?:S?RANDOM|SECONDS|PIPESTATUS|BASHPID|BASH_SOURCE|E?UID|HOSTNAME|OSTYPE|EPOCHSECONDS|EPOCHREALTIME)\b",
+    r"\$\(\([^)]{0,200}(?:\*\*|\+\+|--[ )a-z]|[0-9]#|\bS?RANDOM\b|\bSECONDS\b)",
+)
+_HERE_DOCUMENT = r"""<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[A-Za-z_][\w-]*)['"]?"""
+_TOKEN = rf"(?s)\\.|\$\(|<<<|[\w \t]+|{_HERE_DOCUMENT}|."
+#: Stands for quoted text: it is part of a word, and means nothing to any of the patterns.
+_QUOTED = "\0"
+
+
+def shell_for(text: str) -> str:
+    """Returns the program that is to run a shell line or script."""
+    code, expanded = _without_literal_text(text)
+    syntax = "|".join([*_OPERATORS, f"{_COMMAND_START}(?:{'|'.join(_COMMANDS)})"])
+    # Arithmetic is in sh too, and must not pass for bash's command `((`.
+    if re.search(syntax, re.sub(r"\$\(\(+", _QUOTED, code), re.MULTILINE):
+        return "bash"
+    return "bash" if re.search("|".join(_EXPANSIONS), expanded) else "/bin/sh"
+
+
+def _without_literal_text(text: str) -> tuple[str, str]:
+    """Returns the part of a text that is outside of all quotes, and the part in which the shell expands `$`."""
+    code: list[str] = []
+    expanded: list[str] = []
+    closers = [""]  # what ends each of the quotes and parentheses that are open
+    documents: list[re.Match[str]] = []  # here-documents that begin with the next line
+    tokens = re.compile(_TOKEN)
+    position = 0
+    while match := tokens.match(text, position):
+        token, position = match[0], match.end()
+        in_double_quotes = closers[-1] == '"'
+        if token.startswith("\\"):
+            token = "" if token == "\\\n" else _QUOTED
+        elif token == closers[-1]:
+            closers.pop()
+        elif token in ("$(", "`", '"') or (token == "(" and not in_double_quotes):
+            closers.append(")" if token.endswith("(") else token)
+            in_double_quotes = token == '"'
+        elif in_double_quotes:
+            if match["end"]:  # it is no here-document, and may have taken the closing quote
+                token, position = "<", match.start() + 1
+        elif token == "'":
+            position = _find(text, "'", position) + 1
+        elif token == "#" and (position == 1 or text[position - 2] in " \t\n;"):
+            position = _find(text, "\n", position)
+        elif match["end"]:
+            documents.append(match)
+        elif token == "\n":
+            for document in documents:
+                end = _find(text, rf"^\t*{document['end']}$", position)
+                if not document["quote"]:
+                    expanded.append(text[position:end].replace("\\$", ""))
+                position = end
+            documents.clear()
+        code.append(_QUOTED if in_double_quotes else token)
+        expanded.append(token)
+    return "".join(code), "".join(expanded)
+
+
+def _find(text: str, pattern: str, start: int) -> int:
+    """Returns where the pattern next matches; the end of the text if nowhere."""
+    match = re.compile(pattern, re.MULTILINE).search(text, start)
+    return match.start() if match else len(text)
