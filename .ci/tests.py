@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Runs pytest for CI, and in the end once more, alone on the machine, what has failed.
 
-.ci/tests.py run RECORDS [pytest arguments]    one run, by the Python that runs this; what came of it goes to the folder
+.ci/tests.py run RECORDS [pytest arguments]    one run, by the Python that runs this; what came of it goes to the
+directory
                                               RECORDS. Exit code 0: it has run to its end, even if tests failed
 .ci/tests.py judge RECORDS                    tries again what failed in any of the runs, and sums up. Exit code 0:
                                               everything has passed, at most three of them only now (FLAKY)
@@ -94,14 +95,14 @@ def run(records: Path, arguments: list[str]) -> int:
 
 def passes_alone(first_run: dict[str, Any], what: str, tests: list[str], records: Path) -> bool:
     """Returns whether all of a file, or one test, passes now: with the same Python, on the same file system."""
-    folder = records / uuid4().hex
-    folder.mkdir()
+    directory = records / uuid4().hex
+    directory.mkdir()
     print(f"\n== once more, alone: {what}", flush=True)
-    argv = [first_run["python"], __file__, "run", str(folder), "-q", what]
+    argv = [first_run["python"], __file__, "run", str(directory), "-q", what]
     done = subprocess.run(argv, env={**os.environ, "TMPDIR": first_run["temporary"]}, check=False)
     if done.returncode:
         return False
-    (record,) = (json.loads(path.read_text(encoding="utf-8")) for path in folder.glob("*.json"))
+    (record,) = (json.loads(path.read_text(encoding="utf-8")) for path in directory.glob("*.json"))
     return not record["again"] and record["passed"] >= len(tests)
 
 

@@ -92,9 +92,9 @@ async def main() -> None:
     args = parser.parse_args()
     show(machine=platform.machine(), cpus=os.cpu_count(), python=platform.python_version(), slots=args.slots)
     show(measure="bare posix_spawn of /bin/true", per_s=round(bare_spawns(args.tasks // 10, args.slots)))
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         async with FakeLeader(heartbeat_s=1.0, lease_s=10.0) as leader:
-            agent = AgentProcess(Path(folder), [leader.url], slots=args.slots)
+            agent = AgentProcess(Path(directory), [leader.url], slots=args.slots)
             agent.start()
             try:
                 await wait_until(lambda: leader.connected, "connection")

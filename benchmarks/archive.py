@@ -35,11 +35,11 @@ def say(measure: str, **figures: object) -> None:
     print(json.dumps({"measure": measure, **figures}), flush=True)
 
 
-def finished(job_id: int, chance: random.Random, tasks: int = 1) -> Job:
+def finished(job_id: int, rng: random.Random, tasks: int = 1) -> Job:
     """Returns a job that has ended, of one of 60 users, with a tag of 200."""
-    user = f"user{min(int(chance.expovariate(0.2)), 59)}"
-    name = f"train-{job_id % 50_000}" if chance.random() < 0.5 else "build"
-    tags = (f"exp{chance.randrange(200)}", chance.choice(["nightly", "adhoc"]))
+    user = f"user{min(int(rng.expovariate(0.2)), 59)}"
+    name = f"train-{job_id % 50_000}" if rng.random() < 0.5 else "build"
+    tags = (f"exp{rng.randrange(200)}", rng.choice(["nightly", "adhoc"]))
     argv = ("python", "train.py", "--seed", str(job_id))
     submitted = BEGIN + GAP_S * job_id
     spec = JobSpec(kind="command", argv=argv, name=name, user=user, tags=tags, count=tasks)
@@ -47,12 +47,12 @@ def finished(job_id: int, chance: random.Random, tasks: int = 1) -> Job:
     job.done = Completions(0)
     at = submitted + 1
     for index in range(tasks):
-        code = chance.choices([SUCCEEDED, FAILED, LOST], [9_200, 799, 1])[0]
-        note = (1, f"h{chance.randrange(20)}", 0, None, "", 3, "d" * 64, "2 of 4 slots were free", "", None)
-        job.done.add(index, note, at, at + chance.expovariate(1 / 60), None)
+        code = rng.choices([SUCCEEDED, FAILED, LOST], [9_200, 799, 1])[0]
+        note = (1, f"h{rng.randrange(20)}", 0, None, "", 3, "d" * 64, "2 of 4 slots were free", "", None)
+        job.done.add(index, note, at, at + rng.expovariate(1 / 60), None)
         job.states[index] = code
         job.tally[code] += 1
-        at += chance.expovariate(10)
+        at += rng.expovariate(10)
     job.started_at = submitted + 1
     job.end(at + 120)
     return job
@@ -70,11 +70,11 @@ def archived(job: Job) -> Record:
 
 def fill(path: Path, jobs: int) -> None:
     """Writes the jobs, in parts as a master does."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     database = Database(path)
     taking_s = writing_s = 0.0
     for first in range(1, jobs + 1, 200):
-        some = [finished(job, chance) for job in range(first, min(first + 200, jobs + 1))]
+        some = [finished(job, rng) for job in range(first, min(first + 200, jobs + 1))]
         begin = time.perf_counter()
         packed = [archived(job) for job in some]
         middle = time.perf_counter()
@@ -121,10 +121,10 @@ def searches(path: Path, jobs: int) -> None:
         ),
     }.items():
         search(database, name, wanted)
-    chance = random.Random(2)
+    rng = random.Random(2)
     begin = time.perf_counter()
     for _ in range(100):
-        detail = database.detail(chance.randrange(1, jobs + 1))
+        detail = database.detail(rng.randrange(1, jobs + 1))
         assert detail is not None
         records.unpack(detail)
     say("show", mean_ms=round((time.perf_counter() - begin) * 10, 3))
@@ -167,12 +167,12 @@ def main() -> None:
     """Makes a file, asks it, and removes it."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--jobs", type=int, default=1_000_000)
-    parser.add_argument("--dir", type=Path, help="where the file is made (the temporary folder)")
+    parser.add_argument("--dir", type=Path, help="where the file is made (the temporary directory)")
     arguments = parser.parse_args()
     say("machine", python=platform.python_version(), machine=platform.machine())
     large()
-    with tempfile.TemporaryDirectory(dir=arguments.dir) as folder:
-        path = Path(folder) / "jobs.sqlite"
+    with tempfile.TemporaryDirectory(dir=arguments.dir) as directory:
+        path = Path(directory) / "jobs.sqlite"
         fill(path, arguments.jobs)
         searches(path, arguments.jobs)
 

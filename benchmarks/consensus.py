@@ -120,12 +120,12 @@ def top(profile: cProfile.Profile) -> str:
     return text.getvalue()
 
 
-async def serve(members: tuple[Member, ...], folder: Path, name: str, pipe: Pipe) -> None:
+async def serve(members: tuple[Member, ...], directory: Path, name: str, pipe: Pipe) -> None:
     """Is one replica and does what the pipe says."""
     replica = Replica(
-        ReplicaSettings(id=name, members=members, directory=folder / name),
+        ReplicaSettings(id=name, members=members, directory=directory / name),
         Counter(),
-        certificates=CertificateFiles.of(folder / "secrets", CLUSTER, name),
+        certificates=CertificateFiles.of(directory / "secrets", CLUSTER, name),
         on_fatal=lambda error: sys.exit(f"{name}: {error}"),
     )
     await replica.start()
@@ -161,17 +161,17 @@ def nothing(name: str) -> None:
 class Cluster:
     """Replicas in processes. `prepare` is called in each of them first, with its name."""
 
-    def __init__(self, folder: Path, size: int, prepare: Callable[[str], None] = nothing) -> None:
+    def __init__(self, directory: Path, size: int, prepare: Callable[[str], None] = nothing) -> None:
         members = tuple(
             Member(id=f"m{number}", host="127.0.0.1", raft_port=port) for number, port in enumerate(free_ports(size), 1)
         )
-        throwaway_secrets(folder / "secrets", [member.id for member in members])
+        throwaway_secrets(directory / "secrets", [member.id for member in members])
         context = multiprocessing.get_context("spawn")
         self._pipes, self._processes = [], []
         for member in members:
             ours, theirs = context.Pipe()
             self._pipes.append(ours)
-            self._processes.append(context.Process(target=run, args=(members, folder, member.id, theirs, prepare)))
+            self._processes.append(context.Process(target=run, args=(members, directory, member.id, theirs, prepare)))
             self._processes[-1].start()
             theirs.close()
         for pipe in self._pipes:
@@ -231,9 +231,9 @@ def say(name: str, **values: object) -> None:
     print(json.dumps({"benchmark": name, **values}), flush=True)
 
 
-def tell_machine(folder: Path) -> None:
+def tell_machine(directory: Path) -> None:
     """Prints what the numbers depend on."""
-    with tempfile.NamedTemporaryFile(dir=folder) as file:
+    with tempfile.NamedTemporaryFile(dir=directory) as file:
         times = []
         for _ in range(200):
             started = time.perf_counter()
@@ -259,12 +259,12 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=ROUND_S, help="how long a round takes")
     parser.add_argument("--profile", action="store_true", help="print where the leader's time goes, after each line")
-    parser.add_argument("--dir", type=Path, help="where the journals go; default: the temporary folder")
+    parser.add_argument("--dir", type=Path, help="where the journals go; default: the temporary directory")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="depalma-consensus-", dir=options.dir) as folder:
-        tell_machine(Path(folder))
+    with tempfile.TemporaryDirectory(prefix="depalma-consensus-", dir=options.dir) as directory:
+        tell_machine(Path(directory))
         for replicas in options.replicas:
-            cluster = Cluster(Path(folder) / str(replicas), replicas)
+            cluster = Cluster(Path(directory) / str(replicas), replicas)
             try:
                 for waiting in options.waiting:
                     work = Work(options.size, waiting, options.seconds)

@@ -181,16 +181,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--burners", type=int, default=0, help="processes that only take processor time")
-    parser.add_argument("--dir", type=Path, help="where the cluster keeps its files; default: the temporary folder")
+    parser.add_argument("--dir", type=Path, help="where the cluster keeps its files; default: the temporary directory")
     options = parser.parse_args()
     say("machine", cores=os.cpu_count(), python=platform.python_version(), release=__version__,
         load1=round(os.getloadavg()[0], 1), burners=options.burners)  # fmt: skip
     burners = [multiprocessing.Process(target=burn, daemon=True) for _ in range(options.burners)]
-    with tempfile.TemporaryDirectory(prefix="depalma-elections-", dir=options.dir) as folder:
+    with tempfile.TemporaryDirectory(prefix="depalma-elections-", dir=options.dir) as directory:
         for burner in burners:
             burner.start()
         try:
-            with LocalCluster(masters=3, agents=2, slots=1, directory=folder, settings=SETTINGS) as cluster:
+            with LocalCluster(masters=3, agents=2, slots=1, directory=directory, settings=SETTINGS) as cluster:
                 observe(cluster, options.minutes)
         finally:
             for burner in burners:

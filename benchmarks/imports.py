@@ -129,9 +129,9 @@ async def main() -> None:
 
 async def of_module(module: str, use: str, times: int, plain: dict[str, float]) -> dict[str, float]:
     """Measures one module with an agent of its own."""
-    with tempfile.TemporaryDirectory(prefix="depalma-imports-") as folder:
+    with tempfile.TemporaryDirectory(prefix="depalma-imports-") as directory:
         async with FakeLeader() as leader:
-            agent = AgentProcess(Path(folder), [leader.url], slots=1)
+            agent = AgentProcess(Path(directory), [leader.url], slots=1)
             agent.start()
             try:
                 await wait_until(lambda: leader.connected, "connection")

@@ -6,7 +6,7 @@
     benchmarks/latency.py --trace              # each hop of `Client.submit(f).result()`, with its time
 
 Makes `.venv-ray`. Prints one JSON line a system and measure, in ms; `by_ray` divides by Ray's figure. While a system
-waits for its turn it runs idle. The masters' folders are in TMPDIR, which should be on a real disk.
+waits for its turn it runs idle. The masters' directories are in TMPDIR, which should be on a real disk.
 """
 
 from __future__ import annotations
@@ -78,10 +78,12 @@ def take_turns(system: str) -> None:
 
 
 @contextmanager
-def started(system: str, source: Path, folder: Path) -> Iterator[Callable[[], dict[str, list[float]]]]:
+def started(system: str, source: Path, directory: Path) -> Iterator[Callable[[], dict[str, list[float]]]]:
     """Runs a system in a process of its own; yields the function that gives it a turn."""
     argv, env = [sys.executable, __file__, "--side", system], {**os.environ, "PYTHONPATH": str(source)}
-    with subprocess.Popen(argv, env=env, cwd=folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as side:
+    with subprocess.Popen(
+        argv, env=env, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as side:
 
         def turn() -> dict[str, list[float]]:
             assert side.stdout is not None
@@ -92,8 +94,8 @@ def started(system: str, source: Path, folder: Path) -> Iterator[Callable[[], di
         yield turn
 
 
-def syncs(folder: Path) -> list[float]:
-    with (folder / "synced").open("ab", buffering=0) as file:
+def syncs(directory: Path) -> list[float]:
+    with (directory / "synced").open("ab", buffering=0) as file:
 
         def append() -> None:
             file.write(bytes(300))
@@ -110,15 +112,15 @@ def figures(seconds: list[float]) -> dict[str, float]:
 def compare(release: str | None, rounds: int) -> None:
     taken: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="depalma-latency-")))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="depalma-latency-")))
         sources = {"ray": ROOT, "today": ROOT}
         if release:
-            sources[release] = folder / "release"
+            sources[release] = directory / "release"
             sources[release].mkdir()
             unpack(release, sources[release])
-        turns = {system: stack.enter_context(started(system, source, folder)) for system, source in sources.items()}
+        turns = {system: stack.enter_context(started(system, source, directory)) for system, source in sources.items()}
         for _ in range(rounds):
-            taken["disk", "fdatasync"] += syncs(folder)
+            taken["disk", "fdatasync"] += syncs(directory)
             for system, turn in turns.items():
                 time.sleep(0.1)  # what the last one has put off is not this one's
                 for measure, seconds in turn().items():

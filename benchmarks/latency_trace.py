@@ -97,9 +97,9 @@ def _record(calls: int, file: Path) -> tuple[list[tuple[int, int, int]], dict[in
 def print_trace(calls: int) -> None:
     """Prints the hops of the call that took the median time, beside each hop's median over all calls."""
     marks: defaultdict[tuple[str, str], list[int]] = defaultdict(list)
-    with tempfile.TemporaryDirectory(prefix="depalma-trace-", dir="/dev/shm") as folder:
-        times, roles = _record(calls, Path(folder, "marks"))
-        for pid, mark, at in map(str.split, Path(folder, "marks").read_text().splitlines()):
+    with tempfile.TemporaryDirectory(prefix="depalma-trace-", dir="/dev/shm") as directory:
+        times, roles = _record(calls, Path(directory, "marks"))
+        for pid, mark, at in map(str.split, Path(directory, "marks").read_text().splitlines()):
             marks[roles[int(pid)], mark].append(int(at))
     marks["worker", ""], marks["caller", ""] = [one[1] for one in times], [one[2] for one in times]
     of_hops = [sorted(marks[hop.process, hop.mark]) for hop in HOPS]

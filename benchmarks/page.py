@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""How the web page feels, and what it costs the leader: a real headless Chromium, three masters, two real agents and
+"""How the web UI feels, and what it costs the leader: a real headless Chromium, three masters, two real agents and
 a thousand simulated ones (`agents.py`). Needs the extra `browser`, Chromium, and 2 GB of disk.
 
     benchmarks/page.py                    everything, about ten minutes
@@ -9,8 +9,8 @@ a thousand simulated ones (`agents.py`). Needs the extra `browser`, Chromium, an
 Prints a JSON line a measure with its goal. Times in the browser are taken by the page's own clock.
 
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
-  and fifty sockets of fifty people watch those, spread over the masters. They are read after a turn, since
-  unpacking is the work of the people's machines. Turns with the sockets and without them alternate (`turns.py`); each
+  and fifty sockets of fifty users watch those, spread over the masters. They are read after a turn, since
+  unpacking is the work of the users' machines. Turns with the sockets and without them alternate (`turns.py`); each
   has 10 s, in which even the slowest view is computed. What a call costs a worker tells the speed of the machine.
 - `day`: what the socket brought in some seconds is played again and again. First all 345,600 ticks of a day, of which
   the tab draws one in 250; then with every tick drawn, for `--day-s` seconds. That takes about half an hour for a whole
@@ -440,10 +440,10 @@ def main() -> int:
     settings = {"output_limit_bytes": 4_000 * MB, "lease_s": Settings().lease_s, "heartbeat_s": Settings().heartbeat_s}
     settings["election_s"] = [2.0, 3.0]  # the browser takes both cores at times; a killed leader is noticed at once
     with ExitStack() as ends:
-        folder = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-page-", dir=options.dir)))
-        print(json.dumps(machine(folder)), flush=True)
+        directory = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-page-", dir=options.dir)))
+        print(json.dumps(machine(directory)), flush=True)
         cluster = ends.enter_context(
-            LocalCluster(masters=3, agents=2, slots=1, directory=folder / "c", settings=settings)
+            LocalCluster(masters=3, agents=2, slots=1, directory=directory / "c", settings=settings)
         )
         lab = Lab(cluster, ends.enter_context(chromium()), options, ends)
         for name, measure in MEASURES.items():

@@ -51,7 +51,10 @@ def main(rounds: int) -> None:
     if reason := requirements.missing(*NEEDS):
         sys.exit(reason)
     for init in ("systemd", "cron"):
-        with tempfile.TemporaryDirectory() as folder, booting_lab(Path(folder), dict.fromkeys("abc", init)) as lab:
+        with (
+            tempfile.TemporaryDirectory() as directory,
+            booting_lab(Path(directory), dict.fromkeys("abc", init)) as lab,
+        ):
             lab.configure("a b c", "a b c")
             for name in lab.machines:
                 lab.ask(name, "start")

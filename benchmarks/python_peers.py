@@ -78,14 +78,14 @@ def submissions(client: Any) -> float:
 
 def first_result(program: str, environment: dict[str, str]) -> float:
     """A whole process that has a function of a new module called."""
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "helpers.py").write_text(f"def where():\n    return {folder!r}\n")
-        Path(folder, "main.py").write_text(f"from helpers import where\n{program}.submit(where).result()\n")
-        return timed(lambda: subprocess.run([sys.executable, "main.py"], cwd=folder, env=environment, check=True))
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "helpers.py").write_text(f"def where():\n    return {directory!r}\n")
+        Path(directory, "main.py").write_text(f"from helpers import where\n{program}.submit(where).result()\n")
+        return timed(lambda: subprocess.run([sys.executable, "main.py"], cwd=directory, env=environment, check=True))
 
 
-def disk_bytes(folder: Path) -> int:
-    return int(subprocess.run(["du", "-sB1", folder], capture_output=True, check=False).stdout.split()[0])
+def disk_bytes(directory: Path) -> int:
+    return int(subprocess.run(["du", "-sB1", directory], capture_output=True, check=False).stdout.split()[0])
 
 
 def measure(only: list[str], rounds: int) -> None:

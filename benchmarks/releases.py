@@ -28,10 +28,10 @@ from typing import Any
 ROOT = Path(__file__).resolve().parents[1]
 
 
-def unpack(release: str, folder: Path) -> None:
-    """Puts the package of a release into a folder."""
+def unpack(release: str, directory: Path) -> None:
+    """Puts the package of a release into a directory."""
     archive = subprocess.run(["git", "-C", ROOT, "archive", release, "depalma"], stdout=subprocess.PIPE, check=True)
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
 
 
 def milliseconds(work: Callable[[], object]) -> float:
@@ -152,9 +152,9 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.only.split(",")) - FIGURES.keys():
         parser.error(f"--only: {min(unknown)!r} given; there are: {', '.join(FIGURES)}")
-    with tempfile.TemporaryDirectory(prefix="depalma-release-") as folder:
-        unpack(options.release, Path(folder))
-        with side(Path(folder)) as old, side(ROOT) as new:
+    with tempfile.TemporaryDirectory(prefix="depalma-release-") as directory:
+        unpack(options.release, Path(directory))
+        with side(Path(directory)) as old, side(ROOT) as new:
             for figure in options.only.split(","):
                 print(json.dumps(compare(figure, old, new, max(2, options.rounds))), flush=True)
 

@@ -76,7 +76,7 @@ def command_tasks(cluster: LocalCluster, client: Client, scale: float) -> None:
 
 @measure
 def output_tasks(cluster: LocalCluster, client: Client, scale: float) -> None:
-    """`/bin/echo`, as `command_tasks`: a word, which travels in the report, and 1 KiB, which goes beside the log."""
+    """`/bin/echo`, as `command_tasks`: a word, which is sent in the report, and 1 KiB, which goes beside the log."""
     count = int(2_000 * scale)
     for name, size_bytes in (("word", 10), ("kib", 1024)):
         rates = []
@@ -205,14 +205,14 @@ def rounded(values: Sequence[float]) -> list[int]:
     return [round(value) for value in values]
 
 
-def machine(folder: Path) -> dict[str, object]:
+def machine(directory: Path) -> dict[str, object]:
     """Returns what the numbers depend on."""
     model = "unknown"
     for line in Path("/proc/cpuinfo").read_text().splitlines():
         if line.startswith("model name"):
             model = line.partition(":")[2].strip()
             break
-    with tempfile.NamedTemporaryFile(dir=folder) as file:
+    with tempfile.NamedTemporaryFile(dir=directory) as file:
 
         def sync() -> None:
             os.write(file.fileno(), b"x" * 512)
@@ -237,7 +237,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", metavar="NAME,…", help=f"some of: {', '.join(MEASURES)}")
     parser.add_argument("--quick", action="store_true", help="a tenth of the work")
-    parser.add_argument("--dir", type=Path, help="where the cluster keeps its files; default: the temporary folder")
+    parser.add_argument("--dir", type=Path, help="where the cluster keeps its files; default: the temporary directory")
     parser.add_argument("--tls", action="store_true", help="masters' API by TLS, as between machines")
     options = parser.parse_args()
     settings = {"api_tls": "on"} if options.tls else {}
@@ -245,16 +245,16 @@ def main() -> int:
     unknown = [name for name in chosen if name not in MEASURES]
     if unknown:
         parser.error(f"--only: {unknown[0]!r} given; there are: {', '.join(MEASURES)}")
-    folder = Path(tempfile.mkdtemp(prefix="depalma-bench-", dir=options.dir))
+    directory = Path(tempfile.mkdtemp(prefix="depalma-bench-", dir=options.dir))
     try:
-        print(json.dumps(machine(folder)), flush=True)
-        made = LocalCluster(masters=3, agents=2, slots=1, directory=folder, settings=settings)
+        print(json.dumps(machine(directory)), flush=True)
+        made = LocalCluster(masters=3, agents=2, slots=1, directory=directory, settings=settings)
         with made as cluster, cluster.client() as client:
             client.submit(nothing, 0).result()
             for name in chosen:
                 MEASURES[name](cluster, client, 0.1 if options.quick else 1.0)
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     return 0
 
 

@@ -1,4 +1,4 @@
-"""What a sandbox costs: short commands of the shared token, of one person, and of two people at once.
+"""What a sandbox costs: short commands of the shared token, of one user, and of two users at once.
 
 `python benchmarks/sandboxes.py [COMMANDS]` prints commands a second, and the processor time that the agent and all
 below it take for one.
@@ -34,10 +34,10 @@ def main(count: int) -> None:
     with LocalCluster(masters=1, agents=1, slots=2, settings={"lease_s": 30}) as cluster, ExitStack() as stack:
         shared = stack.enter_context(cluster.client())
         tokens = [shared.add_user(name).token for name in ("ann", "bob")]
-        people = [stack.enter_context(Client(cluster.masters, token=token, ca=cluster.ca)) for token in tokens]
+        users = [stack.enter_context(Client(cluster.masters, token=token, ca=cluster.ca)) for token in tokens]
         (agent,) = [psutil.Process(one.pid) for one in cluster.processes if one.role == "agent"]
-        cases = {"shared token": [shared], "one person": people[:1], "two people": people}
-        measure(agent, [shared, *people], 30)
+        cases = {"shared token": [shared], "one user": users[:1], "two users": users}
+        measure(agent, [shared, *users], 30)
         rounds = [[measure(agent, clients, count) for clients in cases.values()] for _ in range(ROUNDS)]
         for name, *found in zip(cases, *rounds, strict=True):
             rate, cost_ms = map(statistics.median, zip(*found, strict=True))

@@ -417,19 +417,19 @@ def main() -> int:
         return 0
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", metavar="NAME,…", help=f"some of: {', '.join(MEASURES)}")
-    parser.add_argument("--dir", type=Path, help="where the cluster keeps its files; default: the temporary folder")
+    parser.add_argument("--dir", type=Path, help="where the cluster keeps its files; default: the temporary directory")
     options = parser.parse_args()
     chosen = options.only.split(",") if options.only else list(MEASURES)
     unknown = [name for name in chosen if name not in MEASURES]
     if unknown:
         parser.error(f"--only: {unknown[0]!r} given; there are: {', '.join(MEASURES)}")
-    folder = Path(tempfile.mkdtemp(prefix="depalma-scale-", dir=options.dir))
+    directory = Path(tempfile.mkdtemp(prefix="depalma-scale-", dir=options.dir))
     try:
-        print(json.dumps(whole.machine(folder)), flush=True)
+        print(json.dumps(whole.machine(directory)), flush=True)
         for name in chosen:
-            MEASURES[name](folder / name)
+            MEASURES[name](directory / name)
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     return 0
 
 

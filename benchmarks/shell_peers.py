@@ -29,9 +29,9 @@ from releases import ROOT, unpack
 run = partial(subprocess.run, check=True, capture_output=True)
 
 
-def depalma(source: Path, folder: Path, ends: ExitStack) -> Callable[[], Any]:
+def depalma(source: Path, directory: Path, ends: ExitStack) -> Callable[[], Any]:
     """Starts a cluster of that source; returns what runs the tasks."""
-    home = tempfile.mkdtemp(dir=folder)
+    home = tempfile.mkdtemp(dir=directory)
     environment = {**os.environ, "PYTHONPATH": str(source), "XDG_CONFIG_HOME": home}
 
     def ctl(*words: str | Path) -> None:
@@ -39,7 +39,7 @@ def depalma(source: Path, folder: Path, ends: ExitStack) -> Callable[[], Any]:
 
     ctl("dev", "--detach", "--dir", "lab", "--agents", "1", "--slots", "2")
     ends.callback(ctl, "dev", "--stop", "--dir", "lab")
-    return partial(ctl, "map", "--wait", "true", "::::", folder / "arguments")
+    return partial(ctl, "map", "--wait", "true", "::::", directory / "arguments")
 
 
 def hyperqueue(tasks: int, ends: ExitStack) -> Callable[[], Any]:
@@ -62,12 +62,12 @@ def main() -> None:
     options = parser.parse_args()
     enter_environment()
     with ExitStack() as ends:
-        folder = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-peers-")))
-        (folder / "arguments").write_text("".join(f"{number}\n" for number in range(options.tasks)))
-        unpack(options.release, folder)
-        systems = {"today": depalma(ROOT, folder, ends), options.release: depalma(folder, folder, ends)}
+        directory = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-peers-")))
+        (directory / "arguments").write_text("".join(f"{number}\n" for number in range(options.tasks)))
+        unpack(options.release, directory)
+        systems = {"today": depalma(ROOT, directory, ends), options.release: depalma(directory, directory, ends)}
         if shutil.which("parallel"):
-            systems["GNU parallel"] = partial(run, ["parallel", "-j2", "true", "::::", folder / "arguments"])
+            systems["GNU parallel"] = partial(run, ["parallel", "-j2", "true", "::::", directory / "arguments"])
         systems["HyperQueue"] = hyperqueue(options.tasks, ends)
         taken: dict[str, list[float]] = {name: [] for name in systems}
         for name in list(systems) * options.rounds:

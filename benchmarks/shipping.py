@@ -1,4 +1,4 @@
-"""What own code and large data cost: `python benchmarks/shipping.py`. Three masters, two slots; needs NumPy."""
+"""What user code and large data cost: `python benchmarks/shipping.py`. Three masters, two slots; needs NumPy."""
 
 from __future__ import annotations
 
@@ -46,13 +46,13 @@ def main() -> None:
         with measured("30 calls with a matrix of 32 MB", cluster):
             for future in [executor.submit(partial(np.take, matrix, n)) for n in range(30)]:
                 future.result()
-        with tempfile.TemporaryDirectory() as folder:
-            Path(folder, "helpers.py").write_text("def same(x): return x\n")
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "helpers.py").write_text("def same(x): return x\n")
             program = "import depalma, helpers; depalma.Client().submit(helpers.same, 1).result()"
             where = {"DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
             with measured("a fresh process with an own module", cluster):
-                subprocess.run([sys.executable, "-c", program], cwd=folder, env=os.environ | where, check=True)
-            sys.path.append(folder)
+                subprocess.run([sys.executable, "-c", program], cwd=directory, env=os.environ | where, check=True)
+            sys.path.append(directory)
             for name, function in (("the script", lambda x: x), ("an own module", __import__("helpers").same)):
                 with measured(f"20,000 no-ops of {name}", cluster), client.executor() as executor:
                     list(executor.map(function, range(20_000)))

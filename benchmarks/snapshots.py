@@ -96,7 +96,7 @@ def report(ref: tuple[int, int, int], result_bytes: int) -> Report:
 
 
 def prepare(directory: Path, machine: ClusterStateMachine | None) -> None:
-    """Makes the folder of a cluster that begins with the state."""
+    """Makes the directory of a cluster that begins with the state."""
     config = folder.make(directory, masters=3, agents=0, slots=1, settings=SETTINGS)
     if machine is not None:
         saved = directory / "state.snap"
@@ -394,7 +394,7 @@ def main() -> int:
     parser.add_argument("--result-bytes", type=int, default=100)
     parser.add_argument("--count", type=int, default=10, help="snapshots to take")
     parser.add_argument("--only", default="snapshot,restart,lagging")
-    parser.add_argument("--dir", type=Path, help="where the disks of the masters are; default: the temporary folder")
+    parser.add_argument("--dir", type=Path, help="where the disks of the masters are; default: the temporary directory")
     options = parser.parse_args()
     wanted = options.only.split(",")
     say("machine", os.cpu_count() or 0, "cores", python=platform.python_version(), release=__version__,

@@ -22,7 +22,7 @@ TITLES = {
 
 
 def cell(line: dict[str, object]) -> str:
-    """Returns a value as people read it."""
+    """Returns a value as users read it."""
     value = float(str(line["value"]))
     number = f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
     if line["unit"] != "ms":

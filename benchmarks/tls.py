@@ -69,8 +69,8 @@ def speak_plainly(me: str) -> None:
 class Side:
     """One of the two clusters, and what was measured with it."""
 
-    def __init__(self, folder: Path, prepare: Callable[[str], None]) -> None:
-        self.cluster = Cluster(folder, 3, prepare)
+    def __init__(self, directory: Path, prepare: Callable[[str], None]) -> None:
+        self.cluster = Cluster(directory, 3, prepare)
         self.milliseconds: dict[str, list[float]] = {name: [] for name in WORK}
         self.rates: dict[str, list[float]] = {name: [] for name in WORK}
         self.cpu: dict[str, list[float]] = {name: [] for name in WORK}
@@ -95,10 +95,10 @@ def main() -> int:
     """Runs the benchmark. Returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=20)
-    parser.add_argument("--dir", type=Path, help="where the journals go; default: the temporary folder")
+    parser.add_argument("--dir", type=Path, help="where the journals go; default: the temporary directory")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="depalma-tls-", dir=options.dir) as folder:
-        tls, plain = Side(Path(folder) / "tls", nothing), Side(Path(folder) / "plain", speak_plainly)
+    with tempfile.TemporaryDirectory(prefix="depalma-tls-", dir=options.dir) as directory:
+        tls, plain = Side(Path(directory) / "tls", nothing), Side(Path(directory) / "plain", speak_plainly)
         try:
             for number in range(options.rounds):
                 for work in WORK:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""What rights and the audit record cost a submit: a release without them beside today's, in short turns of one run.
+"""What permissions and the audit log cost a submit: a release without them beside today's, in short turns of one run.
 
     benchmarks/users.py 3de037e
 
@@ -54,10 +54,10 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=100)
     parser.add_argument("--masters", default="3")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="depalma-release-") as folder, ExitStack() as running:
-        unpack(options.release, Path(folder))
+    with tempfile.TemporaryDirectory(prefix="depalma-release-") as directory, ExitStack() as running:
+        unpack(options.release, Path(directory))
         sides = {}
-        for name, source in {"release": folder, "shared": str(ROOT), "personal": str(ROOT)}.items():
+        for name, source in {"release": directory, "shared": str(ROOT), "personal": str(ROOT)}.items():
             side = subprocess.Popen(
                 [sys.executable, "-c", SIDE, name, options.masters], env={**os.environ, "PYTHONPATH": source},
                 cwd=source, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,

@@ -5,7 +5,7 @@ This process is a real master with the default limits; one agent is real and run
 are those of `agents.py`. Their calendar jumps a day when the day's jobs have ended, and what a master does every minute
 or hour is called. Each day also brings a change of code, a host that is drained, and clients over HTTP. The history's
 samples of the skipped seconds are written into its file. A backup is saved at each measurement. The run goes on
-past the year, when archive and audit record begin to drop their oldest.
+past the year, when archive and audit log begin to drop their oldest.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ DAY_S, HOSTS, USERS = 86_400, 30, 20
 _real_time = time.time
 
 
-def shift_clock(folder: Path) -> memoryview:
+def shift_clock(directory: Path) -> memoryview:
     """Makes `time.time` lag by the days in a file that the processes share; before depalma is imported."""
-    with (folder / "days").open("r+b") as file:
+    with (directory / "days").open("r+b") as file:
         days = memoryview(mmap.mmap(file.fileno(), 8)).cast("q")
     time.time = lambda: _real_time() - days[0] * DAY_S
     return days
 
 
-def be_agents(folder: Path, program: str, *words: str) -> None:
+def be_agents(directory: Path, program: str, *words: str) -> None:
     """Runs the real agent, or the simulated ones, on the shared calendar."""
-    shift_clock(folder)
+    shift_clock(directory)
     sys.argv = [program, *words]
     if program == "real":
         from depalma import remote
@@ -75,8 +75,8 @@ def be_agents(folder: Path, program: str, *words: str) -> None:
 class Lab:
     """The work of the days."""
 
-    def __init__(self, folder: Path, master: Master, jobs_a_day: int) -> None:
-        self.folder, self.master, self.jobs_a_day = folder, master, jobs_a_day
+    def __init__(self, directory: Path, master: Master, jobs_a_day: int) -> None:
+        self.folder, self.master, self.jobs_a_day = directory, master, jobs_a_day
         self.url = master.config.url(master.config.masters[0])
         self.began_at = _real_time()
 
@@ -190,9 +190,9 @@ class Lab:
         }
 
 
-def disk_bytes(folder: Path, pattern: str, seen: set[int]) -> int:
+def disk_bytes(directory: Path, pattern: str, seen: set[int]) -> int:
     """Returns the blocks that files take, without the inodes that were `seen` before."""
-    paths = [str(path) for path in folder.glob(pattern)] or [os.devnull]
+    paths = [str(path) for path in directory.glob(pattern)] or [os.devnull]
     listing = subprocess.run(["find", *paths, "-printf", "%i %b\n"], capture_output=True, check=False).stdout
     blocks = {int(inode): int(count) for inode, count in map(bytes.split, listing.splitlines())}
     total = 512 * sum(count for inode, count in blocks.items() if inode not in seen)
@@ -200,7 +200,7 @@ def disk_bytes(folder: Path, pattern: str, seen: set[int]) -> int:
     return total
 
 
-def make_master(folder: Path) -> Master:
+def make_master(directory: Path) -> Master:
     """Writes cluster file and secrets. Leases are long, and the simulated agents need not follow the code log."""
     from depalma import config
     from depalma.local.directory import free_ports
@@ -210,14 +210,14 @@ def make_master(folder: Path) -> Master:
     port, raft_port = free_ports(2)
     hosts = [{"name": f"s{number}", "slots": 100, "groups": ["simulated"]} for number in range(HOSTS - 1)]
     lab = {
-        "masters": [{"id": "m1", "host": "127.0.0.1", "port": port, "raft_port": raft_port, "dir": f"{folder}/m1"}],
-        "hosts": [*hosts, {"name": "real", "slots": 4, "dir": f"{folder}/agent"}],
+        "masters": [{"id": "m1", "host": "127.0.0.1", "port": port, "raft_port": raft_port, "dir": f"{directory}/m1"}],
+        "hosts": [*hosts, {"name": "real", "slots": 4, "dir": f"{directory}/agent"}],
         "settings": {"lease_s": 600, "heartbeat_s": 2, "code_lag_s": 1e9, "code_kick_s": 1e9, "backup_every_s": 0},
     }
-    (folder / "lab.yaml").write_bytes(msgspec.yaml.encode(lab))
-    secret_files.prepare(folder / "secrets", "depalma", ["m1"])
+    (directory / "lab.yaml").write_bytes(msgspec.yaml.encode(lab))
+    secret_files.prepare(directory / "secrets", "depalma", ["m1"])
     spare_old_objects()
-    master = Master(config.load(folder / "lab.yaml"), config.load_secrets(folder / "secrets", "m1"), "m1")
+    master = Master(config.load(directory / "lab.yaml"), config.load_secrets(directory / "secrets", "m1"), "m1")
     master._blob_upkeep._grace_s = 2.0
     return master
 
@@ -268,11 +268,11 @@ def main() -> None:
     parser.add_argument("--days", type=int, default=420)
     parser.add_argument("--jobs-a-day", type=int, default=2740)
     parser.add_argument("--every", type=int, default=60, help="days between two measurements")
-    parser.add_argument("--dir", help="for the files, some 2 GB; the default is the temporary folder")
+    parser.add_argument("--dir", help="for the files, some 2 GB; the default is the temporary directory")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="year-", dir=options.dir) as folder:
-        Path(folder, "days").write_bytes(bytes(8))
-        asyncio.run(run(Path(folder), options))
+    with tempfile.TemporaryDirectory(prefix="year-", dir=options.dir) as directory:
+        Path(directory, "days").write_bytes(bytes(8))
+        asyncio.run(run(Path(directory), options))
 
 
 if __name__ == "__main__":

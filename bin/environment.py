@@ -1,4 +1,4 @@
-"""For the Python programs of this folder: brings them into the checkout's virtual environment (environment.sh)."""
+"""For the Python programs of this directory: brings them into the checkout's virtual environment (environment.sh)."""
 
 from __future__ import annotations
 

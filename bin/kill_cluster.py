@@ -6,8 +6,8 @@
     bin/kill_cluster.py DIR --role agent --signal STOP   every agent freezes (CONT wakes them)
     bin/kill_cluster.py -f lab.yaml              over ssh: what `depalmactl cluster up` started and `down` left
 
-DIR is the cluster's folder; its cluster.json says which processes there are. With -f, every machine of the cluster file
-looks at what it has on record. A process id that by now belongs to another program is left alone.
+DIR is the cluster's directory; its cluster.json says which processes there are. With -f, every machine of the cluster
+file looks at what it has on record. A process id that by now belongs to another program is left alone.
 Exit codes: 0 done, 1 something still runs (-f: or a machine could not be asked), 2 wrong call, 3 no such cluster or
 process.
 """
@@ -55,7 +55,7 @@ def main() -> int:
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("dir", type=Path, nargs="?", metavar="DIR", help="folder of a local cluster (cluster.json)")
+    parser.add_argument("dir", type=Path, nargs="?", metavar="DIR", help="directory of a local cluster (cluster.json)")
     parser.add_argument("-f", "--file", type=Path, help="the cluster file of a cluster that was started over ssh")
     parser.add_argument("-F", "--ssh-config", type=Path, help="a configuration file for ssh, instead of your own")
     parser.add_argument("--role", choices=["master", "agent"], help="only these")
@@ -99,10 +99,10 @@ def kill_over_ssh(file: Path, ssh_config: Path | None) -> int:
 
 def is_ours(process: dict[str, object]) -> bool:
     """Returns whether the process lives and still is the program that cluster.json names."""
-    folder = Path("/proc") / str(process["pid"])
+    directory = Path("/proc") / str(process["pid"])
     try:
-        words = (folder / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")  # that of a forked daemon is padded
-        state = (folder / "stat").read_text().rpartition(")")[2].split()[0]
+        words = (directory / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")  # that of a forked daemon is padded
+        state = (directory / "stat").read_text().rpartition(")")[2].split()[0]
     except OSError:
         return False
     argv = [os.fsencode(str(word)) for word in process["argv"]]  # type: ignore[attr-defined]

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Writes the table of rights at the end of docs/operations/users.md from the route table."""
+"""Writes the table of permissions at the end of docs/operations/users.md from the route table."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from depalma.api.app import ROUTES
-from depalma.api.route_permissions import Right
+from depalma.api.route_permissions import Permission
 
 PAGE = Path(__file__).parents[1] / "docs" / "operations" / "users.md"
 HEADING = "| route | what | who may |\n|---|---|---|\n"
@@ -14,8 +14,8 @@ HEADING = "| route | what | who may |\n|---|---|---|\n"
 
 def page() -> str:
     """Returns the page as it should be."""
-    routes = sorted(ROUTES, key=lambda route: (list(Right).index(route.right), route.path, route.method))
-    rows = (f"| `{route.method} {route.path}` | {route.summary} | {route.right.who} |\n" for route in routes)
+    routes = sorted(ROUTES, key=lambda route: (list(Permission).index(route.permission), route.path, route.method))
+    rows = (f"| `{route.method} {route.path}` | {route.summary} | {route.permission.who} |\n" for route in routes)
     return PAGE.read_text().partition(HEADING)[0] + HEADING + "".join(rows)
 
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Takes screenshots of the web page on a real local cluster. Needs Chromium and the extra `browser`.
+"""Takes screenshots of the web UI on a real local cluster. Needs Chromium and the extra `browser`.
 
 bin/make_screenshots.py           the README's, into docs/images
 bin/make_screenshots.py FOLDER    every view empty, filled, with 1,000 hosts and broken; light, dark and on a phone
@@ -38,17 +38,17 @@ def shoot(page: Page, file: Path, look: str, *, whole: bool = True) -> None:
     page.screenshot(path=file, full_page=whole)
 
 
-def shoot_all(page: Page, folder: Path) -> None:
+def shoot_all(page: Page, directory: Path) -> None:
     from tests.browser.lab import VIEWS
 
     for view in VIEWS:
         show(page, view)
         name = "-".join(re.findall(r"\w+", view.partition("?")[0])) or "overview"
         for look in ("phone", "dark", "light"):
-            shoot(page, folder / look / f"{name}.png", look)
+            shoot(page, directory / look / f"{name}.png", look)
 
 
-def shoot_many_hosts(page: Page, lab: Lab, folder: Path) -> None:
+def shoot_many_hosts(page: Page, lab: Lab, directory: Path) -> None:
     """Adds simulated hosts up to 1,000; some never come, some are drained. They install no code, so they lag."""
     for number in range(992):
         lab.call("POST", "/v1/hosts", {"name": f"s{number}", "groups": ["pool"]})
@@ -59,7 +59,7 @@ def shoot_many_hosts(page: Page, lab: Lab, folder: Path) -> None:
             lab.call("POST", f"/v1/hosts/s{number}/drain", {"reason": "new kernel"})
         lab.submit("dock-ligands", count=1_000_000, group="pool")
         time.sleep(10)
-        shoot_all(page, folder)
+        shoot_all(page, directory)
 
 
 def ruin(lab: Lab) -> None:
@@ -96,21 +96,21 @@ def main() -> None:
     from tests.browser.lab import Lab
     from tests.system.calm import START_S, STEADY
 
-    folder = Path(sys.argv[1]) if sys.argv[1:] else None
+    directory = Path(sys.argv[1]) if sys.argv[1:] else None
     with LocalCluster(agents=8, slots=3, settings=STEADY, start_s=START_S) as cluster, chromium() as browser:
         lab = Lab(cluster)
-        page = browser.new_page(device_scale_factor=1 if folder else 1.5)
+        page = browser.new_page(device_scale_factor=1 if directory else 1.5)
         page.set_default_timeout(90_000)
-        if folder:
+        if directory:
             sign_in(page, lab.url("m1"), lab.tokens["shared"])
-            shoot_all(page, folder / "empty")
+            shoot_all(page, directory / "empty")
         work(lab)
         sign_in(page, lab.url("m1"), lab.tokens["ada"])
-        if folder:
-            shoot_all(page, folder / "filled")
-            shoot_many_hosts(page, lab, folder / "many-hosts")
+        if directory:
+            shoot_all(page, directory / "filled")
+            shoot_many_hosts(page, lab, directory / "many-hosts")
             ruin(lab)
-            shoot_all(page, folder / "broken")
+            shoot_all(page, directory / "broken")
         else:
             for view, name, look in (("/", "overview", "light"), ("/jobs/1", "job", "dark")):
                 show(page, view)

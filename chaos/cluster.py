@@ -35,7 +35,7 @@ _MASTER = "chaos.small_master"
 
 
 class ChaosCluster:
-    """Masters m1, m2, … and agents h1, h2, …, with their folders in `directory`.
+    """Masters m1, m2, … and agents h1, h2, …, with their directories in `directory`.
 
     `forks`: masters start without their imports. That saves much work, but no time of a restart is true then.
     """
@@ -103,11 +103,11 @@ class ChaosCluster:
     # ------------------------------------------------------------ processes
 
     def folder(self, name: str) -> Path:
-        """Returns the folder of a process."""
+        """Returns the directory of a process."""
         return self.directory / name
 
-    def raft_folder(self, name: str) -> Path:
-        """Returns the folder with a master's journal and snapshots."""
+    def raft_directory(self, name: str) -> Path:
+        """Returns the directory with a master's journal and snapshots."""
         return self.folder(name) / "raft"
 
     def start(self, *names: str) -> None:

@@ -30,9 +30,9 @@ class Damage:
     torn: bool = False
 
 
-def segments(folder: Path) -> list[Path]:
+def segments(directory: Path) -> list[Path]:
     """Returns the journal's files, oldest first."""
-    return sorted(folder.glob("journal-*.seg"))
+    return sorted(directory.glob("journal-*.seg"))
 
 
 def last_group(data: bytes) -> int:
@@ -49,51 +49,51 @@ def _flip(path: Path, position: int, bit: int) -> None:
     path.write_bytes(data)
 
 
-def _before_the_end(folder: Path, random: Random) -> tuple[Path, int]:
+def _before_the_end(directory: Path, random: Random) -> tuple[Path, int]:
     """Returns a random segment and offset in the journal that are not part of its last write."""
-    places = [(path, path.stat().st_size) for path in segments(folder)]
+    places = [(path, path.stat().st_size) for path in segments(directory)]
     last = places[-1][0]
     places[-1] = (last, last_group(last.read_bytes()))
     path, size = random.choice([place for place in places if place[1] > 0])
     return path, random.randrange(size)
 
 
-def flip_in_journal(folder: Path, random: Random) -> str:
+def flip_in_journal(directory: Path, random: Random) -> str:
     """Flips a bit in the journal, but not in its last write."""
-    path, position = _before_the_end(folder, random)
+    path, position = _before_the_end(directory, random)
     _flip(path, position, random.randrange(8))
     return f"a flipped bit at byte {position} of {path.name}"
 
 
-def zero_in_journal(folder: Path, random: Random) -> str:
+def zero_in_journal(directory: Path, random: Random) -> str:
     """Zeroes a page of the journal, but not in its last write."""
-    path, position = _before_the_end(folder, random)
+    path, position = _before_the_end(directory, random)
     data = path.read_bytes()
     page = position - position % PAGE
     path.write_bytes((data[:page] + bytes(PAGE) + data[page + PAGE :])[: len(data)])
     return f"a page of zeros at byte {page} of {path.name}"
 
 
-def flip_in_snapshot(folder: Path, random: Random) -> str:
+def flip_in_snapshot(directory: Path, random: Random) -> str:
     """Flips a bit in the snapshot."""
-    path = max(folder.glob("snapshot-*.snap"))
+    path = max(directory.glob("snapshot-*.snap"))
     position = random.randrange(path.stat().st_size)
     _flip(path, position, random.randrange(8))
     return f"a flipped bit at byte {position} of {path.name}"
 
 
-def zero_in_snapshot(folder: Path, random: Random) -> str:
+def zero_in_snapshot(directory: Path, random: Random) -> str:
     """Zeroes a page of the snapshot."""
-    path = max(folder.glob("snapshot-*.snap"))
+    path = max(directory.glob("snapshot-*.snap"))
     data = path.read_bytes()
     page = random.randrange(0, len(data), PAGE)
     path.write_bytes((data[:page] + bytes(PAGE) + data[page + PAGE :])[: len(data)])
     return f"a page of zeros at byte {page} of {path.name}"
 
 
-def tear_tail(folder: Path, random: Random) -> str:
+def tear_tail(directory: Path, random: Random) -> str:
     """Appends a part of a group, like an interrupted write that was never acknowledged."""
-    path = segments(folder)[-1]
+    path = segments(directory)[-1]
     data = path.read_bytes()
     begin = last_group(data)
     found = read_group(data, begin)
@@ -118,18 +118,18 @@ DAMAGES = {
 }
 
 
-def judge_flips(trial: Trial, folder: Path, flips: int) -> None:
+def judge_flips(trial: Trial, directory: Path, flips: int) -> None:
     """Flips single bits in copies of a stopped replica's files, and checks that each copy is refused.
 
     A flip in the last write looks like an interrupted write, which the replica truncates; these are counted separately.
     """
     found = cut = 0
     copy = trial.directory / "flipped"
-    shutil.copytree(folder, copy)
+    shutil.copytree(directory, copy)
     trial.require(not _detects(copy), "undamaged files are refused")
     shutil.rmtree(copy)
     for _ in range(flips):
-        shutil.copytree(folder, copy)
+        shutil.copytree(directory, copy)
         files = [*segments(copy), max(copy.glob("snapshot-*.snap"), default=segments(copy)[0])]
         path = trial.random.choice(files)
         position = trial.random.randrange(len(path.read_bytes().rstrip(b"\0")))
@@ -144,9 +144,9 @@ def judge_flips(trial: Trial, folder: Path, flips: int) -> None:
     trial.expect_many("flipped bits that were noticed", found + cut, flips)
 
 
-def _detects(folder: Path) -> bool:
+def _detects(directory: Path) -> bool:
     """Returns whether a replica refuses to open these files."""
-    disk = FileDisk(folder)
+    disk = FileDisk(directory)
     disk.open()
     journal = Journal(disk, segment_bytes=1 << 24)
     try:

@@ -1,8 +1,8 @@
 """Failpoints: disk operations at which a replica can be made to kill itself.
 
-A replica with a `DyingDisk` reads the file `failpoint` beside its folder. It contains `NAME COUNT`: the process kills
-itself when it reaches that failpoint for the COUNT-th time. Each method of the disk is one system call on one file, so
-the failpoints cover every moment at which a kill makes a difference.
+A replica with a `DyingDisk` reads the file `failpoint` beside its directory. It contains `NAME COUNT`: the process
+kills itself when it reaches that failpoint for the COUNT-th time. Each method of the disk is one system call on one
+file, so the failpoints cover every moment at which a kill makes a difference.
 """
 
 from __future__ import annotations
@@ -57,16 +57,16 @@ POINTS = {
 }
 
 
-def arm(raft_folder: Path, name: str, count: int = 1) -> None:
-    """Sets the failpoint for the replica with this folder."""
-    temporary = raft_folder.parent / f"{FAILPOINT}.tmp"
+def arm(raft_directory: Path, name: str, count: int = 1) -> None:
+    """Sets the failpoint for the replica with this directory."""
+    temporary = raft_directory.parent / f"{FAILPOINT}.tmp"
     temporary.write_text(f"{name} {count}")
-    temporary.rename(raft_folder.parent / FAILPOINT)
+    temporary.rename(raft_directory.parent / FAILPOINT)
 
 
-def disarm(raft_folder: Path) -> None:
+def disarm(raft_directory: Path) -> None:
     """Removes the failpoint."""
-    (raft_folder.parent / FAILPOINT).unlink(missing_ok=True)
+    (raft_directory.parent / FAILPOINT).unlink(missing_ok=True)
 
 
 class DyingDisk(FileDisk):

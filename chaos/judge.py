@@ -30,7 +30,7 @@ class Judge:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> bool | None:
-        """Keeps the folder if the run did not pass."""
+        """Keeps the directory if the run did not pass."""
         self.report.seconds = time.monotonic() - self._began_s
         if error is None and self.report.verdict == "pass":
             shutil.rmtree(self.directory, ignore_errors=True)

@@ -13,57 +13,57 @@ from chaos.shell import run
 from chaos.waiting import wait_until
 from depalma.agent.monitor.namespaces import call
 
-NEW_MOUNTS, _OWN_FOLDERS = 0x20000, 0x200
+NEW_MOUNTS, _OWN_DIRECTORIES = 0x20000, 0x200
 _DETACH = 2
 #: where other runs mount things
 _TEMPORARY = ("/tmp", "/var/tmp", "/dev/shm", "/run/netns")
 
 
 class MountedFileSystems:
-    """Mounts file systems below a folder; `close` unmounts them."""
+    """Mounts file systems below a directory; `close` unmounts them."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._mounted: list[Path] = []
 
-    def tmpfs(self, folder: Path, size_bytes: int) -> None:
-        """Mounts a small tmpfs on the folder."""
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=0700", "depalma-chaos", str(folder))
-        self._mounted.append(folder)
+    def tmpfs(self, directory: Path, size_bytes: int) -> None:
+        """Mounts a small tmpfs on the directory."""
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=0700", "depalma-chaos", str(directory))
+        self._mounted.append(directory)
 
-    def disk(self, folder: Path, image: Path, *, size_mib: int = 64) -> None:
+    def disk(self, directory: Path, image: Path, *, size_mib: int = 64) -> None:
         """Mounts a disk image, created if missing, which writes data back only when it is synced, or after 30 s."""
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not image.exists():
             with image.open("wb") as file:
                 file.truncate(size_mib << 20)
             run("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0", str(image))
-        run("mount", "-o", "loop,commit=30,noatime", str(image), str(folder))
-        self._mounted.append(folder)
+        run("mount", "-o", "loop,commit=30,noatime", str(image), str(directory))
+        self._mounted.append(directory)
 
-    def unmount(self, folder: Path) -> None:
+    def unmount(self, directory: Path) -> None:
         """Unmounts a file system, which also frees its loop device."""
-        wait_until(lambda: _unmounted(folder), within_s=5.0, what=f"{folder} unmounted", every_s=0.05)
-        self._mounted.remove(folder)
+        wait_until(lambda: _unmounted(directory), within_s=5.0, what=f"{directory} unmounted", every_s=0.05)
+        self._mounted.remove(directory)
 
     def close(self, *, keep: bool = False) -> None:
         """Unmounts everything. With `keep` the files are copied first."""
         while self._mounted:
-            folder = self._mounted.pop()
+            directory = self._mounted.pop()
             if keep:
-                run("cp", "-a", str(folder), f"{folder}.kept", check=False)
-            run("umount", "-l", str(folder), check=False)
+                run("cp", "-a", str(directory), f"{directory}.kept", check=False)
+            run("umount", "-l", str(directory), check=False)
 
 
-def _unmounted(folder: Path) -> bool:
+def _unmounted(directory: Path) -> bool:
     """Tries to unmount and returns whether it worked; another process may use the file system for a moment."""
-    run("umount", str(folder), check=False)
-    return not mounted_below(folder)
+    run("umount", str(directory), check=False)
+    return not mounted_below(directory)
 
 
 def mounted_below(directory: Path) -> list[Path]:
-    """Returns the mount points below a folder, deepest first."""
+    """Returns the mount points below a directory, deepest first."""
     lines = Path("/proc/thread-self/mounts").read_text().splitlines()
     points = [Path(line.split()[1].encode().decode("unicode_escape")) for line in lines]
     return sorted((point for point in points if point.is_relative_to(directory)), reverse=True)
@@ -98,7 +98,7 @@ def private_mounts(directory: Path) -> Iterator[None]:
             run("mount", "-t", "tmpfs", "depalma-chaos", "/run/netns")
             yield
         finally:
-            call("unshare", _OWN_FOLDERS)  # the kernel refuses a thread that shares them with newer ones
+            call("unshare", _OWN_DIRECTORIES)  # the kernel refuses a thread that shares them with newer ones
             call("setns", home.fileno(), NEW_MOUNTS)
             os.chdir(folder)
 

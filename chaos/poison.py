@@ -65,10 +65,10 @@ def poison(command: bytes, random: Random) -> bytes:
             return data
 
 
-def logged_commands(folder: Path) -> list[bytes]:
+def logged_commands(directory: Path) -> list[bytes]:
     """Returns the commands in a stopped replica's journal."""
     found: list[bytes] = []
-    for segment in segments(folder):
+    for segment in segments(directory):
         data, offset = segment.read_bytes(), 0
         while (group := read_group(data, offset)) is not None:
             offset = group[-1]

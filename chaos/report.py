@@ -63,7 +63,7 @@ class FaultReport:
     #: why the scenario was skipped: what this machine lacks
     skipped: str = ""
     seconds: float = 0.0
-    #: the run's folder, if it was kept
+    #: the run's directory, if it was kept
     kept: str = ""
 
     @property

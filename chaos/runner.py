@@ -33,7 +33,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--runs", type=int, default=1, help="how often each (default 1)")
     parser.add_argument("--seed", type=int, help="the first run's seed (default: a new one)")
     parser.add_argument("--slack", type=float, default=1.0, help="multiplies the allowed times (default 1)")
-    parser.add_argument("--dir", type=Path, help="where runs that fail leave their evidence (default: a new folder)")
+    parser.add_argument("--dir", type=Path, help="where runs that fail leave their evidence (default: a new directory)")
     return parser
 
 

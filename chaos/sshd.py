@@ -1,4 +1,4 @@
-"""Runs a real sshd in network namespaces, each with its own home folder."""
+"""Runs a real sshd in network namespaces, each with its own home directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from chaos.waiting import wait_until
 from depalma.local.processes import ProcessIdentity, descendants, send, stat
 from depalma.model.hosts import host_and_port
 
-#: The privilege separation folder of Debian's sshd.
+#: The privilege separation directory of Debian's sshd.
 _SEPARATION = Path("/run/sshd")
 #: Environment variable that is passed to the sessions, by which left-over processes are found (tests/conftest.py).
 _PASSED_ON = "DEPALMA_TEST_RUN"
@@ -28,7 +28,7 @@ _PASSED_ON = "DEPALMA_TEST_RUN"
 class SshMachines:
     """An sshd on each host of the network; `config` is for `ssh -F`. Use it as a context.
 
-    With `environments` all machines share one folder of installed releases, so that a test installs each only once.
+    With `environments` all machines share one directory of installed releases, so that a test installs each only once.
     `shells` are login shells by machine, which only its sshd sees.
     """
 
@@ -68,7 +68,7 @@ class SshMachines:
             self.stop(name)
 
     def home(self, name: str) -> Path:
-        """Returns the machine's home folder."""
+        """Returns the machine's home directory."""
         return self._directory / name
 
     def start(self, name: str, *, authorized_keys: str = "authorized_keys") -> None:

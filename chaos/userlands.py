@@ -1,4 +1,4 @@
-"""Machines with the userland of a distribution, an account without root, and one home folder for all of them."""
+"""Machines with the userland of a distribution, an account without root, and one home directory for all of them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ exec chroot . /usr/sbin/sshd -o "SetEnv=HOME=/home/$user" "$@"
 
 
 class UserlandMachines(SshMachines):
-    """`userlands`: for each machine a folder that debootstrap has made. Stopping a machine's sshd switches it off."""
+    """`userlands`: for each machine a directory that debootstrap has made. Stopping a machine's sshd switches it
+    off."""
 
     user = USER
 
@@ -40,7 +41,7 @@ class UserlandMachines(SshMachines):
         self._userlands = userlands
 
     def home(self, name: str) -> Path:
-        """Returns the home folder that all machines mount."""
+        """Returns the home directory that all machines mount."""
         return self._directory / "home"
 
     def _program(self, name: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""A machine that boots and loses its power: a real systemd or cron, sshd, and an account without rights.
+"""A machine that boots and loses its power: a real systemd or cron, sshd, and an account without permissions.
 
 It has namespaces and a disk of its own. Of this machine it sees the programs, read-only, and it can change neither
 accounts, units and crontabs nor the clock and the kernel's settings.
@@ -154,9 +154,9 @@ class Workstation:
 
 
 def _remove(group: Path) -> bool:
-    for folder, _, _ in os.walk(group, topdown=False):
+    for directory, _, _ in os.walk(group, topdown=False):
         with contextlib.suppress(OSError):
-            os.rmdir(folder)
+            os.rmdir(directory)
     return not group.exists()
 
 
@@ -170,12 +170,12 @@ def sweep() -> None:
 
 
 def _make_tree(tree: Path, name: str, keys: Path) -> None:
-    for folder in ("dev", "etc/ssh", "home", "proc", "run", "sys", "tmp", "var/tmp", "var/lib/systemd", "var/spool"):
-        (tree / folder).mkdir(parents=True)
-    for folder in ("tmp", "var/tmp"):
-        (tree / folder).chmod(0o1777)
-    for folder in ("bin", "sbin", "lib", "lib64"):
-        (tree / folder).symlink_to(f"usr/{folder}")
+    for directory in ("dev", "etc/ssh", "home", "proc", "run", "sys", "tmp", "var/tmp", "var/lib/systemd", "var/spool"):
+        (tree / directory).mkdir(parents=True)
+    for directory in ("tmp", "var/tmp"):
+        (tree / directory).chmod(0o1777)
+    for directory in ("bin", "sbin", "lib", "lib64"):
+        (tree / directory).symlink_to(f"usr/{directory}")
     (tree / "var/run").symlink_to("../run")
     crontabs = tree / "var/spool/cron/crontabs"
     crontabs.mkdir(parents=True)

@@ -11,7 +11,7 @@
 
 No cluster yet? `with LocalCluster() as cluster, cluster.client() as client:` starts one on this machine.
 
-    Client, AsyncClient     submit, watch and steer work; the second for asyncio
+    Client, AsyncClient     submit, watch and control work; the second for asyncio
     Executor, TaskFuture    `concurrent.futures` on the cluster
     JobHandle, TaskHandle   results, state and output
     JobOptions              what a job may ask for: cpus, memory, gpus, retries, timeout_s and more

@@ -1,8 +1,8 @@
 """Packs code reproducibly into archives, and unpacks them safely even if they are malicious.
 
-An archive is a gzipped tar of plain files and folders. A folder's members have paths relative to it; a module is one
-member called `module`; a wheel's members are the files that it would install. Unpacking creates only new plain files
-below the target, or fails with ArchiveError and creates nothing.
+An archive is a gzipped tar of plain files and directories. A directory's members have paths relative to it; a module is
+one member called `module`; a wheel's members are the files that it would install. Unpacking creates only new plain
+files below the target, or fails with ArchiveError and creates nothing.
 """
 
 from __future__ import annotations
@@ -57,55 +57,55 @@ DEFAULT_LIMITS = Limits()
 
 
 def pack(path: Path, name: str | None = None) -> tuple[str, str, bytes]:
-    """Returns (name, kind, bytes) of a module file, a folder or a wheel: the same bytes for the same contents.
+    """Returns (name, kind, bytes) of a module file, a directory or a wheel: the same bytes for the same contents.
 
-    Of a folder, hidden files, `__pycache__`, compiled files and what its `.depalmaignore` lists (see
+    Of a directory, hidden files, `__pycache__`, compiled files and what its `.depalmaignore` lists (see
     `depalma.model.ignore_rules`) are left out. A wheel must be for any Python 3 and any machine; its scripts are left
-    out. Errors: ArchiveError, which names the file: missing, a link out of the folder, a special file, an unsuitable
+    out. Errors: ArchiveError, which names the file: missing, a link out of the directory, a special file, an unsuitable
     wheel.
     """
     if not path.exists():
-        raise ArchiveError(f"{path}: no such file or folder")
-    is_folder = path.is_dir()
-    if not is_folder and path.suffix == ".whl":
+        raise ArchiveError(f"{path}: no such file or directory")
+    is_directory = path.is_dir()
+    if not is_directory and path.suffix == ".whl":
         return _pack_wheel(path, name)
-    if not is_folder and path.suffix != ".py":
+    if not is_directory and path.suffix != ".py":
         raise ArchiveError(f"{path}: a module is a file that ends in .py, a wheel one that ends in .whl")
     resolved = name or Path(os.path.abspath(path)).name  # of a link, its own name
-    if not is_folder and not resolved.endswith(".py"):
+    if not is_directory and not resolved.endswith(".py"):
         resolved += ".py"
-    if is_folder and resolved.endswith(".py"):
-        raise ArchiveError(f"{resolved}: the name of a folder does not end in .py")
+    if is_directory and resolved.endswith(".py"):
+        raise ArchiveError(f"{resolved}: the name of a directory does not end in .py")
     problem = name_problem(resolved, 1)
     if problem:
         raise ArchiveError(f"{resolved}: {problem}")
     module = resolved.removesuffix(".py")
-    if module in _TAKEN_MODULES and (not is_folder or (path / "__init__.py").exists()):
+    if module in _TAKEN_MODULES and (not is_directory or (path / "__init__.py").exists()):
         raise ArchiveError(f"{path}: it would hide the module {module} from everybody's tasks; give it another name")
-    members = list(_folder_members(path)) if is_folder else [(MODULE_MEMBER, path)]
-    return resolved, "folder" if is_folder else "module", _pack_members(members)
+    members = list(_directory_members(path)) if is_directory else [(MODULE_MEMBER, path)]
+    return resolved, "folder" if is_directory else "module", _pack_members(members)
 
 
-def _folder_members(root: Path) -> Iterator[tuple[str, Path]]:
+def _directory_members(root: Path) -> Iterator[tuple[str, Path]]:
     rules = _ignore_rules(root / IGNORE_FILE)
     inside = root.resolve()
-    for folder, folders, files in os.walk(root):
-        below = Path(folder).relative_to(root).as_posix()
+    for directory, directories, files in os.walk(root):
+        below = Path(directory).relative_to(root).as_posix()
         prefix = "" if below == "." else below + "/"
-        folders[:] = sorted(name for name in folders if not rules.leaves_out(prefix + name, is_folder=True))
-        for name in folders:
-            path = Path(folder) / name
+        directories[:] = sorted(name for name in directories if not rules.leaves_out(prefix + name, is_directory=True))
+        for name in directories:
+            path = Path(directory) / name
             if path.is_symlink():
-                raise ArchiveError(f"{path}: links to folders are not packed")
+                raise ArchiveError(f"{path}: links to directories are not packed")
             yield prefix + name, path
         for name in sorted(files):
-            path = Path(folder) / name
-            if rules.leaves_out(prefix + name, is_folder=False):
+            path = Path(directory) / name
+            if rules.leaves_out(prefix + name, is_directory=False):
                 continue
             if path.is_symlink() and not path.resolve().is_relative_to(inside):
-                raise ArchiveError(f"{path}: the link leads out of the folder")
+                raise ArchiveError(f"{path}: the link leads out of the directory")
             if not path.is_file():
-                raise ArchiveError(f"{path}: neither a file nor a folder")
+                raise ArchiveError(f"{path}: neither a file nor a directory")
             yield prefix + name, path
 
 
@@ -129,14 +129,14 @@ def _pack_wheel(path: Path, name: str | None) -> tuple[str, str, bytes]:
     if problem or resolved.endswith(".py"):
         raise ArchiveError(f"{resolved}: {problem or 'the name of a wheel does not end in .py'}")
     try:
-        with tempfile.TemporaryDirectory(prefix="depalma-wheel-") as folder, zipfile.ZipFile(path) as wheel:
-            members = list(_wheel_members(wheel, Path(folder)))
+        with tempfile.TemporaryDirectory(prefix="depalma-wheel-") as directory, zipfile.ZipFile(path) as wheel:
+            members = list(_wheel_members(wheel, Path(directory)))
             return resolved, "wheel", _pack_members(members)
     except (zipfile.BadZipFile, zlib.error, NotImplementedError, RuntimeError, EOFError) as error:
         raise ArchiveError(f"{path}: not a sound wheel: {error}") from error
 
 
-def _wheel_members(wheel: zipfile.ZipFile, folder: Path) -> Iterator[tuple[str, Path]]:
+def _wheel_members(wheel: zipfile.ZipFile, directory: Path) -> Iterator[tuple[str, Path]]:
     """Unpacks the importable files of a wheel, under numbers as names; yields their member names and paths."""
     left = DEFAULT_LIMITS.size_bytes
     seen: set[str] = set()
@@ -156,7 +156,7 @@ def _wheel_members(wheel: zipfile.ZipFile, folder: Path) -> Iterator[tuple[str, 
                 f"{name[:200]!r}: {problem or f'unpacks to more than {DEFAULT_LIMITS.size_bytes} bytes'}"
             )
         seen.add(name)
-        target = folder / str(number)
+        target = directory / str(number)
         with wheel.open(info) as source, target.open("wb") as file:
             shutil.copyfileobj(source, file)
         yield name, target
@@ -194,7 +194,7 @@ def _pack_members(members: list[tuple[str, Path]]) -> bytes:
 
 
 def unpack(source: bytes | Path, target: Path, limits: Limits = DEFAULT_LIMITS) -> None:
-    """Creates the folder `target` with the archive's files, atomically. Errors: ArchiveError, FileExistsError."""
+    """Creates the directory `target` with the archive's files, atomically. Errors: ArchiveError, FileExistsError."""
     if target.exists():
         raise FileExistsError(target)
     target.parent.mkdir(parents=True, exist_ok=True)
@@ -212,10 +212,10 @@ def unpack(source: bytes | Path, target: Path, limits: Limits = DEFAULT_LIMITS) 
 
 
 def top_level_names(source: Path) -> list[str]:
-    """Returns the names of the files and folders at the top of an archive. Errors: ArchiveError."""
-    with tempfile.TemporaryDirectory(prefix="depalma-archive-") as folder:
-        unpack(source, Path(folder) / "files")
-        return os.listdir(Path(folder) / "files")
+    """Returns the names of the files and directories at the top of an archive. Errors: ArchiveError."""
+    with tempfile.TemporaryDirectory(prefix="depalma-archive-") as directory:
+        unpack(source, Path(directory) / "files")
+        return os.listdir(Path(directory) / "files")
 
 
 def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[tuple[str, int, Iterator[bytes]]]:
@@ -241,7 +241,7 @@ def _checked(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
-    seen: dict[str, bool] = {}  #: folded path → is a folder
+    seen: dict[str, bool] = {}  #: folded path → is a directory
     count = size_bytes = 0
     with tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
         while (member := tar.next()) is not None:
@@ -261,7 +261,7 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
 
 def _member_problem(member: tarfile.TarInfo, limits: Limits) -> str:
     if member.type not in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE) or member.issparse():
-        return "neither a plain file nor a folder"
+        return "neither a plain file nor a directory"
     if member.mode & 0o7000:
         return "has a set-id or sticky bit"
     if member.size < 0:
@@ -277,7 +277,7 @@ def name_problem(name: str, depth: int) -> str:
     if any(part in ("", ".", "..") for part in parts):
         return "a path with an empty part, '.' or '..'"
     if len(parts) > depth:
-        return f"deeper than {depth} folders"
+        return f"deeper than {depth} directories"
     if any(len(part.encode(errors="surrogateescape")) > 255 for part in parts):
         return "a name longer than 255 bytes"
     if len(name.encode(errors="surrogateescape")) > _PATH_BYTES:

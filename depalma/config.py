@@ -19,7 +19,7 @@ from depalma.model.hosts import host_and_port
 from depalma.model.lease import LeaseTimes, lease_times
 from depalma.model.names import with_normalised_names
 from depalma.model.owner_policy import BadOwnerPolicy, OwnerPolicy, check
-from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_WANTS_TLS, member_file
+from depalma.security.certificates import CA_FILE, CA_WANTS_TLS, member_file
 from depalma.security.pem_files import read_pem
 
 _NAME = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
@@ -37,14 +37,14 @@ class MasterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
     id: str
     host: str
-    port: int = 7070  #: API, agents, web page, metrics
+    port: int = 7070  #: API, agents, web UI, metrics
     raft_port: int = 7071
     dir: str
     ssh: str = ""  #: how `ssh` reaches its machine; empty = host
 
     @property
     def directory(self) -> Path:
-        """Returns the folder of its state, with `~` expanded."""
+        """Returns the directory of its state, with `~` expanded."""
         return Path(self.dir).expanduser()
 
 
@@ -58,7 +58,7 @@ class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     labels: dict[str, str] = {}
     priority: int = 0
     gpus: int = 0
-    dir: str = ""  #: the agent's folder; empty = ~/.local/state/depalma/agent-NAME
+    dir: str = ""  #: the agent's directory; empty = ~/.local/state/depalma/agent-NAME
     owner: OwnerPolicy = OwnerPolicy()  #: when tasks may run there, and what happens to them when its owner needs it
     ssh: str = ""  #: how `ssh` reaches its machine; empty = host
     resources: dict[str, int] = {}  #: amounts of custom resources, such as licences
@@ -78,7 +78,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     open_job_idle_s: float = 86_400.0  #: an open job (an executor's) without work for this long is closed
     max_body_bytes: int = 8 * 1024 * 1024  #: of an API request; blobs are streamed and have their own limit
     max_blob_bytes: int = 2 * 1024 * 1024 * 1024
-    others: str = "read"  #: change, read or list: what users may do with other people's jobs
+    others: str = "read"  #: change, read or list: what users may do with other users' jobs
     on_cut_off: str = "rejoin"  #: exit or rejoin: what an agent does after it lost contact and killed its tasks
     snapshot_every_entries: int = 20_000
     output_limit_bytes: int = 256 * 1024 * 1024  #: captured output of one attempt and stream; more is cut
@@ -90,8 +90,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     environments_kept: int = 3  #: unused Python environments that an agent keeps
     blob_grace_s: float = 600.0  #: large values that nothing references are kept this long
     api_tls: str | bool = "auto"  #: auto, off, allow, prefer, on: whether the masters' API uses TLS
-    run_as: str = "agent"  #: agent or person: under whose account tasks run
-    shared_folders: tuple[str, ...] = ()  #: in the home folder of the agent's account, and not hidden from tasks
+    run_as: str = "agent"  #: agent or user: under whose account tasks run
+    shared_folders: tuple[str, ...] = ()  #: in the home directory of the agent's account, and not hidden from tasks
     smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
     mail_from: str = ""  #: the sender; its domain is also that of recipients without one
     slurm: dict[str, str] = {}  #: `partition=gpu` or `qos` → the options of `submit` that this directive means
@@ -156,12 +156,12 @@ class ClusterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Secrets(Struct, frozen=True, kw_only=True):
-    """The contents of the folder `secrets`, whose files have mode 0600, and the folder 0700."""
+    """The contents of the directory `secrets`, whose files have mode 0600, and the directory 0700."""
 
     token: str  #: `token`: users and administrators, as bearer token of the API
     agent_token: str  #: `agent.token`: agents, as bearer token of /v1/agent and of blobs
     raft_secret: bytes  #: `raft.secret`: masters, for requests to each other over HTTP
-    folder: Path  #: the folder, which also has the certificates
+    folder: Path  #: the directory, which also has the certificates
 
     def __repr__(self) -> str:
         """Leaves the secrets out of logs and tracebacks."""
@@ -181,10 +181,10 @@ def load(path: Path) -> ClusterConfig:
 
 
 def resolved(config: ClusterConfig, path: Path) -> ClusterConfig:
-    """Replaces `api_tls: auto` by its meaning for a cluster file at this path, which its authority determines."""
+    """Replaces `api_tls: auto` by its meaning for a cluster file at this path, which its CA determines."""
     if config.settings.api_tls != "auto":
         return config
-    wants_tls = AUTHORITY_WANTS_TLS in _pem_of(secrets_folder(path, config) / AUTHORITY_FILE)
+    wants_tls = CA_WANTS_TLS in _pem_of(secrets_folder(path, config) / CA_FILE)
     settings = msgspec.structs.replace(config.settings, api_tls="on" if wants_tls else "allow")
     return msgspec.structs.replace(config, settings=settings)
 
@@ -232,7 +232,7 @@ def _problem(config: ClusterConfig) -> str:
         if master.host.count(":") == 1 or "[" in master.host:
             return f"masters[{master.id}].host: {master.host!r} given; allowed: a name or an address, no port or [ ]"
         if not master.dir:
-            return f"masters[{master.id}].dir: '' given; allowed: the folder of its state"
+            return f"masters[{master.id}].dir: '' given; allowed: the directory of its state"
     for host in config.hosts:
         if problem := _host_problem(host):
             return f"hosts[{host.name}].{problem}"
@@ -318,15 +318,15 @@ def _settings_problem(settings: Settings) -> str:
     if settings.api_tls not in API_TLS:
         return f"settings.api_tls: {settings.api_tls!r} given; allowed: {', '.join(API_TLS)}"
     if settings.run_as not in ("agent", "person"):
-        return f"settings.run_as: {settings.run_as!r} given; allowed: agent, person"
+        return f"settings.run_as: {settings.run_as!r} given; allowed: agent, user"
     if settings.smtp and mail.server_of(settings.smtp) is None:
         return f"settings.smtp: {settings.smtp!r} given; allowed: HOST or HOST:PORT"
     if settings.mail_from and not ("@" in settings.mail_from and mail.is_address(settings.mail_from)):
         return f"settings.mail_from: {settings.mail_from!r} given; allowed: an address such as cluster@example.org"
     for field in ("shared_folders", "health_folders"):
-        for folder in getattr(settings, field):
-            if not folder.startswith(("/", "~/")) or not folder.isprintable():
-                return f"settings.{field}: {folder!r} given; allowed: paths that begin with / or ~/"
+        for directory in getattr(settings, field):
+            if not directory.startswith(("/", "~/")) or not directory.isprintable():
+                return f"settings.{field}: {directory!r} given; allowed: paths that begin with / or ~/"
     if "\0" in settings.health:
         return f"settings.health: {settings.health!r} given; allowed: a command of the shell"
     if settings.backup_every_s and not 1 <= settings.backup_every_s <= 1e9:
@@ -362,7 +362,7 @@ def _settings_problem(settings: Settings) -> str:
 
 
 def secrets_folder(file: Path, config: ClusterConfig) -> Path:
-    """Returns the folder of secrets of a cluster file: relative to the file, with `~` expanded."""
+    """Returns the directory of secrets of a cluster file: relative to the file, with `~` expanded."""
     return file.absolute().parent / Path(config.secrets).expanduser()
 
 
@@ -372,7 +372,7 @@ def load_secrets(folder: Path, master_id: str, *, made_by: Path | str = "FILE") 
     Errors: ConfigError, which names missing files and the command that creates them, or a file that others can read.
     """
     tokens = {"token": "token", "agent_token": "agent.token", "raft_secret": "raft.secret"}
-    names = [*tokens.values(), AUTHORITY_FILE, member_file(master_id)]
+    names = [*tokens.values(), CA_FILE, member_file(master_id)]
     missing = [name for name in names if not (folder / name).exists()]
     if missing:
         advice = f"make what is missing with: depalmactl cluster init -f {made_by}"

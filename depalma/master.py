@@ -1,4 +1,4 @@
-"""The master server: one replica of the cluster's state, the HTTP API, and the duties of a leader.
+"""The master server: one replica of the cluster's state, the HTTP API, and the services of a leader.
 
 `depalma-master --config FILE --id m1` runs in the foreground and logs to stderr. SIGTERM stops it in order.
 Exit codes: 0 stopped; 1 it cannot continue (disk, damaged files, broken invariant: the last line of the log says what
@@ -50,7 +50,7 @@ from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
 from depalma.leader.known_masters import known_masters, urls
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
@@ -134,7 +134,7 @@ class Disposal:
 
 
 class Master:
-    """One master process: connects the replica, the API, and the duties of a leader.
+    """One master process: connects the replica, the API, and the services of a leader.
 
     Implements `api.services.Services` and `leader.context.LeaderContext`.
     """
@@ -168,7 +168,7 @@ class Master:
         self._blob_upkeep_task: asyncio.Task[None] | None = None
         self.audit = AuditArchive(directory / "audit", self.blobs)
         self._audit_task: asyncio.Task[None] | None = None
-        self._leader_duties = LeaderDuties(self)
+        self._leader_services = LeaderServices(self)
         self.archive = JobArchive(
             master_id,
             directory,
@@ -188,7 +188,7 @@ class Master:
         self._listener: Listener | None = None
         self._own_config = own
 
-    # ------------------------------------------------------------ for the API and the leader's duties
+    # ------------------------------------------------------------ for the API and the leader's services
 
     @property
     def state(self) -> ClusterState:
@@ -208,20 +208,20 @@ class Master:
     @property
     def sessions(self) -> AgentSessions:
         """The connected agents; only a leader has any."""
-        return self._leader_duties.sessions
+        return self._leader_services.sessions
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""
-        return self._leader_duties.host_capacity.now()
+        return self._leader_services.host_capacity.now()
 
     async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
-        duties = self._leader_duties
-        assignments = duties.first_assignments(command) if self.replica.is_quiet else []
+        leader_services = self._leader_services
+        assignments = leader_services.first_assignments(command) if self.replica.is_quiet else []
         is_single_result = isinstance(command, FinishTasks) and len(command.reports) == 1
         outcome = await self.replica.propose(
             with_origin(encode(command), origin),
-            followed_by=[(encode(each), partial(duties.send_first_assignment, each)) for each in assignments],
+            followed_by=[(encode(each), partial(leader_services.send_first_assignment, each)) for each in assignments],
             # Both are signs of an idle cluster, where waiting for other commands to share the sync gains nothing.
             at_once=bool(assignments) or is_single_result,
         )
@@ -344,7 +344,7 @@ class Master:
             self._archive_task.cancel()
         if self._history_task is not None:
             self._history_task.cancel()
-        self._leader_duties.end()
+        self._leader_services.end()
         self.event_loop_lag.stop()
         if self._listener is not None:
             await self._listener.close()
@@ -365,12 +365,12 @@ class Master:
             self.failed.set_result(error)
 
     def _leadership(self, leads: bool, term: int) -> None:
-        self._leader_duties.end()
-        # New duties each time: what an earlier leadership knew about agents is out of date.
-        self._leader_duties = LeaderDuties(self)
+        self._leader_services.end()
+        # New services each time: what an earlier leadership knew about agents is out of date.
+        self._leader_services = LeaderServices(self)
         if leads:
             log.info("master %s leads in term %d", self.master_id, term)
-            self._leader_duties.begin()
+            self._leader_services.begin()
         self.notifier.publish([LEADER])
 
     def _applied(self, applied_index: int) -> None:
@@ -383,7 +383,7 @@ class Master:
         if changes.masters:
             self._masters_changed()
         if self.replica.is_leader:
-            self._leader_duties.changed(changes)
+            self._leader_services.changed(changes)
 
     def _masters_changed(self) -> None:
         where = urls(self.state, self.config)
@@ -497,8 +497,8 @@ def main(argv: list[str] | None = None) -> int:
     try:
         config = config_module.load(arguments.config)
         config.master(arguments.id)
-        folder = config_module.secrets_folder(arguments.config, config)
-        secrets = config_module.load_secrets(folder, arguments.id, made_by=arguments.config)
+        directory = config_module.secrets_folder(arguments.config, config)
+        secrets = config_module.load_secrets(directory, arguments.id, made_by=arguments.config)
     except ConfigError as error:
         print(f"depalma-master: {error}", file=sys.stderr)  # noqa: T201
         return 2

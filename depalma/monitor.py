@@ -1,4 +1,4 @@
-"""The supervisor of an agent's processes: it starts them, and kills them when the lease expires or the agent dies.
+"""The monitor of an agent's processes: it starts them, and kills them when the lease expires or the agent dies.
 
 What it guarantees:
 - Every process of a task is its descendant (it is a subreaper), whatever that process does to hide.
@@ -7,7 +7,7 @@ What it guarantees:
 - When the agent dies, everything is killed, and the masters are told that nothing of it lives any more.
 
 It is one small process with one thread, and imports the standard library only. `agent/monitor_link.py` starts it by
-file name; `agent/monitor/messages.py` lists what agent and monitor tell each other. Each person's sandbox has
+file name; `agent/monitor/messages.py` lists what agent and monitor tell each other. Each user's sandbox has
 one more, below this one, which starts her processes (`agent/sandboxes/monitor_router.py`).
 """
 
@@ -43,7 +43,7 @@ from depalma.agent.monitor.messages import (
     SpawnRequest,
 )
 from depalma.agent.monitor.process_suspender import ProcessSuspender
-from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SlotFolders, SpawnedProcess, Spawner, marker
+from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SlotDirectories, SpawnedProcess, Spawner, marker
 from depalma.agent.monitor.spool_labels import SpoolLabels
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -83,9 +83,9 @@ class Monitor:
     def __init__(self, channel: MonitorChannel, root: str, output_limit_bytes: int, groups: ControlGroups) -> None:
         self.channel = channel
         self.groups = groups
-        self.slot_folders = SlotFolders(root, output_limit_bytes)
-        self.spool_labels = SpoolLabels(self.slot_folders.spool)
-        self.spawner = Spawner(self.slot_folders, groups)
+        self.slot_directories = SlotDirectories(root, output_limit_bytes)
+        self.spool_labels = SpoolLabels(self.slot_directories.spool)
+        self.spawner = Spawner(self.slot_directories, groups)
         self.suspender = ProcessSuspender(groups)
         self.unkillable = UnkillableProcesses()
         self._children = process_tree.OwnChildren()
@@ -238,7 +238,7 @@ class Monitor:
         except SpawnError as error:
             process.cut_lifeline()
             self._discard_group(process)
-            self.slot_folders.finish(process)  # its inputs may be there already
+            self.slot_directories.finish(process)  # its inputs may be there already
             now = time.time()
             end = ProcessExit(request.key, error.exit_code << 8, now, now, str(error))
             self._tell_exit(end._replace(left_files=process.left_files, in_submit_dir=process.in_submit_dir))
@@ -493,7 +493,7 @@ class Monitor:
         del self.by_key[process.key]
         self.suspender.forget(process.key)
         # Both are called in any case: its inputs may be there although it did not start.
-        problem, output_problem = process.start_failure(), self.slot_folders.finish(process)
+        problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
         self._discard_group(process)
         status = process.status or 0
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
@@ -538,7 +538,7 @@ class Monitor:
             process.spool_shared = True
             self._discard_group(process)
             process.start_failure()
-            if problem := self.slot_folders.finish(process):
+            if problem := self.slot_directories.finish(process):
                 say(f"a killed task: {problem}")
         for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):
             known.clear()
@@ -568,7 +568,7 @@ def say(text: str) -> None:
     with contextlib.suppress(OSError):
         if select.select((), (2,), (), 0)[1]:
             line = f"{time.strftime('%Y-%m-%dT%H:%M:%S')} WARNING depalma.monitor: {text}\n"
-            os.write(2, line.encode(errors="surrogateescape"))  # a folder may have any bytes as its name
+            os.write(2, line.encode(errors="surrogateescape"))  # a directory may have any bytes as its name
 
 
 def serve(monitor: Monitor, wakeup: socket.socket) -> str:
@@ -617,25 +617,25 @@ def _supervise(monitor: Monitor) -> str:
         monitor.flush()
     try:
         return serve(monitor, wakeup)
-    finally:  # also when this code is wrong: nothing may outlive its supervisor
+    finally:  # also when this code is wrong: nothing may outlive its monitor
         monitor.kill_everything()
         monitor.groups.close()
         signal.set_wakeup_fd(-1)
 
 
 def _main_in_sandbox(limit_bytes: int) -> None:
-    """Entry of a person's monitor: `monitor.py OUTPUT_LIMIT_BYTES`, with the channel as standard output."""
+    """Entry of a user's monitor: `monitor.py OUTPUT_LIMIT_BYTES`, with the channel as standard output."""
     namespaces.call("prctl", _PR_SET_DUMPABLE, 0, 0, 0, 0)  # tasks reach neither its memory nor its descriptors
     channel = MonitorChannel(socket.socket(fileno=os.dup(1)))
     os.dup2(2, 1)
     groups = ControlGroups.borrowed(os.environ.pop(GROUPS, ""))
-    monitor = Monitor(channel, os.environ.pop(sandbox.FOLDER), limit_bytes, groups)
+    monitor = Monitor(channel, os.environ.pop(sandbox.DIRECTORY), limit_bytes, groups)
     monitor.spawner.defaults = dict(os.environb)
     _supervise(monitor)
 
 
 def main() -> None:
-    """Entry: `monitor.py CHANNEL_FD LOCK_FD FOLDER OUTPUT_LIMIT_BYTES`."""
+    """Entry: `monitor.py CHANNEL_FD LOCK_FD DIRECTORY OUTPUT_LIMIT_BYTES`."""
     if len(sys.argv) == 2:
         _main_in_sandbox(int(sys.argv[1]))
         return

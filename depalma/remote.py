@@ -1,8 +1,8 @@
 """The command `depalma-agent`: runs a host's agent; `install` makes it a service, `helper` writes the root helper.
 
 Exit codes: 0 told to stop · 2 usage or configuration · 3 the cluster refuses this agent, or its host was removed (do
-not restart) · 4 cut off from all leaders for a whole lease, everything was killed · 5 another agent uses the folder ·
-1 a fault of our own.
+not restart) · 4 cut off from all leaders for a whole lease, everything was killed · 5 another agent uses the directory
+· 1 a fault of our own.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from pathlib import Path
 
 from depalma import config as cluster_file
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
-from depalma.agent.files.agent_directory import FolderInUse
+from depalma.agent.files.agent_directory import DirectoryInUse
 from depalma.agent.files.disk_space import DISK_ERRORS
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
 from depalma.agent.monitor import process_tree
 from depalma.errors import ConfigError
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 from depalma.security.joining import JoinString
-from depalma.security.trust import BadAuthority, Trust
+from depalma.security.trust import BadCA, Trust
 
 EXIT_USAGE, EXIT_IN_USE = 2, 5
 
@@ -40,15 +40,15 @@ async def _run(agent: Agent) -> int:
     return await agent.run()
 
 
-def _trust(folder: Path, *, speaks_tls: bool) -> Trust | None:
-    """Returns the authorities to trust. Errors: ConfigError, if masters use TLS and there is no file of them."""
-    file = folder / AUTHORITY_FILE
+def _trust(directory: Path, *, speaks_tls: bool) -> Trust | None:
+    """Returns the CAs to trust. Errors: ConfigError, if masters use TLS and there is no file of them."""
+    file = directory / CA_FILE
     if not (speaks_tls or file.exists()):
         return None
     try:
-        return Trust(file, own_file(folder) or "")
-    except BadAuthority as error:
-        raise ConfigError(f"{error}; the masters' API speaks TLS, and a host needs {AUTHORITY_FILE} for it") from error
+        return Trust(file, own_file(directory) or "")
+    except BadCA as error:
+        raise ConfigError(f"{error}; the masters' API speaks TLS, and a host needs {CA_FILE} for it") from error
 
 
 def _check_kernel() -> None:
@@ -63,8 +63,8 @@ def _check_kernel() -> None:
 def _join(args: argparse.Namespace) -> tuple[Path, str]:
     """Joins the cluster. Returns cluster file and name of the host. Errors: ConfigError, JoinFailed."""
     invitation = JoinString.read_from(sys.stdin.buffer) if args.join == "-" else JoinString.read(args.join)
-    folder = args.config or joining.folder_of(invitation)
-    return asyncio.run(joining.join(invitation, folder, patience_s=args.join_wait)), invitation.host
+    directory = args.config or joining.directory_of(invitation)
+    return asyncio.run(joining.join(invitation, directory, patience_s=args.join_wait)), invitation.host
 
 
 def main(argv: list[str] | None = None) -> None:
@@ -80,7 +80,7 @@ def main(argv: list[str] | None = None) -> None:
         helper_program.main(words[1:])
         return
     parser = argparse.ArgumentParser(prog="depalma-agent", description="Runs the tasks of a Depalma cluster here.")
-    parser.add_argument("--config", type=Path, help="the cluster file; with --join, the folder for it")
+    parser.add_argument("--config", type=Path, help="the cluster file; with --join, the directory for it")
     parser.add_argument("--name", help="this host's name: of the cluster file, or by `host add`")
     parser.add_argument("--join", metavar="STRING", help="join with what `host invite` printed; -: read it from stdin")
     parser.add_argument("--join-wait", type=float, default=60.0, metavar="S", help="how long to look for a leader (60)")
@@ -97,9 +97,9 @@ def main(argv: list[str] | None = None) -> None:
         file, name = (args.config, args.name) if args.join is None else _join(args)
         config = cluster_file.load(file)
         host = config.host(name)
-        folder = Path(config.secrets).expanduser()
-        token = cluster_file.read_agent_token(file.parent / folder)
-        trust = _trust(file.parent / folder, speaks_tls=config.scheme == "https")
+        directory = Path(config.secrets).expanduser()
+        token = cluster_file.read_agent_token(file.parent / directory)
+        trust = _trust(file.parent / directory, speaks_tls=config.scheme == "https")
         code = asyncio.run(_run(Agent(config, host, token, trust, file)))
     except joining.JoinFailed as error:
         log.error("%s", error)
@@ -107,13 +107,15 @@ def main(argv: list[str] | None = None) -> None:
     except ConfigError as error:
         log.error("%s", error)
         code = EXIT_USAGE
-    except FolderInUse as error:
+    except DirectoryInUse as error:
         log.error("%s", error)
         code = EXIT_IN_USE
     except OSError as error:
         if error.errno not in DISK_ERRORS:
             raise
-        log.error("the agent's folder cannot be used: %s. Free or repair the disk, then start the agent again", error)
+        log.error(
+            "the agent's directory cannot be used: %s. Free or repair the disk, then start the agent again", error
+        )
         code = EXIT_FAULT
     sys.exit(code)
 

@@ -61,12 +61,12 @@ def main() -> int:
     options = parse_arguments()
     files = source_files(options.files)
     story = Story()
-    with folder_for(options.dir) as folder:
+    with directory_for(options.dir) as directory:
         with (
-            LocalCluster(masters=3, agents=3, slots=1, directory=folder) as cluster,
+            LocalCluster(masters=3, agents=3, slots=1, directory=directory) as cluster,
             cluster.client() as client,
         ):
-            here = folder.relative_to(Path.cwd()) if folder.is_relative_to(Path.cwd()) else folder
+            here = directory.relative_to(Path.cwd()) if directory.is_relative_to(Path.cwd()) else directory
             say(f"a cluster of 3 masters and 3 agents runs in {here}")
             run_command(client, files, story)
             together = run_map(client, cluster, files, options, story)
@@ -82,7 +82,7 @@ def main() -> int:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--files", type=int, metavar="N", help="take only N files, evenly chosen")
-    parser.add_argument("--dir", type=Path, help="folder of the cluster; default: a temporary one")
+    parser.add_argument("--dir", type=Path, help="directory of the cluster; default: a temporary one")
     parser.add_argument("--no-kill", action="store_true", help="let the leader live")
     parser.add_argument("--kill-agent", action="store_true", help="kill an agent too, with what it runs")
     return parser.parse_args()
@@ -101,13 +101,13 @@ def source_files(limit: int | None) -> list[str]:
 
 
 @contextmanager
-def folder_for(chosen: Path | None) -> Iterator[Path]:
-    """Yields the cluster's folder; a temporary one is removed afterwards."""
+def directory_for(chosen: Path | None) -> Iterator[Path]:
+    """Yields the cluster's directory; a temporary one is removed afterwards."""
     if chosen:
         yield chosen.resolve()
         return
-    with tempfile.TemporaryDirectory(prefix="depalma-example-") as folder:
-        yield Path(folder)
+    with tempfile.TemporaryDirectory(prefix="depalma-example-") as directory:
+        yield Path(directory)
 
 
 def run_command(client: Client, files: list[str], story: Story) -> None:

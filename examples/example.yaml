@@ -1,7 +1,7 @@
 # A cluster of three masters and four workstations. Every key is explained in docs/configuration.md;
 # `depalmactl config check examples/example.yaml` checks the file without starting anything.
 #
-#   depalmactl cluster init -f example.yaml      # makes the folder of secrets, once
+#   depalmactl cluster init -f example.yaml      # makes the directory of secrets, once
 #   depalmactl cluster up -f example.yaml        # installs and starts everything over ssh; again: changes what has changed
 #   depalmactl cluster status -f example.yaml
 #   depalmactl cluster down -f example.yaml

@@ -42,9 +42,9 @@ for _number in (signal.SIGINT, signal.SIGQUIT):
         signal.signal(_number, signal.SIG_DFL if _number is signal.SIGQUIT else signal.default_int_handler)
 signal.pthread_sigmask(signal.SIG_SETMASK, ())  # nor blocked ones: `perf` blocks SIGWINCH
 
-# Importing aiohttp loads all public authorities twice, a seventh of a daemon's start. Here only pip needs them.
-if _authorities := ssl.get_default_verify_paths().cafile:
-    os.environ.setdefault("PIP_CERT", _authorities)
+# Importing aiohttp loads all public CAs twice, a seventh of a daemon's start. Here only pip needs them.
+if _cas := ssl.get_default_verify_paths().cafile:
+    os.environ.setdefault("PIP_CERT", _cas)
 os.environ["SSL_CERT_FILE"] = os.devnull
 # Containers set it and users do not; it would hide what goes wrong with buffered streams.
 os.environ.pop("PYTHONUNBUFFERED", None)
@@ -137,14 +137,14 @@ def fork_server() -> Iterator[DaemonForkServer]:
 
 @pytest.fixture
 def hanging(tmp_path: Path) -> Iterator[Path]:
-    """A folder on a file system that answers nobody; who waits for it is let go when the test is over. The process ids
-    of these are in the file `hanging.waiting` beside it, a line each."""
+    """A directory on a file system that answers nobody; who waits for it is let go when the test is over. The process
+    ids of these are in the file `hanging.waiting` beside it, a line each."""
     if os.geteuid() != 0 or not os.path.exists("/dev/fuse"):
         pytest.skip("a file system that hangs needs root and /dev/fuse")
-    folder = tmp_path / "hanging"
-    folder.mkdir()
-    folder.with_name("hanging.waiting").touch()
-    program = [sys.executable, str(Path(__file__).with_name("hanging_mount.py")), str(folder)]
+    directory = tmp_path / "hanging"
+    directory.mkdir()
+    directory.with_name("hanging.waiting").touch()
+    program = [sys.executable, str(Path(__file__).with_name("hanging_mount.py")), str(directory)]
     with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as server:
         try:
             assert server.stdout is not None
@@ -153,11 +153,11 @@ def hanging(tmp_path: Path) -> Iterator[Path]:
                 problem = server.stderr.read().decode()
                 assert "Operation not permitted" in problem, problem
                 pytest.skip(f"nothing may be mounted here: {problem}")
-            yield folder
+            yield directory
         finally:
             server.kill()  # its connection is aborted with it
             server.wait()
-            subprocess.run(["umount", "-l", str(folder)], check=False, capture_output=True)
+            subprocess.run(["umount", "-l", str(directory)], check=False, capture_output=True)
 
 
 def _marked_processes() -> dict[psutil.Process, str]:

@@ -1,9 +1,9 @@
 """A file system that hangs for real: `python hanging_mount.py FOLDER`, as root. Ends when its standard input does.
 
-It speaks the kernel's FUSE protocol just far enough: the root folder, its attributes, and nothing more. Whoever looks
-for a name in it waits in the kernel, where no signal wakes him, until this process is gone: its connection is aborted
-then, and all who wait get an error. So nothing can stay behind, however the tests end. `FOLDER.waiting` tells who
-waits, a line each.
+It speaks the kernel's FUSE protocol just far enough: the root directory, its attributes, and nothing more. Whoever
+looks for a name in it waits in the kernel, where no signal wakes him, until this process is gone: its connection is
+aborted then, and all who wait get an error. So nothing can stay behind, however the tests end. `FOLDER.waiting` tells
+who waits, a line each.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ def answer(opcode: int, body: bytes) -> tuple[int, bytes]:
 
 
 def main() -> None:
-    folder = sys.argv[1].encode()
+    directory = sys.argv[1].encode()
     libc = ctypes.CDLL(None, use_errno=True)
     waiting = os.open(f"{sys.argv[1]}.waiting", os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     device = os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC)
     options = f"fd={device},rootmode=40000,user_id=0,group_id=0,allow_other".encode()
-    if libc.mount(b"hanging", folder, b"fuse", 0, options) != 0:
+    if libc.mount(b"hanging", directory, b"fuse", 0, options) != 0:
         sys.exit(os.strerror(ctypes.get_errno()))
     try:
         poller = select.poll()
@@ -65,7 +65,7 @@ def main() -> None:
                 if opcode == _INIT:  # not earlier: until now the kernel lets only one look for a name
                     print("mounted", flush=True)  # noqa: T201
     finally:
-        libc.umount2(folder, _MNT_DETACH)
+        libc.umount2(directory, _MNT_DETACH)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Runs a program under an agent's account on a workstation with people: `workstation.py KIND FOLDER PROGRAM…`.
+"""Runs a program under an agent's account on a workstation with users: `workstation.py KIND FOLDER PROGRAM…`.
 
 It needs root. Accounts, the root helper and its `sudo` exist only in a mount namespace of the program's own; what is to
 be in /etc comes from FOLDER/etc. KIND is the sandbox that the workstation allows: namespaces, landlock or accounts.
@@ -33,7 +33,7 @@ def mount(source: str, target: Path | str, kind: str = "", flags: int = 0, optio
 
 
 def open_the_way(paths: list[Path]) -> None:
-    """Lets every account reach these folders, also below /root."""
+    """Lets every account reach these directories, also below /root."""
     sources = {path: os.open(path, os.O_PATH) for path in sorted(paths)}
     for path, source in sources.items():
         for above in reversed(path.parents):
@@ -44,11 +44,11 @@ def open_the_way(paths: list[Path]) -> None:
             mount(f"/proc/self/fd/{source}", path, flags=_BIND_ALL)
 
 
-def add_accounts(folder: Path) -> None:
-    etc = folder / "etc"
+def add_accounts(directory: Path) -> None:
+    etc = directory / "etc"
     (etc / "depalma").mkdir(parents=True, exist_ok=True)
     (etc / "depalma" / "accounts").write_text(LISTED)
-    (etc / "passwd").write_text("".join(f"{name}:x:{n}:{n}::{folder}/{name}:/bin/sh\n" for name, n in UIDS.items()))
+    (etc / "passwd").write_text("".join(f"{name}:x:{n}:{n}::{directory}/{name}:/bin/sh\n" for name, n in UIDS.items()))
     (etc / "group").write_text(f"root:x:0:\nlab:x:{LAB}:ann\n")
     mount("overlay", "/etc", "overlay", options=f"lowerdir={etc}:/etc")
     mount(f"{etc}/depalma", "/etc/depalma", flags=_BIND_ALL)  # an overlay would not show changes
@@ -66,12 +66,12 @@ def add_helper() -> None:
     mount("overlay", "/usr/local", "overlay", options="lowerdir=/mnt/local:/usr/local")
 
 
-def main(kind: str, folder: Path, argv: list[str]) -> None:
+def main(kind: str, directory: Path, argv: list[str]) -> None:
     os.umask(0o022)
     call("unshare", _NEW_MOUNTS)
     mount("", "/", flags=_PRIVATE_ALL)
-    open_the_way([folder, Path(sys.prefix), Path(sys.base_prefix), Path(depalma.__file__).parents[1]])
-    add_accounts(folder)
+    open_the_way([directory, Path(sys.prefix), Path(sys.base_prefix), Path(depalma.__file__).parents[1]])
+    add_accounts(directory)
     if kind == "accounts":
         add_helper()
     if kind == "landlock":  # as in containers: where a part of /proc is covered, nobody may mount another
@@ -79,9 +79,9 @@ def main(kind: str, folder: Path, argv: list[str]) -> None:
     os.setgroups([])
     os.setgid(AGENT)
     os.setuid(AGENT)
-    os.chdir(folder / "agent")
-    path = f"{folder}/agent/.pyenv/shims:{folder}/agent/.local/bin:/usr/local/bin:/usr/bin:/bin"
-    variables = {"HOME": str(folder / "agent"), "PATH": path, "CLOUD_KEY": "secret-variable"}
+    os.chdir(directory / "agent")
+    path = f"{directory}/agent/.pyenv/shims:{directory}/agent/.local/bin:/usr/local/bin:/usr/bin:/bin"
+    variables = {"HOME": str(directory / "agent"), "PATH": path, "CLOUD_KEY": "secret-variable"}
     os.execve(argv[0], argv, variables)
 
 

@@ -116,4 +116,4 @@ def _weigh(pid: int, niceness: int) -> None:
 def _role(pid: int) -> str:
     if b"/depalma/monitor.py" in process_tree.read(f"/proc/{pid}/cmdline"):
         return "monitor"
-    return {boot.AGENT: "agent", "task-warden": "watchdog"}.get(process_tree.name(pid), "")
+    return {boot.AGENT: "agent", "task-watchdog": "watchdog"}.get(process_tree.name(pid), "")

@@ -102,4 +102,4 @@ def _wait_for_snapshot(trial: Trial) -> None:
 
 def _snapshot_is_written(trial: Trial) -> bool:
     """Returns whether some master has an unfinished snapshot."""
-    return any((trial.cluster.raft_folder(name) / "snapshot.tmp").exists() for name in trial.cluster.masters)
+    return any((trial.cluster.raft_directory(name) / "snapshot.tmp").exists() for name in trial.cluster.masters)

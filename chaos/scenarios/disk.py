@@ -53,10 +53,10 @@ def lose_power(trial: Trial, names: Sequence[str]) -> None:
         power_cut(_image(trial, name), _image(trial, name, ".cut"))
     trial.cluster.kill(*names)
     for name in names:
-        folder = trial.cluster.folder(name)
-        trial.mounts.unmount(folder)
+        directory = trial.cluster.folder(name)
+        trial.mounts.unmount(directory)
         _image(trial, name, ".cut").rename(_image(trial, name))
-        trial.mounts.disk(folder, _image(trial, name))
+        trial.mounts.disk(directory, _image(trial, name))
 
 
 def _image(trial: Trial, name: str, suffix: str = "") -> Path:
@@ -79,7 +79,7 @@ def die_at_failpoints(trial: Trial, points: int, times: int) -> None:
         victim = trial.random.choice(trial.cluster.masters)
         if not _reach(trial, victim, name):
             missed.append(name)
-        failpoints.disarm(trial.cluster.raft_folder(victim))
+        failpoints.disarm(trial.cluster.raft_directory(victim))
         trial.cluster.start(victim)
         rejoins.append(rejoined(trial, victim))
         wait_until(trial.cluster.no_one_missing, within_s=10, what="all masters answer")
@@ -92,15 +92,15 @@ def die_at_failpoints(trial: Trial, points: int, times: int) -> None:
 
 def _reach(trial: Trial, victim: str, name: str) -> bool:
     """Makes a master reach the failpoint; returns whether it died there. It does not run afterwards."""
-    cluster, folder = trial.cluster, trial.cluster.raft_folder(victim)
+    cluster, directory = trial.cluster, trial.cluster.raft_directory(victim)
     # The count works only in the journal: each child that writes a snapshot counts from zero, and most write once.
     often = POINTS[name].operation in ("write", "sync") and name.startswith("append")
     count = trial.random.randrange(1, 6) if often else 1
     match POINTS[name].reached_by:
         case "load":
-            failpoints.arm(folder, name, count)
+            failpoints.arm(directory, name, count)
         case "election":
-            failpoints.arm(folder, name)
+            failpoints.arm(directory, name)
             leader = cluster.leader()
             if leader != victim:
                 cluster.signal(signal.SIGSTOP, leader)
@@ -109,14 +109,14 @@ def _reach(trial: Trial, victim: str, name: str) -> bool:
             else:
                 _disturb(trial, victim)
         case "restart":
-            failpoints.arm(folder, "append-half", count)
+            failpoints.arm(directory, "append-half", count)
             _dead(trial, victim, 20.0)
-            failpoints.arm(folder, name)
+            failpoints.arm(directory, name)
             cluster.start(victim)
         case "install":
             cluster.kill(victim)
             _leave_behind(trial, victim)
-            failpoints.arm(folder, name)
+            failpoints.arm(directory, name)
             cluster.start(victim)
     reached = _dead(trial, victim, 30.0)
     if not reached:
@@ -157,7 +157,7 @@ def _leave_behind(trial: Trial, name: str) -> None:
 
 
 def _oldest_segment(trial: Trial, name: str) -> int:
-    names = sorted(path.name for path in trial.cluster.raft_folder(name).glob("journal-*.seg"))
+    names = sorted(path.name for path in trial.cluster.raft_directory(name).glob("journal-*.seg"))
     return int(names[0].split("-")[1].split(".")[0]) if names else 0
 
 
@@ -205,7 +205,7 @@ def stops_with_a_message(trial: Trial, name: str, since_s: float, *, errno_word:
     code = trial.cluster.daemons[name].exit_code
     trial.require(code == 1, f"{name} ended with {code} after {errno_word}, not with 1")
     words = trial.cluster.daemons[name].last_lines(40)
-    named = str(trial.cluster.raft_folder(name)) in words
+    named = str(trial.cluster.raft_directory(name)) in words
     trial.require(errno_word in words and named, f"{name} does not say what failed and where:\n{words}")
     trial.require("Traceback" not in words, f"{name} hides its message in a traceback:\n{words}")
 
@@ -266,14 +266,14 @@ def damage_files(trial: Trial, flips: int, damages: int) -> None:
         victim = trial.random.choice(trial.cluster.followers())
         trial.cluster.kill(victim)
         if i == 0:
-            judge_flips(trial, trial.cluster.raft_folder(victim), flips)
+            judge_flips(trial, trial.cluster.raft_directory(victim), flips)
         _damage(trial, victim, kinds[i % len(kinds)])
         trial.run_for(0.5)
 
 
 def _damage(trial: Trial, victim: str, damage: Damage) -> None:
-    folder = trial.cluster.raft_folder(victim)
-    what = damage.do(folder, trial.random)
+    directory = trial.cluster.raft_directory(victim)
+    what = damage.do(directory, trial.random)
     trial.cluster.start(victim)
     began_s = time.monotonic()
     if damage.torn:
@@ -284,8 +284,8 @@ def _damage(trial: Trial, victim: str, damage: Damage) -> None:
     wait_until(lambda: not trial.cluster.running(victim), within_s=60, what=f"{victim} refuses to start: {what}")
     code, words = trial.cluster.daemons[victim].exit_code, trial.cluster.daemons[victim].last_lines(5)
     trial.require(code == 1, f"{what}: {victim} ended with {code}")
-    trial.require(str(folder) in words and "damaged" in words, f"{what}: {victim} does not name the file:\n{words}")
-    folder.rename(folder.with_name(f"raft.damaged-{time.monotonic_ns()}"))
+    trial.require(str(directory) in words and "damaged" in words, f"{what}: {victim} does not name the file:\n{words}")
+    directory.rename(directory.with_name(f"raft.damaged-{time.monotonic_ns()}"))
     trial.cluster.start(victim)
     rejoined(trial, victim)
     trial.expect("rebuilt from the others", time.monotonic() - began_s, 30.0, about=f"{victim}, {damage.name}")

@@ -22,7 +22,7 @@ SCENARIOS: dict[str, Scenario] = {}
 class Scenario:
     """`run(trial, **size)` gets a trial whose cluster is prepared but not started.
 
-    Without `cluster` it gets a Judge instead, which has only a folder and a report.
+    Without `cluster` it gets a Judge instead, which has only a directory and a report.
     """
 
     id: str
@@ -49,7 +49,7 @@ class Scenario:
         slack: float = 1.0,
         size: Mapping[str, Any] = MappingProxyType({}),
     ) -> FaultReport:
-        """Runs the scenario once in a folder in `directory`, which is removed if it passes.
+        """Runs the scenario once in a directory in `directory`, which is removed if it passes.
 
         `size` replaces some of the sizes.
         """

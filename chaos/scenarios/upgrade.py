@@ -50,7 +50,7 @@ def _begin_on_old_files(trial: Trial) -> dict[str, dict[str, str]]:
     """Starts the masters on old files; returns the states of all tasks in these files by job."""
     oldest = min(KEPT.glob("consensus-*"))
     for name in trial.cluster.masters:
-        shutil.copytree(oldest / "m1", trial.cluster.raft_folder(name))
+        shutil.copytree(oldest / "m1", trial.cluster.raft_directory(name))
         if name != OLDER:
             trial.cluster.environ[name] = _newer(trial, name)
     trial.note(f"files of {oldest.name}")

@@ -17,7 +17,7 @@ import aiohttp
 import msgspec
 
 from depalma.agent import known_masters
-from depalma.agent.code.code_directory import CodeFolder
+from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.code.log_replay import CodeLogReplay
@@ -25,13 +25,13 @@ from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.exec_sessions import ExecSessions
-from depalma.agent.files.agent_directory import ReportJournal, empty_folder, lock_folder
+from depalma.agent.files.agent_directory import ReportJournal, empty_directory, lock_directory
 from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.agent.files.disk_space import Reserve, write_problem
+from depalma.agent.files.disk_space import PreissuedCertificates, write_problem
 from depalma.agent.files.output_tails import OutputTails
 from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
-from depalma.agent.files.staging import StagingFolder
+from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.task_data import TaskData
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
@@ -58,7 +58,7 @@ from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.model import AttemptRef
 from depalma.model.isolation import Isolation
-from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToVisit, Welcome
+from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToExecSession, Welcome
 from depalma.monitor import boottime
 from depalma.security.trust import Trust
 
@@ -117,7 +117,7 @@ class Agent:
         await self._claim_directory()
         credentials = self._identify()
         self._incarnations.begin(self._core.incarnation)
-        pause_file.name_folder(self._root, self._host.name)
+        pause_file.name_directory(self._root, self._host.name)
         await self._make_task_execution()
         self._http = self._make_http_session(credentials)
         async with self._http:
@@ -135,10 +135,10 @@ class Agent:
 
     async def _claim_directory(self) -> None:
         """Locks the agent's directory, and kills the processes that an earlier agent has left running."""
-        self._reserve = Reserve(self._root)
+        self._reserve = PreissuedCertificates(self._root)
         if write_problem(self._root):
             self._reserve.release()  # the disk may be full, and the start needs some room
-        self._lock = await asyncio.to_thread(lock_folder, self._root, _LOCK_WAIT_S)
+        self._lock = await asyncio.to_thread(lock_directory, self._root, _LOCK_WAIT_S)
         killed = await asyncio.to_thread(process_tree.kill_strays, str(self._root))
         if killed:
             log.warning("killed %d processes that an earlier agent left behind", killed)
@@ -157,7 +157,7 @@ class Agent:
             self.deliver,
             settings.output_limit_bytes,
             settings.max_blob_bytes,
-            people_only=settings.run_as == "person",
+            users_only=settings.run_as == "person",
         )
         self._output_retention = OutputRetention(
             self._runner.output, settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
@@ -205,7 +205,7 @@ class Agent:
         """Makes the parts that fetch code and inputs for tasks, and upload their results."""
         max_blob_bytes = self._settings.max_blob_bytes
         self._blobs = BlobTransfer(self._root, self._http, self._finder.ordered, max_blob_bytes, self._trust)
-        self._staging = StagingFolder(self._root, max_blob_bytes)
+        self._staging = StagingDirectory(self._root, max_blob_bytes)
         self._code_reconciler = self._make_code_reconciler()
         tails = OutputTails(self._runner.output, self._blobs)
         self._task_data = TaskData(
@@ -254,8 +254,8 @@ class Agent:
         self._incarnations = incarnations_of(self._root, self._lock, hardware)
         identity = identity_of(self._root if self._host.dir else self._root.parent, self._file, hardware, key)
         self._facts = msgspec.structs.replace(self._facts, identity=identity)
-        folder = secrets_folder(self._file, self._config)
-        return HostCredentials(name, key, self._token, folder, self._trust, self._use_token, self._revoked)
+        directory = secrets_folder(self._file, self._config)
+        return HostCredentials(name, key, self._token, directory, self._trust, self._use_token, self._revoked)
 
     def _use_token(self, token: str) -> None:
         self._token = self._code_reconciler.token = token
@@ -268,9 +268,9 @@ class Agent:
 
     def _make_code_reconciler(self) -> CodeReconciler:
         self._host_commands = HostCommands(self._root, self._host.name, self._link)
-        folder = CodeFolder(self._root)
-        environments = Environments(folder, self._blobs, self._host_commands, self._settings.environments_kept)
-        sync = CodeLogReplay(folder, self._blobs, environments)
+        directory = CodeDirectory(self._root)
+        environments = Environments(directory, self._blobs, self._host_commands, self._settings.environments_kept)
+        sync = CodeLogReplay(directory, self._blobs, environments)
         self._runner.environment_of = lambda index: environments.path(sync.requirements(index))
         limit_bytes = self._settings.output_limit_bytes
         return CodeReconciler(
@@ -497,7 +497,7 @@ class Agent:
 
     async def _rejoin(self) -> None:
         await self._all_dead.wait()
-        await asyncio.to_thread(empty_folder, self._root / "blobs" / "out")
+        await asyncio.to_thread(empty_directory, self._root / "blobs" / "out")
         self.deliver(ev.Rejoined(self._incarnations.begin(secrets.token_hex(8))))
         self._tell_identity()
         self._session.allowed.set()
@@ -551,7 +551,7 @@ class Agent:
     def _receive(self, url: str, frame: ToAgent) -> None:
         if isinstance(frame, Question):
             self._leader_queries.ask(frame)
-        elif isinstance(frame, ToVisit):
+        elif isinstance(frame, ToExecSession):
             self._exec_sessions.take(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these
             if isinstance(frame, Refused):
@@ -594,14 +594,14 @@ class Agent:
         told_pem = ""
         while True:
             await asyncio.sleep(until_wakeup_s(self._meter.period_s))
-            self._runner.folders.sweep(self._core.attempts.values(), self._link.has_sandbox)
+            self._runner.directories.sweep(self._core.attempts.values(), self._link.has_sandbox)
             await asyncio.to_thread(self._clean_up)
             if self._trust is not None and self._trust.pem != told_pem:
                 told_pem = self._trust.pem
                 self._link.send(("identity", {"authority": told_pem}))
 
     def _clean_up(self) -> None:
-        empty_folder(self._root / "trash")
+        empty_directory(self._root / "trash")
         if self._trust is not None:
             self._trust.refresh()
         self._staging.sweep(self._core.attempts)

@@ -40,7 +40,7 @@ from depalma.model.exec_protocol import (
     InFlight,
     ProtocolViolation,
 )
-from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromVisit, OpenExec, ToVisit
+from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromExecSession, OpenExec, ToExecSession
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +109,9 @@ class StandardStreams:
 class ExecSession:
     """One process inside a task, and the messages between it and its user."""
 
-    def __init__(self, number: int, key: int, ref: AttemptRef, send: Callable[[FromVisit], None], *, tty: bool) -> None:
+    def __init__(
+        self, number: int, key: int, ref: AttemptRef, send: Callable[[FromExecSession], None], *, tty: bool
+    ) -> None:
         self.number = number
         self.key = key
         self.ref = ref
@@ -239,7 +241,9 @@ class ExecSession:
 class ExecSessions:
     """The exec sessions of this host. `send` takes frames for the leader that give way to all others."""
 
-    def __init__(self, runner: Runner, link: MonitorLink, core: AgentCore, send: Callable[[FromVisit], None]) -> None:
+    def __init__(
+        self, runner: Runner, link: MonitorLink, core: AgentCore, send: Callable[[FromExecSession], None]
+    ) -> None:
         self._runner = runner
         self._link = link
         self._core = core
@@ -251,7 +255,7 @@ class ExecSessions:
 
     # ------------------------------------------------------------ from the leader
 
-    def take(self, frame: ToVisit) -> None:
+    def take(self, frame: ToExecSession) -> None:
         """Handles a frame of the leader, or of a user through it."""
         if isinstance(frame, OpenExec):
             try:
@@ -275,7 +279,7 @@ class ExecSessions:
                 self._end(session)
         self._link.flush()
 
-    def _send_frame(self, frame: FromVisit) -> None:
+    def _send_frame(self, frame: FromExecSession) -> None:
         if isinstance(frame, ExecEnded):
             self._by_number.pop(frame.visit, None)
         self._send(frame)
@@ -298,12 +302,12 @@ class ExecSessions:
         process = self._process_of(ref)
         if process is None:
             raise ProtocolViolation(f"{name} does not run any more, or not yet")
-        task_key, folder, marker = process
-        variables = task_variables(attempt, folder)
+        task_key, directory, marker = process
+        variables = task_variables(attempt, directory)
         if frame.tty:
             variables[b"TERM"] = (frame.terminal or "xterm").encode()
         words = [os.fsencode(word) for word in frame.argv or self._shell(attempt, tty=frame.tty)]
-        cwd = attempt.job.spec.cwd or folder
+        cwd = attempt.job.spec.cwd or directory
         isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
         self._runner.tell_environment(attempt.job, attempt.job.template.person)
         session = ExecSession(frame.visit, next(self._keys), ref, self._send_frame, tty=frame.tty)
@@ -316,13 +320,13 @@ class ExecSessions:
         self._by_key[session.key] = self._by_number[session.number] = session
 
     def _process_of(self, ref: AttemptRef) -> tuple[int, str, str] | None:
-        """Returns the monitor's key for the process of an attempt, its scratch folder, and the marker file of its
+        """Returns the monitor's key for the process of an attempt, its scratch directory, and the marker file of its
         worker; None if it has no process now."""
         runner = self._runner
-        folder = runner.folders.of(self._core.attempts[ref].job.template.person).path
+        directory = runner.directories.of(self._core.attempts[ref].job.template.person).path
         slot = runner.command_slot(ref)
         if slot is not None:
-            return runner.commands[ref].key, f"{folder}/scratch/{slot}", ""
+            return runner.commands[ref].key, f"{directory}/scratch/{slot}", ""
         worker = runner.worker_of(ref)
         if worker is None:
             return None
@@ -334,7 +338,7 @@ class ExecSessions:
         runner.read_answers(worker)
         if runner.worker_of(ref) is not worker:
             return None
-        return worker.key, f"{folder}/scratch/w{worker.number}", marker
+        return worker.key, f"{directory}/scratch/w{worker.number}", marker
 
     def _remove_markers(self) -> None:
         """Removes the marker files of workers without exec sessions."""

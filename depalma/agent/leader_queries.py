@@ -123,7 +123,7 @@ class LeaderQueries:
 
     def _send_if(self, still_runs: bool, ask: AskOutput, answer: Output) -> None:
         if still_runs:
-            stop = beginning_bytes(self._runner.output_limit_bytes)  # what follows may have to make way for the end
+            stop = beginning_bytes(self._runner.output_limit_bytes)  # what follows may have to make room for the end
             data, hits = answer.data[: max(0, stop - ask.offset)], answer.hits
             hits = hits and tuple(hit for hit in hits if hit[0] < stop)
             size_bytes, searched_to = min(stop, answer.size_bytes), min(stop, answer.searched_to)
@@ -161,9 +161,11 @@ def _read_output(ask: AskOutput, path: Path, ended: bool) -> Output:
 
 
 def _read_left_files(ask: AskOutput, output: Path) -> Output:
-    folder = leftover_files.folder_of(output, (ask.job, ask.task, ask.attempt))
+    directory = leftover_files.directory_of(output, (ask.job, ask.task, ask.attempt))
     try:
-        piece = leftover_files.read(folder, ask.stream, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
+        piece = leftover_files.read(
+            directory, ask.stream, max(0, ask.offset), min(max(0, ask.limit_bytes), _OUTPUT_BYTES)
+        )
         return Output(ask.request, *piece, ended=True)
     except FileNotFoundError:
         problem = "none are kept (any more): see output_keep_days and output_keep_bytes, and the room on its disk"

@@ -103,7 +103,7 @@ class MonitorLink:
         self._connection = MonitorConnection(None, self._received, self._died)
 
     def start(self, root: Path, lock_fd: int, output_limit_bytes: int) -> None:
-        """Starts the monitor. It shares the lock on the agent's folder and keeps it until everything is dead."""
+        """Starts the monitor. It shares the lock on the agent's directory and keeps it until everything is dead."""
         if self._watchdog is None:
             self._watchdog = WatchdogLink(root)
         self._watchdog.monitor = (0, 0)

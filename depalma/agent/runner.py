@@ -28,7 +28,7 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.worker_key import WorkerKey, environment_of
-from depalma.agent.files.agent_directory import OutputFiles, cut, empty_folder
+from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
 from depalma.agent.files.scratch_meter import Folders, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
@@ -39,7 +39,7 @@ from depalma.agent.monitor.spawner import FORK_SERVER
 from depalma.agent.monitor.task_limits import encode
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.sandboxes.layout import inherited_variables
-from depalma.agent.sandboxes.task_directories import TaskFolder, TaskFolders
+from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
@@ -60,7 +60,7 @@ log = logging.getLogger(__name__)
 
 #: Environments that the monitor knows at most. Each is that of a job; the negative ones are those of workers.
 _KNOWN_ENVIRONMENTS = 256
-_WORKERS, _WORKERS_OF_PEOPLE = _OF_WORKERS = -1, -3
+_WORKERS, _WORKERS_OF_USERS = _OF_WORKERS = -1, -3
 #: Variables that the agent may have inherited and no task may see.
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
 #: Answers that come soon after others are collected for this long.
@@ -96,7 +96,7 @@ class Runner:
         output_limit_bytes: int,
         result_limit_bytes: int,
         *,
-        people_only: bool = False,
+        users_only: bool = False,
     ) -> None:
         self.root = root
         self.host = host
@@ -106,8 +106,8 @@ class Runner:
         self.output_limit_bytes = output_limit_bytes
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
-        self.folders = TaskFolders(root, people_only=people_only)
-        self.scratch_meter = ScratchMeter(self._scratch_folders)
+        self.directories = TaskDirectories(root, users_only=users_only)
+        self.scratch_meter = ScratchMeter(self._scratch_directories)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
         self.commands: dict[AttemptRef, RunningCommand] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
@@ -119,14 +119,14 @@ class Runner:
         self._next_key = 1
         self._argument_files: dict[AttemptRef, str] = {}  #: arguments too large for a message
         self._known_environments: dict[int, None] = {}
-        self._spoiled: deque[tuple[int, str]] = deque(maxlen=32)  #: what was logged last, and is not again
+        self._tainted: deque[tuple[int, str]] = deque(maxlen=32)  #: what was logged last, and is not again
         self._read_s = 0.0  #: when answers were read last
         self._unread: list[WorkerHandle] = []  #: workers whose answers are collected
         for name in ("blobs/out", "blobs/cache", "code/trees/0"):
             (root / name).mkdir(mode=0o700, parents=True, exist_ok=True)
-        empty_folder(root / "blobs/out")
+        empty_directory(root / "blobs/out")
         for name in ("spool", "scratch", "trash"):
-            empty_folder(root / name)
+            empty_directory(root / name)
 
     def _new_key(self, owner: AttemptRef | WorkerHandle | ForkServerClient) -> int:
         key = self._next_key
@@ -134,14 +134,14 @@ class Runner:
         self._by_key[key] = owner
         return key
 
-    def tell_environment(self, job: LocalJob | None, person: str) -> None:
+    def tell_environment(self, job: LocalJob | None, user: str) -> None:
         """Tells the monitor the environment of a job's commands, and of what users run inside its tasks; None: of
         workers."""
-        number = job.key if job is not None else _WORKERS_OF_PEOPLE if person else _WORKERS
+        number = job.key if job is not None else _WORKERS_OF_USERS if user else _WORKERS
         if number in self._known_environments:
             return
         variables = {} if job is None else self._command_environment(job)
-        passed_on = inherited_variables() if person else os.environ
+        passed_on = inherited_variables() if user else os.environ
         inherited = {name: value for name, value in passed_on.items() if name not in _SECRET}
         whole = {**inherited, **variables, OWNER: str(self.root), "DEPALMA_HOST": self.host}
         self.link.send(("environment", number, {os.fsencode(name): os.fsencode(whole[name]) for name in whole}))
@@ -152,13 +152,14 @@ class Runner:
                 del self._known_environments[old]
                 self.link.send(("environment", old, None))
 
-    def staging_paths(self, attempt: LocalAttempt, place: TaskFolder) -> tuple[str, str]:
-        """Returns the folder of an attempt's inputs, if any, and where its scratch folder goes unless it is empty."""
-        spec, folder = attempt.job.spec, f"{place.path}/staged/{name_of_attempt(attempt.ref)}"
-        return folder if spec.inputs is not None else "", f"{folder}.done"
+    def staging_paths(self, attempt: LocalAttempt, place: TaskDirectory) -> tuple[str, str]:
+        """Returns the directory of an attempt's inputs, if any, and where its scratch directory goes unless it is
+        empty."""
+        spec, directory = attempt.job.spec, f"{place.path}/staged/{name_of_attempt(attempt.ref)}"
+        return directory if spec.inputs is not None else "", f"{directory}.done"
 
     def code_dir(self, index: int) -> str:
-        """Returns the folder of the tree at a code index."""
+        """Returns the directory of the tree at a code index."""
         return f"{self.root}/code/trees/{index}"
 
     def job_environment(self, job: LocalJob) -> dict[str, str]:
@@ -183,12 +184,12 @@ class Runner:
         queue = self.queues.setdefault(slot, CommandQueue(executor))
         queue.executor = executor
         for attempt in attempts:
-            job, person = attempt.job, attempt.job.template.person
+            job, user = attempt.job, attempt.job.template.person
             try:
-                folder = self.folders.prepare(person)
-                folder.hand_over(attempt)
-                stdin = stdin_of(job.spec, folder.blob)
-                self.tell_environment(job, person)
+                directory = self.directories.prepare(user)
+                directory.hand_over(attempt)
+                stdin = stdin_of(job.spec, directory.blob)
+                self.tell_environment(job, user)
                 argv = self._argv(attempt)
             except (OSError, ValueError, RuntimeError) as error:
                 self._fail(attempt, f"the command cannot be started: {error}")
@@ -198,13 +199,13 @@ class Runner:
             job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
             self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
-            extra = task_variables(attempt, f"{folder.path}/scratch/{slot}")
+            extra = task_variables(attempt, f"{directory.path}/scratch/{slot}")
             if job_slot:
                 extra[JOB_SLOT.encode()] = b"%d" % job_slot
             limits = encode(limits_of(job.spec))
-            inputs, keep_scratch = self.staging_paths(attempt, folder)
+            inputs, keep_scratch = self.staging_paths(attempt, directory)
             request = SpawnRequest(
-                key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin, person=person
+                key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin, person=user
             )
             self.link.send(("spawn", *request))
 
@@ -243,7 +244,7 @@ class Runner:
     def _target(self, wanted: str, attempt: LocalAttempt, ending: str) -> str:
         job, task, count = attempt.ref
         if not wanted:
-            return f"{self.folders.of(attempt.job.template.person).path}/output/{job}/{task}.{count}{ending}"
+            return f"{self.directories.of(attempt.job.template.person).path}/output/{job}/{task}.{count}{ending}"
         return ">" + wanted.replace("%j", str(job)).replace("%t", str(task)).replace("%a", str(count))
 
     def stop_command(self, ref: AttemptRef, grace_s: float) -> None:
@@ -256,7 +257,7 @@ class Runner:
         if command is None:
             return None
         self.queues[command.slot].refs.pop(ref, None)
-        self.folders.of(command.attempt.job.template.person).collect(
+        self.directories.of(command.attempt.job.template.person).collect(
             ref, "", wrote=end.wrote, left_files=end.left_files
         )
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
@@ -265,8 +266,8 @@ class Runner:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else f"exit code {code}")
         exit_code, number = (None, -code) if code < 0 else (code, None)
         report = self._report(command.attempt, outcome, exit_code, number, error, end.started_at, end.ended_at)
-        folder = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
-        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage, folder=folder)
+        directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
+        return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage, folder=directory)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         now = time.time()
@@ -297,11 +298,11 @@ class Runner:
         self.tell_environment(None, worker_key.person)
         handle.key = self._new_key(handle)
         # After a cut-off the numbers begin again.
-        self.folders.of(worker_key.person).collect_slot(f"w{number}")
+        self.directories.of(worker_key.person).collect_slot(f"w{number}")
         self.output.salvage(f"w{number}", None, self.root / "trash" / f"old.{handle.key}")
         asyncio.get_running_loop().add_reader(handle.near, self._readable, handle)
         try:
-            self.folders.prepare(worker_key.person)
+            self.directories.prepare(worker_key.person)
         except OSError as error:
             self.link.send(("spawn", *SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error))))
         else:
@@ -309,9 +310,9 @@ class Runner:
 
     def _spawn_worker(self, handle: WorkerHandle) -> None:
         """Starts a worker without a fork server."""
-        folder = self.folders.of(handle.worker_key.person).path
-        spool = f">{folder}/spool/w{handle.number}"
-        program = [worker_program.__file__, folder, str(handle.number)]
+        directory = self.directories.of(handle.worker_key.person).path
+        spool = f">{directory}/spool/w{handle.number}"
+        program = [worker_program.__file__, directory, str(handle.number)]
         fd, files = handle.descriptor_for_child(), (f"{spool}.out", f"{spool}.err")
         self._spawn_python(handle.key, program, handle.worker_key, files, -1, fd)
 
@@ -328,8 +329,8 @@ class Runner:
 
     def _start_fork_server(self, server: ForkServerClient) -> None:
         server.key = self._new_key(server)
-        folder = self.folders.of(server.worker_key.person).path
-        program, fd = [forkserver.__file__, folder], os.dup(server.far.fileno())
+        directory = self.directories.of(server.worker_key.person).path
+        program, fd = [forkserver.__file__, directory], os.dup(server.far.fileno())
         self._spawn_python(server.key, program, server.worker_key, ("", ""), FORK_SERVER, fd)
 
     def _spawn_python(
@@ -340,39 +341,39 @@ class Runner:
         python = f"{environment}/bin/python" if environment is not None else sys.executable
         given = (python, *program, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
-        number = _WORKERS_OF_PEOPLE if worker_key.person else _WORKERS
+        number = _WORKERS_OF_USERS if worker_key.person else _WORKERS
         request = SpawnRequest(key, words, number, {}, "", files, slot, has_descriptor=True, person=worker_key.person)
         self.link.send(("spawn", *request), fd)
 
     def send_tasks(self, number: int, attempts: tuple[LocalAttempt, ...]) -> None:
         """Hands attempts to a worker; those that do not fit are recalled at once."""
         handle = self.workers[number]
-        folder = self.folders.of(handle.worker_key.person)
+        directory = self.directories.of(handle.worker_key.person)
         for position, attempt in enumerate(attempts):
             job = attempt.job
             message: Message | None = None
             try:
                 if job.key not in handle.jobs:
                     pickled = job.spec.function_pickle
-                    path = folder.blob(pickled.digest) if pickled is not None and pickled.digest else ""
-                    imports = handle.worker_key.own_code, self.fork_servers.unforkable(handle.worker_key)
-                    message = job_message(job, path, self.job_environment(job), folder.given, *imports)
-                argument = self._argument(attempt, folder)
-                folder.hand_over(attempt)
+                    path = directory.blob(pickled.digest) if pickled is not None and pickled.digest else ""
+                    imports = handle.worker_key.user_code, self.fork_servers.unforkable(handle.worker_key)
+                    message = job_message(job, path, self.job_environment(job), directory.given, *imports)
+                argument = self._argument(attempt, directory)
+                directory.hand_over(attempt)
             except OSError as error:
                 self._fail(attempt, f"its argument cannot be written for the worker: {error}")
                 continue
-            if not handle.send(attempt, (*argument, *self.staging_paths(attempt, folder)), message):
+            if not handle.send(attempt, (*argument, *self.staging_paths(attempt, directory)), message):
                 self.emit(Recalled(number, tuple(attempt.ref for attempt in attempts[position:]), full=True))
                 return
 
-    def _argument(self, attempt: LocalAttempt, folder: TaskFolder) -> tuple[bytes | None, str, int]:
+    def _argument(self, attempt: LocalAttempt, directory: TaskDirectory) -> tuple[bytes | None, str, int]:
         """Returns (bytes, path, item): where the worker finds the argument."""
         given = attempt.argument
         if given.argument_blob:
-            return None, folder.blob(given.argument_blob), given.argument_item
+            return None, directory.blob(given.argument_blob), given.argument_item
         if given.argument is not None and len(given.argument) > ARGUMENT_LIMIT_BYTES:
-            path = self._argument_files[attempt.ref] = f"{folder.given}/{'.'.join(map(str, attempt.ref))}"
+            path = self._argument_files[attempt.ref] = f"{directory.given}/{'.'.join(map(str, attempt.ref))}"
             Path(path).write_bytes(given.argument)
             return None, path, -1
         return given.argument, "", -1
@@ -457,9 +458,9 @@ class Runner:
                     left = report.folder is not None
                     if ref in self.scratch_meter.peaks:
                         report = msgspec.structs.replace(report, folder=self.scratch_meter.report(ref, left_files=left))
-                    if person := handle.worker_key.person:
+                    if user := handle.worker_key.person:
                         digest = report.result.digest if report.result is not None else ""
-                        self.folders.of(person).collect(ref, digest, wrote=report.tail is not None, left_files=left)
+                        self.directories.of(user).collect(ref, digest, wrote=report.tail is not None, left_files=left)
                     reports.append(self._with_tail(report) if report.tail is not None else report)
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
@@ -474,30 +475,32 @@ class Runner:
         if self.workers.pop(handle.number, None) is None:
             return
         self.read_answers(handle)
-        if handle.spoiled is not None and handle.spoiled not in self._spoiled:
-            self._spoiled.append(handle.spoiled)
-            log.info("a worker is replaced: a task of job %d has changed %r", *handle.spoiled)
+        if handle.tainted is not None and handle.tainted not in self._tainted:
+            self._tainted.append(handle.tainted)
+            log.info("a worker is replaced: a task of job %d has changed %r", *handle.tainted)
         unread = handle.recall()
         self._forget_handle(handle)
         code = os.waitstatus_to_exitcode(end.status)
         how = f"signal {-code} ({signal_name(-code)})" if code < 0 else f"exit code {code}"
         reason = printable(end.error) or f"worker process died: {how}"
-        self.folders.of(handle.worker_key.person).collect_slot(f"w{handle.number}")
+        self.directories.of(handle.worker_key.person).collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")
         ref = next(iter(handle.sent), None)
-        folder = None
+        directory = None
         if ref is not None:
             self._drop_argument(ref)
             for stream in ("stdout", "stderr"):
                 cut(self.output.live(f"w{handle.number}", stream), self.output_limit_bytes, running=False)
             self.output.clear_scratch(f"w{handle.number}", self.root / f"staged/{name_of_attempt(ref)}.done")
-            folder = self.scratch_meter.report(ref, left_files=True)
+            directory = self.scratch_meter.report(ref, left_files=True)
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
         exit_code, number = (None, -code) if code < 0 else (code, None)
         self.emit(
-            WorkerEnded(handle.number, unread, reason, exit_code, number, end.ended_at, wrote, end.error_code, folder)
+            WorkerEnded(
+                handle.number, unread, reason, exit_code, number, end.ended_at, wrote, end.error_code, directory
+            )
         )
 
     def _forget_handle(self, handle: WorkerHandle) -> None:
@@ -537,7 +540,7 @@ class Runner:
         for handle in self.workers.values():
             self._forget_handle(handle)
         self.fork_servers.forget_all()
-        self.folders.keep_left_output()
+        self.directories.keep_left_output()
         for known in (self.workers, self.commands, self.queues, self._by_key, self._known_environments):
             known.clear()
         self._argument_files.clear()
@@ -568,20 +571,20 @@ class Runner:
         running += [(next(iter(handle.sent)), self.spool_of(handle)) for handle in self.workers.values() if handle.sent]
         self.output.cut(running, self.output_limit_bytes)
 
-    def _scratch_folders(self) -> Folders:
+    def _scratch_directories(self) -> Folders:
         heads = [self.commands[next(iter(queue.refs))] for queue in self.queues.values() if queue.refs]
         running = [(one.attempt.ref, one.attempt.job.template.person, str(one.slot)) for one in heads]
         busy = [handle for handle in self.workers.values() if handle.sent]
         running += [(next(iter(one.sent)), one.worker_key.person, f"w{one.number}") for one in busy]
-        of = self.folders.of
+        of = self.directories.of
         return {ref: (f"{of(who).scratch}/{slot}", f"{of(who).path}/scratch/{slot}") for ref, who, slot in running}
 
     def spool_of(self, running: int | WorkerHandle) -> Path:
         """Returns the path of the spool files of a worker, or of the command on a slot, without their ending."""
         if isinstance(running, WorkerHandle):
-            return self.folders.of(running.worker_key.person).spool / f"w{running.number}"
+            return self.directories.of(running.worker_key.person).spool / f"w{running.number}"
         command = self.commands[next(iter(self.queues[running].refs))]
-        return self.folders.of(command.attempt.job.template.person).spool / str(running)
+        return self.directories.of(command.attempt.job.template.person).spool / str(running)
 
 
 def stdin_of(spec: JobSpec, blob_path: Callable[[str], str]) -> bytes | str:

@@ -67,7 +67,7 @@ class TaskAccessServer:
             with contextlib.suppress(BlockingIOError):
                 while len(peers) < _AT_ONCE:
                     peers.append(stack.enter_context(listener.accept()[0]))
-            authority = self._trust.pem if self._trust is not None else ""
+            ca = self._trust.pem if self._trust is not None else ""
             inherited = {name: os.environ[name] for name in CLUSTER_VARIABLES if name in os.environ}
             jobs = await self._jobs_by_process()
             for peer in peers:
@@ -75,7 +75,7 @@ class TaskAccessServer:
                     peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
                 )
                 if job := self._core.jobs.get(jobs.get(pid, 0)):
-                    access = TaskAccess(tuple(self._masters()), job.template.token, authority, inherited)
+                    access = TaskAccess(tuple(self._masters()), job.template.token, ca, inherited)
                     with contextlib.suppress(ConnectionError):
                         peer.send(msgspec.json.encode(access), socket.MSG_DONTWAIT)
 

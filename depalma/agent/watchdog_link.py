@@ -19,7 +19,7 @@ _END_S = 2.0
 
 
 class WatchdogLink:
-    """The watchdog of an agent whose folder is `root`. The agent holds the lock of the folder."""
+    """The watchdog of an agent whose directory is `root`. The agent holds the lock of the directory."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -69,8 +69,8 @@ class WatchdogLink:
         if self._process is not None:
             log.warning("the watchdog is dead; a new one is started")
             self._end()
-        # `ps` shows neither the package nor the folder, and if possible another name of the interpreter: whoever kills
-        # agents by name does not match it.
+        # `ps` shows neither the package nor the directory, and if possible another name of the interpreter: whoever
+        # kills agents by name does not match it.
         python = getattr(sys, "_base_executable", "") or sys.executable
         source = os.open(watchdog.__file__, os.O_RDONLY | os.O_CLOEXEC)
         try:

@@ -1,4 +1,4 @@
-"""Admits requests by the right of their route, and ends open ones whose token has ended."""
+"""Admits requests by the permission of their route, and ends open ones whose token has ended."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from depalma.api.caller import CALLER, SERVED, Caller, ServedRequest
 from depalma.api.connection import abort
 from depalma.api.permissions import check_host, check_job, check_role
 from depalma.api.problems import Problem
-from depalma.api.route_permissions import Right
+from depalma.api.route_permissions import Permission
 from depalma.leader.change_notifier import ANY
 from depalma.security.tokens import BROWSER, PERSONAL, TASK
 from depalma.state.jobs import Job
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 CHECK_S = 0.2
 _CATCH_UP_S = 2.0
 _OF_THE_STATE = (f"{PERSONAL}_", f"{BROWSER}_", f"{TASK}_")
-_OF_A_JOB = (Right.OUTPUT, Right.STEER, Right.ENTER)
+_OF_A_JOB = (Permission.OUTPUT, Permission.CONTROL, Permission.ENTER)
 
 
 class _Watched(Struct):
@@ -45,25 +45,27 @@ class Access:
         self._watched: dict[asyncio.Task[object], _Watched] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    async def admit(self, request: web.Request, right: Right, token: str | None = None, *, watch: bool = True) -> None:
-        """Sets the caller of this task, if its role has the right; with `watch`, cancels the task when that ends.
+    async def admit(
+        self, request: web.Request, permission: Permission, token: str | None = None, *, watch: bool = True
+    ) -> None:
+        """Sets the caller of this task, if its role has the permission; with `watch`, cancels the task when that ends.
 
         `token`: instead of the one in the header. Errors: Problem of status 401, not_authorised, no_leader.
         """
         token = bearer_token(request) if token is None else token
-        served = ServedRequest(request, right, token)
+        served = ServedRequest(request, permission, token)
         SERVED.set(served)
-        if not right.roles:
+        if not permission.roles:
             return
         try:
             caller = self._api.authentication.by_request(request, token)
-            check_role(caller, right, request)
+            check_role(caller, permission, request)
         except Problem as problem:
             if problem.code == "token_expired" or not token.startswith(_OF_THE_STATE):
                 raise
             await self._catch_up()
             caller = self._api.authentication.by_request(request, token)
-            check_role(caller, right, request)
+            check_role(caller, permission, request)
         CALLER.set(caller)
         if watch and caller.may_end and (task := asyncio.current_task()) is not None:
             self._watched[task] = _Watched(caller, served, request.transport)
@@ -81,20 +83,21 @@ class Access:
         await self._catch_up()
         return self._api.authentication.by_token(token)
 
-    def authorise(self, caller: Caller, right: Right, request: web.Request) -> None:
+    def authorise(self, caller: Caller, permission: Permission, request: web.Request) -> None:
         """Prepares this task to call a handler that reads, without the middleware. Errors: Problem not_authorised."""
         CALLER.set(caller)
-        SERVED.set(ServedRequest(request, right, ""))
-        if right.roles:
-            check_role(caller, right, request)
-        self.check_subject(right, request)
+        SERVED.set(ServedRequest(request, permission, ""))
+        if permission.roles:
+            check_role(caller, permission, request)
+        self.check_subject(permission, request)
 
-    def check_subject(self, right: Right, request: web.Request) -> None:
-        """Returns if the caller has the right for the job or the host in the path. Errors: Problem not_authorised."""
-        if right in _OF_A_JOB:
+    def check_subject(self, permission: Permission, request: web.Request) -> None:
+        """Returns if the caller has the permission for the job or the host in the path. Errors: Problem
+        not_authorised."""
+        if permission in _OF_A_JOB:
             if (job := self.job_in_path(request)) is not None:
-                check_job(CALLER.get(), right, job)
-        elif right is Right.HOST:
+                check_job(CALLER.get(), permission, job)
+        elif permission is Permission.HOST:
             check_host(CALLER.get(), self._api.state, request.match_info["host"])
 
     def job_in_path(self, request: web.Request) -> Job | None:
@@ -115,7 +118,7 @@ class Access:
     def confirm(self, caller: Caller, token: str) -> None:
         """Returns if a token still stands for the same caller. Errors: Problem of status 401, rights_changed."""
         if self._api.authentication.by_token(token) != caller:
-            raise Problem("rights_changed", "your rights were changed while the request was open; ask again")
+            raise Problem("rights_changed", "your permissions were changed while the request was open; ask again")
 
     async def _catch_up(self) -> None:
         """Returns when this master knows all tokens and roles that were acknowledged. Errors: Problem no_leader."""

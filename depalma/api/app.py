@@ -208,7 +208,7 @@ async def _expect(api: Api, route: Route, request: web.Request) -> web.Response 
     try:
         if request.headers.get("Expect", "").lower() != "100-continue":
             raise Problem("bad_field", "Expect: allowed: 100-continue", status=417)
-        await api.access.admit(request, route.right, watch=False)
+        await api.access.admit(request, route.permission, watch=False)
         settings = api.services.config.settings
         limit_bytes = settings.max_blob_bytes if route.raw_body else settings.max_body_bytes
         if (request.content_length or 0) > limit_bytes:
@@ -222,7 +222,7 @@ async def _expect(api: Api, route: Route, request: web.Request) -> web.Response 
 
 async def _serve(api: Api, route: Route, request: web.Request, handler: Handler) -> web.StreamResponse:
     # A write is not cut off, which would leave its outcome unknown: its token is checked again when it is proposed.
-    await api.access.admit(request, route.right, watch=route.mode is not Mode.WRITE)
+    await api.access.admit(request, route.permission, watch=route.mode is not Mode.WRITE)
     stale = False
     if request.query_string and not route.catch_all:
         check_query(request, route.query)
@@ -238,7 +238,7 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
         await api.wait_for_index(request)
         if api.caller.may_end:  # by the state that the response will show
             api.access.confirm(api.caller, SERVED.get().token)
-    api.access.check_subject(route.right, request)
+    api.access.check_subject(route.permission, request)
     return await handler(request)
 
 

@@ -33,7 +33,7 @@ _TASK = re.compile(rf"{TASK}_([0-9]{{1,18}})_[0-9a-f]{{64}}")
 
 
 class UnknownToken(Problem):
-    """One answer for a token that is mistyped, revoked, or of a person who never was."""
+    """One answer for a token that is mistyped, revoked, or of a user who never was."""
 
     def __init__(self, advice: str = "ask an administrator for a new one (depalmactl user token NAME)") -> None:
         super().__init__("not_authenticated", f"the token is not valid for this cluster; {advice}")
@@ -128,25 +128,25 @@ class Authentication:
         token_id = rest.partition("_")[0]
         if kind != PERSONAL or not hmac.compare_digest(self._hash_of(token_id), hashed):
             raise UnknownToken
-        return self._of_person(token_id)
+        return self._of_user(token_id)
 
     def for_browser(self, caller: Caller, expires_at: int) -> str:
         """Returns a token that stands for the shared or a personal one until a time."""
         return browser_token(self._secret, caller.token, self._hash_of(caller.token), expires_at)
 
     def _hash_of(self, token_id: str) -> str:
-        person = self._services.machine.state.people.by_token.get(token_id)
-        return person.tokens[token_id].hash if person is not None else self._shared_hash if token_id == SHARED else ""
+        user = self._services.machine.state.people.by_token.get(token_id)
+        return user.tokens[token_id].hash if user is not None else self._shared_hash if token_id == SHARED else ""
 
-    def _of_person(self, token_id: str) -> Caller:
-        person = self._services.machine.state.people.by_token[token_id]
-        expires_at, now = person.tokens[token_id].expires_at, time.time()
+    def _of_user(self, token_id: str) -> Caller:
+        user = self._services.machine.state.people.by_token[token_id]
+        expires_at, now = user.tokens[token_id].expires_at, time.time()
         if now >= expires_at:
-            advice = f"ask an administrator for a new one (depalmactl user token {person.name})"
+            advice = f"ask an administrator for a new one (depalmactl user token {user.name})"
             raise Problem("token_expired", f"the token expired at {moment(expires_at)}; {advice}")
         self.used_at[token_id] = now
-        role = cast("Role", person.role)
-        return Caller(role, "personal", token_id, person.name, True, self._others, person.submits_for, expires_at)
+        role = cast("Role", user.role)
+        return Caller(role, "personal", token_id, user.name, True, self._others, user.submits_for, expires_at)
 
     def _of_browser(self, token: str) -> Caller:
         match, advice = _BROWSER.fullmatch(token), "sign in again (depalmactl ui)"
@@ -155,7 +155,7 @@ class Authentication:
         parent_id, expires_at = match[1], int(match[2])
         if not hmac.compare_digest(browser_token(self._secret, parent_id, parent_hash, expires_at), token):
             raise UnknownToken(advice)
-        parent = self._fixed[parent_hash] if parent_id == SHARED else self._of_person(parent_id)
+        parent = self._fixed[parent_hash] if parent_id == SHARED else self._of_user(parent_id)
         if time.time() >= expires_at:
             raise Problem("token_expired", f"the sign-in expired at {moment(expires_at)}; {advice}")
         return replace(parent, kind="browser", token=f"{parent_id}/browser", expires_at=float(expires_at))
@@ -163,7 +163,7 @@ class Authentication:
     def _of_task(self, token: str) -> Caller:
         state, match = self._services.machine.state, _TASK.fullmatch(token)
         job = state.jobs.get(int(match[1])) if match else None
-        advice = "that of a task ends with its job, and with the tokens of its person"
+        advice = "that of a task ends with its job, and with the tokens of its user"
         if job is None or job.is_final or job.cancelled:
             raise UnknownToken(advice)
         if not hmac.compare_digest(task_token(self._secret, job.id, job.submitted_at), token):
@@ -192,7 +192,7 @@ class Authentication:
         token = bearer_token(request)
         return not token or self._has_own_token(request, token)
 
-    def proven_host(self, request: web.Request) -> str:
+    def authenticated_host(self, request: web.Request) -> str:
         """Returns the host that an authenticated request provably comes from; empty if nothing proves one."""
         return next(iter(self._hosts_of(request)), "")
 

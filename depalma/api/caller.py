@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 from msgspec import Struct
 
-from depalma.api.route_permissions import Right, Role
+from depalma.api.route_permissions import Permission, Role
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from depalma.api.problems import Problem
     from depalma.state.jobs import Job
 
-#: Claimed names may be longer than this, and a request id has no room for them.
+#: Unauthenticated names may be longer than this, and a request id has no room for them.
 _SCOPE_CHARACTERS = 32
 
 
@@ -27,8 +27,8 @@ class Caller(Struct, frozen=True, gc=False):
     kind: Literal["shared", "personal", "browser", "task", "machine"]
     token: str = ""  #: its id, as the record shows it; never the secret
     name: str = ""  #: empty for the shared token, whose holders say who they are
-    proven: bool = False  #: the name is that of a person who was given a token
-    others: str = "list"  #: what a user may do with other people's jobs: change, read, list
+    proven: bool = False  #: the name is that of a user who was given a token
+    others: str = "list"  #: what a user may do with other users' jobs: change, read, list
     submits_for: tuple[str, ...] = ()
     expires_at: float | None = None
     job: int = 0  #: of a task's token
@@ -40,12 +40,12 @@ class Caller(Struct, frozen=True, gc=False):
 
     @property
     def is_in_person(self) -> bool:
-        """Whether a person asks, and not one of their tasks."""
+        """Whether a user asks, and not one of their tasks."""
         return self.proven and self.kind != "task"
 
     @property
     def may_end(self) -> bool:
-        """Whether the token can lose its rights while the master runs."""
+        """Whether the token can lose its permissions while the master runs."""
         return self.kind not in ("shared", "machine")
 
     def is_owner(self, user: str, submitted_by: str = "") -> bool:
@@ -71,12 +71,12 @@ class Caller(Struct, frozen=True, gc=False):
         """Returns whether the caller may see the job's command line, output and results."""
         return self.reads_all or self.owns(job)
 
-    def may_steer(self, job: Job) -> bool:
+    def may_control(self, job: Job) -> bool:
         """Returns whether the caller may cancel, hold or change the job."""
         return self.owns(job) or (self.role == "user" and self.others == "change")
 
     def scoped(self, key: str) -> str:
-        """Returns a printable key of the client's choice as one that no other person can name."""
+        """Returns a printable key of the client's choice as one that no other user can name."""
         if self.claims_names:
             return key
         name = self.name
@@ -86,10 +86,10 @@ class Caller(Struct, frozen=True, gc=False):
 
 
 class ServedRequest(Struct):
-    """What checks and the audit record need to know of the request that is being served."""
+    """What checks and the audit log need to know of the request that is being served."""
 
     request: web.Request
-    right: Right
+    permission: Permission
     token: str
     archived: Job | None = None  #: the job in its path, if that came from the archive
     answering: bool = False  #: the response has begun

@@ -1,4 +1,4 @@
-"""Whose a name in the code log is. All jobs import from one tree, so what one person adds must not replace what another
+"""Whose a name in the code log is. All jobs import from one tree, so what one user adds must not replace what another
 imports."""
 
 from __future__ import annotations

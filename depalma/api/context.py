@@ -124,7 +124,7 @@ class Api:
         return await read_body(request, self.services.config.settings.max_body_bytes)
 
     async def execute(self, command: AnyCommand) -> Applied:
-        """Commits a command in the caller's name, if they may, and so puts it into the audit record.
+        """Commits a command in the caller's name, if they may, and so puts it into the audit log.
 
         Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
         """
@@ -156,7 +156,7 @@ class Api:
         return Origin(name[:200], caller.proven, caller.token, self.forwarder.client_address(request), action, target)
 
     async def record(self, action: str, target: str = "") -> None:
-        """Puts what has no command of its own into the audit record. Errors: NotLeader, OutcomeUnknown."""
+        """Puts what has no command of its own into the audit log. Errors: NotLeader, OutcomeUnknown."""
         # With a command that changes nothing, and that masters of every release know.
         await self.services.execute(ForgetJobs((), now()), self.origin(None, action, target[:2000]))
 

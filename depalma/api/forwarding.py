@@ -97,7 +97,7 @@ class Forwarder:
         Errors: Problem no_leader (nothing was changed), outcome_unknown (a write may have been applied).
         """
         services = self._services
-        limit_bytes = services.config.settings.max_body_bytes if SERVED.get().right.roles else PUBLIC_BODY_BYTES
+        limit_bytes = services.config.settings.max_body_bytes if SERVED.get().permission.roles else PUBLIC_BODY_BYTES
         body = await read_body(request, limit_bytes)
         base = urls(services.machine.state, services.config).get(leader)
         if base is None:

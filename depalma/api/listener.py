@@ -22,7 +22,7 @@ from depalma.errors import ConfigError
 from depalma.event_loop import sleep_aligned
 from depalma.security import cross_signing
 from depalma.security.certificates import CertificateFiles
-from depalma.security.trust import BadAuthority, Trust, context_of, fingerprint
+from depalma.security.trust import BadCA, Trust, context_of, fingerprint
 from depalma.web.client_hello import HELLO_BYTES, is_of_browser
 
 log = logging.getLogger(__name__)
@@ -49,7 +49,7 @@ REASONS = ("plain_text", "wrong_ca", "expired", "wrong_name", "protocol", "refus
 
 
 class ServerKeys:
-    """The TLS context of the API: the master's certificate, and the authority of the agents' certificates.
+    """The TLS context of the API: the master's certificate, and the CA of the agents' certificates.
 
     Also keeps `trust`, with which this master connects to the others, up to date. Errors: ConfigError.
     """
@@ -66,7 +66,7 @@ class ServerKeys:
         return self._for_browsers if is_of_browser(hello) else self.context
 
     @property
-    def authority_pem(self) -> str:
+    def ca_pem(self) -> str:
         """The text of `ca.crt`."""
         return self._trust.pem
 
@@ -104,13 +104,13 @@ class ServerKeys:
                 context.verify_mode = ssl.CERT_OPTIONAL  # clients need none, but a wrong one is refused
             context.load_cert_chain(self._files.member)
             self._check_handshake(context)
-        except (OSError, BadAuthority) as error:
+        except (OSError, BadCA) as error:
             raise ConfigError(f"{self._files.member}, {hosts}: cannot be used: {error}") from error
         return context
 
     def _check_handshake(self, serving: ssl.SSLContext) -> None:
         """Returns if clients of this cluster accept the certificate, whatever its dates. Errors: OSError,
-        BadAuthority."""
+        BadCA."""
         asking = context_of(self._files.authority)
         asking.verify_flags = ssl.VerifyFlags(asking.verify_flags | _NO_CHECK_TIME)
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -256,7 +256,7 @@ class Listener:
         )
         tls = None if transport.is_closing() else transport.get_extra_info("ssl_object")
         if self._keys is not None and tls is not None and tls.selected_alpn_protocol() == cross_signing.ALPN:
-            transport.write(self._keys.authority_pem.encode())
+            transport.write(self._keys.ca_pem.encode())
             transport.close()
 
     def _refuse(self, reason: str, address: str, why: str) -> None:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from depalma.api.caller import Caller
 from depalma.api.problems import Problem
-from depalma.api.route_permissions import Right
+from depalma.api.route_permissions import Permission
 from depalma.model import JobSpec
 from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.names import normalised
@@ -23,7 +23,11 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, SetJobs, SubmitJob
 from depalma.state.jobs import Job
 
-_DEEDS = {Right.OUTPUT: "read its output and results", Right.STEER: "change it", Right.ENTER: "run anything in it"}
+_DEEDS = {
+    Permission.OUTPUT: "read its output and results",
+    Permission.CONTROL: "change it",
+    Permission.ENTER: "run anything in it",
+}
 
 
 def refusal(detail: str) -> Problem:
@@ -31,23 +35,31 @@ def refusal(detail: str) -> Problem:
     return Problem("not_authorised", detail)
 
 
-def check_role(caller: Caller, right: Right, request: web.Request) -> None:
-    """Returns if the caller's role has a right. Errors: Problem not_authorised."""
-    if caller.role in right.roles:
+def check_role(caller: Caller, permission: Permission, request: web.Request) -> None:
+    """Returns if the caller's role has a permission. Errors: Problem not_authorised."""
+    if caller.role in permission.roles:
         return
-    what = f"{request.method} {request.path[:200]} is for the role {' or '.join(right.roles)}"
-    if caller.kind == "machine" or "admin" not in right.roles:
+    what = f"{request.method} {request.path[:200]} is for the role {' or '.join(permission.roles)}"
+    if caller.kind == "machine" or "admin" not in permission.roles:
         raise refusal(f"{what}, not for the {caller.role} token")
     if caller.kind == "task":
         raise refusal(f"{what}, and this task has the role {caller.role}; do it with a token of your own")
     raise refusal(f"{what}, and {caller.name} has the role {caller.role}; ask an administrator")
 
 
-def check_job(caller: Caller, right: Right, job: Job) -> None:
-    """Returns if the caller has a right for this job. Errors: Problem not_authorised."""
-    may = caller.may_read if right is Right.OUTPUT else caller.may_steer if right is Right.STEER else caller.owns
+def check_job(caller: Caller, permission: Permission, job: Job) -> None:
+    """Returns if the caller has a permission for this job. Errors: Problem not_authorised."""
+    may = (
+        caller.may_read
+        if permission is Permission.OUTPUT
+        else caller.may_control
+        if permission is Permission.CONTROL
+        else caller.owns
+    )
     if not may(job):
-        raise refusal(f"job {job.id} is not yours, so you may not {_DEEDS[right]}; ask its person or an administrator")
+        raise refusal(
+            f"job {job.id} is not yours, so you may not {_DEEDS[permission]}; ask its user or an administrator"
+        )
 
 
 def check_host(caller: Caller, state: ClusterState, name: str) -> None:
@@ -86,7 +98,7 @@ def permitted(command: AnyCommand, caller: Caller, state: ClusterState, request:
         if isinstance(command, RemoveSchedule) and caller.others != "change":
             schedule = state.schedules.get(command.name)
             if schedule is not None and not caller.is_owner(schedule.spec.user, schedule.submitted_by):
-                raise refusal(f"schedule {schedule.name} is not yours; ask its person or an administrator")
+                raise refusal(f"schedule {schedule.name} is not yours; ask its user or an administrator")
     return replace(command, **changes) if changes else command
 
 
@@ -105,12 +117,12 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
 
 
 def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> None:
-    right = Right.ENTER if isinstance(command, AddTasks | ExecTask) else Right.STEER
+    permission = Permission.ENTER if isinstance(command, AddTasks | ExecTask) else Permission.CONTROL
     for job_id in _jobs_of(command):
         job = state.jobs.get(job_id)
         if job is None:  # not left to the state: by then it may be there, and be somebody else's
             raise Problem("unknown_job", f"there is no job {job_id}")
-        check_job(caller, right, job)
+        check_job(caller, permission, job)
         if isinstance(command, SetJobs) and command.priority is not None:
             _check_priority(caller, command.priority, max(0, job.spec.priority))
 

@@ -1,4 +1,4 @@
-"""`Route`, a row of the route table: method and path, right, handler, query parameters, and types."""
+"""`Route`, a row of the route table: method and path, permission, handler, query parameters, and types."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import web
 
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route_permissions import Right
+from depalma.api.route_permissions import Permission
 
 if TYPE_CHECKING:
     from depalma.api.context import Api
 
-__all__ = ["PUBLIC_BODY_BYTES", "READ_QUERY", "Handler", "Mode", "Right", "Route"]
+__all__ = ["PUBLIC_BODY_BYTES", "READ_QUERY", "Handler", "Mode", "Permission", "Route"]
 
 Handler = Callable[["Api", web.Request], Awaitable[web.StreamResponse]]
 
@@ -41,7 +41,7 @@ class Route:
 
     method: str
     path: str
-    right: Right
+    permission: Permission
     handler: Handler
     mode: Mode
     summary: str

@@ -1,4 +1,4 @@
-"""`Right`: who may use a route. The table in docs/operations/users.md is made from these."""
+"""`Permission`: who may use a route. The table in docs/operations/users.md is made from these."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Literal
 Role = Literal["viewer", "user", "admin", "agent", "master"]
 
 
-class Right(enum.Enum):
+class Permission(enum.Enum):
     """The roles that get past the middleware, and the whole rule in words.
 
     What depends on the job or the host is checked when that is known: `Access.check_subject`, `permissions.py`.
@@ -16,13 +16,13 @@ class Right(enum.Enum):
 
     ANYBODY = "anybody, without a token", ()
     VIEW = "viewers, users and administrators", ("viewer", "user", "admin")
-    SELF = "each person for themselves, and administrators", ("viewer", "user", "admin")
+    SELF = "each user for themselves, and administrators", ("viewer", "user", "admin")
     SUBMIT = "users and administrators", ("user", "admin")
     BLOBS = "users, administrators and agents", ("user", "admin", "agent")
-    OUTPUT = "the job's person and administrators; other users unless `others` is `list`", ("user", "admin")
-    STEER = "the job's person and administrators; other users if `others` is `change`", ("user", "admin")
-    ENTER = "the job's person and administrators", ("user", "admin")
-    HOST = "the host's person and administrators", ("viewer", "user", "admin")
+    OUTPUT = "the job's user and administrators; other users unless `others` is `list`", ("user", "admin")
+    CONTROL = "the job's user and administrators; other users if `others` is `change`", ("user", "admin")
+    ENTER = "the job's user and administrators", ("user", "admin")
+    HOST = "the host's user and administrators", ("viewer", "user", "admin")
     ADMIN = "administrators", ("admin",)
     AGENT = "agents", ("agent",)
     MASTER = "masters", ("master",)

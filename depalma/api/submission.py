@@ -14,12 +14,12 @@ from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
 from depalma.model.attachments import digests_in, table_of
-from depalma.state.handlers.validation import bad_spec
+from depalma.state.handlers.validation import spec_problem
 
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     """Returns the spec as it goes into the log. Errors: Problem bad_field, unknown_blob; NoMajority."""
-    if _is_ready(spec) and bad_spec(spec) is None:
+    if _is_ready(spec) and spec_problem(spec) is None:
         return spec
     arguments = spec.arguments
     if arguments is not None:
@@ -32,7 +32,7 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
             spec = msgspec.structs.replace(spec, **{field: payload})
     if spec.function_pickle is not None:
         await _require_attachments(spec.function_pickle, "function_pickle", blobs)
-    wrong = bad_spec(spec)
+    wrong = spec_problem(spec)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     return spec

@@ -1,1 +1,1 @@
-"""The audit record of one master: who changed what, for a year."""
+"""The audit log of one master: who changed what, for a year."""

@@ -1,4 +1,4 @@
-"""The files of the audit record: one for each range of versions of the state that has entries. Everything blocks.
+"""The files of the audit log: one for each range of versions of the state that has entries. Everything blocks.
 
 A file is named `BLOCK-FIRST-LAST-CHECKSUM`: its range, the times of its entries, and a checksum of them. So a search by
 time opens no other files, and masters with the same names have the same entries.
@@ -20,7 +20,7 @@ from typing import NamedTuple
 import msgspec
 
 from depalma.files.durable import sync_to_disk
-from depalma.jobarchive.files import RESERVE_BYTES
+from depalma.jobarchive.files import BALLAST_BYTES
 from depalma.state.audit import AuditEntry
 
 log = logging.getLogger(__name__)
@@ -44,21 +44,21 @@ def merged(*lists: Iterable[AuditEntry]) -> list[AuditEntry]:
     return sorted(dict.fromkeys(entry for entries in lists for entry in entries), key=attrgetter("index", "at"))
 
 
-def file_names(folder: Path) -> list[str]:
-    """Returns the files of a folder that are not known to be damaged. Their contents never change."""
-    return [path.name for path in folder.glob("*") if (match := _NAME.fullmatch(path.name)) and not match[5]]
+def file_names(directory: Path) -> list[str]:
+    """Returns the files of a directory that are not known to be damaged. Their contents never change."""
+    return [path.name for path in directory.glob("*") if (match := _NAME.fullmatch(path.name)) and not match[5]]
 
 
 class AuditFiles:
-    """One folder, for one thread at a time. Errors of all methods: OSError."""
+    """One directory, for one thread at a time. Errors of all methods: OSError."""
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._folder = directory
         #: more than one file of a block only after a crash between writing the new and removing the old one
         self._blocks: dict[int, set[BlockFile]] = {}
         self.damaged: set[BlockFile] = set()  #: set aside, and not yet replaced from another master
-        folder.mkdir(mode=0o700, exist_ok=True)
-        for match in filter(None, map(_NAME.fullmatch, os.listdir(folder))):
+        directory.mkdir(mode=0o700, exist_ok=True)
+        for match in filter(None, map(_NAME.fullmatch, os.listdir(directory))):
             file = BlockFile(*map(int, match.groups()[:4]))
             (self.damaged if match[5] else self._blocks.setdefault(file.block, set())).add(file)
 
@@ -103,8 +103,8 @@ class AuditFiles:
         file = BlockFile(block, int(min(times)), math.ceil(max(times)), zlib.crc32(data))
         if file in self._blocks.get(block, ()):
             return
-        if (free_bytes := shutil.disk_usage(self._folder).free) < RESERVE_BYTES:
-            raise OSError(f"{free_bytes >> 20} MiB are free, {RESERVE_BYTES >> 20} MiB are reserved for the log")
+        if (free_bytes := shutil.disk_usage(self._folder).free) < BALLAST_BYTES:
+            raise OSError(f"{free_bytes >> 20} MiB are free, {BALLAST_BYTES >> 20} MiB are reserved for the log")
         new = self._folder / "new"
         with new.open("wb") as opened:
             opened.write(zlib.compress(data, 1))

@@ -1,4 +1,4 @@
-"""One master's audit record: writes what the state hands over, completes it from the other masters, and searches it.
+"""One master's audit log: writes what the state hands over, completes it from the other masters, and searches it.
 
 Writing is in no hurry, as the log and the snapshots hold the latest entries and hand them over again after a crash.
 Errors of the files never stop a master: they are logged, and named in the answer to every search.
@@ -62,10 +62,10 @@ class AuditQuery(Struct, frozen=True, kw_only=True):
 
 
 class AuditArchive:
-    """The record in a folder of a master. Use it on the event loop; the files have a thread of their own."""
+    """The audit log in a directory of a master. Use it on the event loop; the files have a thread of their own."""
 
-    def __init__(self, folder: Path, peers: Peers) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, peers: Peers) -> None:
+        self._folder = directory
         self._peers = peers
         self._thread = ThreadPoolExecutor(1, "audit")
         self._files: AuditFiles | None = None
@@ -83,7 +83,7 @@ class AuditArchive:
             self._behind, self._compare_at = True, 0.0
 
     async def run(self) -> None:
-        """Writes, completes and trims the record until it is cancelled."""
+        """Writes, completes and trims the audit log until it is cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_writing())
             group.create_task(self._keep_comparing())
@@ -126,8 +126,8 @@ class AuditArchive:
                 await self._with_files(lambda files: files.add(entries))
             except OSError as error:
                 if not self._problem:
-                    log.error("the audit record cannot be written to %s: %s", self._folder, error)
-                self._problem = f"the record cannot be written, and new entries wait in memory: {error}"
+                    log.error("the audit log cannot be written to %s: %s", self._folder, error)
+                self._problem = f"the audit log cannot be written, and new entries wait in memory: {error}"
                 self._dropped += max(0, len(self._unwritten) - _MAX_UNWRITTEN)
                 del self._unwritten[:-_MAX_UNWRITTEN]
             else:
@@ -140,7 +140,7 @@ class AuditArchive:
         try:
             await self._with_files(lambda files: files.drop_before(oldest))
         except OSError as error:
-            log.warning("old entries of the audit record cannot be removed: %s", error)
+            log.warning("old entries of the audit log cannot be removed: %s", error)
         return all(await asyncio.gather(*(self._fetch_from(peer, oldest) for peer in self._peers.peers())))
 
     async def _fetch_from(self, peer: str, oldest: float) -> bool:
@@ -153,7 +153,7 @@ class AuditArchive:
                 if not await self._fetch_block(peer, block):
                     return False
         except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
-            log.warning("the audit record cannot be completed from master %s: %s", peer, error)
+            log.warning("the audit log cannot be completed from master %s: %s", peer, error)
             return False
         self._behind = False
         return True

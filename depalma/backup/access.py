@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.revocations import Revocations
-from depalma.state.users import People, Person
+from depalma.state.users import User, Users
 
 
 class Access(Struct, frozen=True):
-    """The people with their roles and tokens, the names of hosts and masters, and what was revoked."""
+    """The users with their roles and tokens, the names of hosts and masters, and what was revoked."""
 
-    people: tuple[Person, ...] = ()
+    people: tuple[User, ...] = ()
     hosts: tuple[str, ...] = ()
     masters: tuple[str, ...] = ()
     revocations: Revocations = Revocations()
@@ -21,25 +21,25 @@ class Access(Struct, frozen=True):
 
 def access_of(state: ClusterState) -> Access:
     """Returns a copy, without when tokens were last used."""
-    people = tuple(
-        replace(person, tokens={name: replace(token, used_at=None) for name, token in person.tokens.items()})
-        for person in state.people.by_name.values()
+    users = tuple(
+        replace(user, tokens={name: replace(token, used_at=None) for name, token in user.tokens.items()})
+        for user in state.people.by_name.values()
     )
     hosts = tuple(name for name, host in state.hosts.items() if not host.removing)
-    return Access(people, hosts, tuple(state.masters), state.revocations)
+    return Access(users, hosts, tuple(state.masters), state.revocations)
 
 
 def without_tokens(access: Access) -> Access:
     """Returns it with all personal tokens revoked."""
-    return replace(access, people=tuple(replace(person, tokens={}) for person in access.people))
+    return replace(access, people=tuple(replace(user, tokens={}) for user in access.people))
 
 
 def impose(access: Access, state: ClusterState) -> None:
-    """Gives a state in which nothing runs these people and revocations, and removes the hosts that are not named."""
+    """Gives a state in which nothing runs these users and revocations, and removes the hosts that are not named."""
     if access.people != access_of(state).people:
-        state.people = People()
-        for person in access.people:
-            state.people.put(person)
+        state.people = Users()
+        for user in access.people:
+            state.people.put(user)
     revoked_since = access.revocations.hosts[len(state.revocations.hosts) :]  # another machine may have the name now
     state.revocations = access.revocations
     at = state.events.records[-1].at

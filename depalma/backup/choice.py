@@ -1,4 +1,4 @@
-"""Finds what to restore in a copy: a backup, a folder with backups of any masters, or a file of `snapshot save`."""
+"""Finds what to restore in a copy: a backup, a directory with backups of any masters, or a file of `snapshot save`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from depalma.backup.access import Access, access_of
-from depalma.backup.directory import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.directory import DIRECTORY, ENDING, BackupDirectory, copy_name, read_manifest
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest
 from depalma.backup.master_directories import load_whole
@@ -46,16 +46,19 @@ def is_backup(source: Path) -> bool:
 
 
 def backups_in(source: Path, warn: Tell) -> list[tuple[Path, Manifest]]:
-    """Returns the backups in a folder, a master's folder, or the folders in it, newest first. Errors: DepalmaError."""
+    """Returns the backups in a directory, a master's directory, or the directories in it, newest first. Errors:
+    DepalmaError."""
     found = []
-    for below in ("", "*/", f"*/{FOLDER}/"):
+    for below in ("", "*/", f"*/{DIRECTORY}/"):
         for path in sorted(source.glob(f"{below}*{ENDING}")):
             try:
                 found.append((path, read_manifest(path)))
             except (Damaged, OSError) as error:
                 warn(f"{error}; it is passed over")
     if not found:
-        raise DepalmaError(f"{source} holds no backup; give settings.backup_dir, or the folder {FOLDER} of a master")
+        raise DepalmaError(
+            f"{source} holds no backup; give settings.backup_dir, or the directory {DIRECTORY} of a master"
+        )
     return sorted(found, key=lambda each: each[1].order, reverse=True)
 
 
@@ -72,10 +75,10 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
         named, around = read_manifest(source), source.resolve().parent
         around = around.parent if around.name == copy_name(named.cluster, named.master) else around
         candidates, known = [(source, named)], _of_cluster(backups_in(around, warn), named.cluster, source)
-    folders = [BackupFolder(root) for root in dict.fromkeys(path.parent for path, _ in known)]
+    directories = [BackupDirectory(root) for root in dict.fromkeys(path.parent for path, _ in known)]
 
     def sound(digest: str) -> Path | None:
-        return next((folder.path(digest) for folder in folders if folder.is_sound(digest)), None)
+        return next((directory.path(digest) for directory in directories if directory.is_sound(digest)), None)
 
     for path, manifest in candidates:
         if (snapshot := sound(manifest.snapshot)) is None:
@@ -101,5 +104,7 @@ def _of_cluster(backups: list[tuple[Path, Manifest]], cluster: str, source: Path
     if len(clusters) == 1:
         return backups
     if cluster not in clusters:
-        raise DepalmaError(f"{source} holds backups of the clusters {', '.join(clusters)}; give a folder of only one")
+        raise DepalmaError(
+            f"{source} holds backups of the clusters {', '.join(clusters)}; give a directory of only one"
+        )
     return [each for each in backups if each[1].cluster == cluster]

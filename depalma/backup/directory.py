@@ -1,4 +1,4 @@
-"""A folder with the backups of one master. Everything blocks; one process at a time may write.
+"""A directory with the backups of one master. Everything blocks; one process at a time may write.
 
 ```
 NAME.backup     a manifest, as JSON in gzip; written last, so a backup is there completely or not at all
@@ -26,10 +26,10 @@ import msgspec
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest
 from depalma.files.durable import sync_to_disk
-from depalma.jobarchive.files import RESERVE_BYTES
+from depalma.jobarchive.files import BALLAST_BYTES
 
-#: In a master's own folder.
-FOLDER = "backups"
+#: In a master's own directory.
+DIRECTORY = "backups"
 ENDING = ".backup"
 _CHUNK_BYTES = 1 << 20
 #: A sync of much more would hold up the syncs of the log on the same disk, and look like a hang on a slow one.
@@ -37,7 +37,7 @@ _SYNC_CHUNKS = 16
 
 
 def copy_name(cluster: str, master_id: str) -> str:
-    """Returns the name of a master's folder in the second place."""
+    """Returns the name of a master's directory in the second place."""
     return quote(f"{cluster}-{master_id}", safe="")
 
 
@@ -49,11 +49,11 @@ def read_manifest(path: Path) -> Manifest:
         raise Damaged(f"{path} is damaged: {error}") from error
 
 
-class BackupFolder:
+class BackupDirectory:
     """`progress` is called whenever the disk has done something. Errors of all methods: OSError."""
 
     def __init__(
-        self, root: Path, progress: Callable[[], None] = lambda: None, *, reserve_bytes: int = 2 * RESERVE_BYTES
+        self, root: Path, progress: Callable[[], None] = lambda: None, *, reserve_bytes: int = 2 * BALLAST_BYTES
     ) -> None:
         self.root = root
         self.progress = progress
@@ -61,9 +61,9 @@ class BackupFolder:
         self._reserve_bytes = reserve_bytes
 
     def create(self) -> None:
-        """Creates the folder, but none above it: that one may be a disk that is not mounted."""
-        for folder in (self.root, self._files):
-            folder.mkdir(mode=0o700, exist_ok=True)
+        """Creates the directory, but none above it: that one may be a disk that is not mounted."""
+        for directory in (self.root, self._files):
+            directory.mkdir(mode=0o700, exist_ok=True)
 
     def path(self, digest: str) -> Path:
         """Returns where a file is, or would be."""

@@ -30,7 +30,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.snapshot.new_cluster import NUMBERS_JUMP, blobs_of
 
-#: The folders of the log and of the blobs in a master's directory.
+#: The directories of the log and of the blobs in a master's directory.
 _RAFT, _BLOBS = "raft", "blobs"
 _BLOB_LIMIT_BYTES = 1 << 62
 
@@ -97,23 +97,25 @@ def restore(
     """
     loaded = load_whole(file)
     for master_id in ids:
-        _check_free(_raft_folder(config, master_id), force)
+        _check_free(_raft_directory(config, master_id), force)
     blobs = partial(_copied, file, loaded, additions.blobs)
     return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", blobs, additions)
 
 
 def has_state(config: ClusterConfig, master_id: str) -> bool:
     """Returns whether a master has run in its directory. Errors: OSError."""
-    return recovery.has_state(_raft_folder(config, master_id))
+    return recovery.has_state(_raft_directory(config, master_id))
 
 
 def set_aside(config: ClusterConfig, master_id: str) -> str:
     """Moves a master's log away, if there is one, and returns where to. Errors: DirectoryOccupied, OSError."""
-    folder = _raft_folder(config, master_id)
-    if not folder.exists():
+    directory = _raft_directory(config, master_id)
+    if not directory.exists():
         return ""
-    with _held(folder):
-        return str(folder.rename(tempfile.mkdtemp(prefix=f"{_RAFT}.before-replace-{_stamp()}-", dir=folder.parent)))
+    with _held(directory):
+        return str(
+            directory.rename(tempfile.mkdtemp(prefix=f"{_RAFT}.before-replace-{_stamp()}-", dir=directory.parent))
+        )
 
 
 def examine(config: ClusterConfig, master_id: str) -> RecoverResult:
@@ -165,16 +167,18 @@ def _read(path: Path) -> Iterator[bytes]:
 
 
 def _examine(config: ClusterConfig, master_id: str) -> tuple[RecoverResult, ClusterStateMachine, Header]:
-    folder = _raft_folder(config, master_id)
-    if not recovery.has_state(folder):
-        raise DepalmaError(f"{folder} holds no state of a master, so there is nothing to recover; check --id and `dir`")
+    directory = _raft_directory(config, master_id)
+    if not recovery.has_state(directory):
+        raise DepalmaError(
+            f"{directory} holds no state of a master, so there is nothing to recover; check --id and `dir`"
+        )
     machine = ClusterStateMachine()
-    with _held(folder) as disk, converted_errors():
+    with _held(directory) as disk, converted_errors():
         contents = recovery.read_directory(disk, machine)
     header = Header(contents.last_index, contents.term, contents.sequence, config.cluster, __version__)
     found = RecoverResult(
         id=master_id,
-        directory=str(folder.parent),
+        directory=str(directory.parent),
         committed_to=contents.committed,
         kept_to=contents.sequence,
         lost_from=contents.sequence + 1,
@@ -214,24 +218,24 @@ def _found(
 # ---------------------------------------------------------------- one directory
 
 
-def _raft_folder(config: ClusterConfig, master_id: str) -> Path:
+def _raft_directory(config: ClusterConfig, master_id: str) -> Path:
     return config.master(master_id).directory / _RAFT
 
 
-def _check_free(folder: Path, force: bool) -> None:
-    if not folder.exists():
+def _check_free(directory: Path, force: bool) -> None:
+    if not directory.exists():
         return
-    with _held(folder):
+    with _held(directory):
         pass
-    if recovery.has_state(folder) and not force:
+    if recovery.has_state(directory) and not force:
         raise DirectoryOccupied(
-            f"{folder} already has the state of a master; --force moves it aside and continues. Nothing was changed"
+            f"{directory} already has the state of a master; --force moves it aside and continues. Nothing was changed"
         )
 
 
 @contextmanager
-def _held(folder: Path) -> Iterator[FileDisk]:
-    with converted_errors(), recovery.locked(folder) as disk:
+def _held(directory: Path) -> Iterator[FileDisk]:
+    with converted_errors(), recovery.locked(directory) as disk:
         yield disk
 
 
@@ -260,9 +264,11 @@ def _prepare(
     )
 
 
-async def _store(folder: Path, blobs: Iterable[tuple[str, Iterator[bytes]]], machine: ClusterStateMachine) -> set[str]:
-    """Copies blobs into a master's folder; returns the referenced ones that are still missing."""
-    store = BlobStore(folder)
+async def _store(
+    directory: Path, blobs: Iterable[tuple[str, Iterator[bytes]]], machine: ClusterStateMachine
+) -> set[str]:
+    """Copies blobs into a master's directory; returns the referenced ones that are still missing."""
+    store = BlobStore(directory)
     try:
         for digest, chunks in blobs:
             if store.size(digest) is None:

@@ -18,7 +18,7 @@ from depalma.deploy.cluster import Deployment
 from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
 from depalma.model import MasterView
 from depalma.security import secret_files
-from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, member_file
+from depalma.security.certificates import CA_FILE, CA_KEY_FILE, member_file
 from depalma.security.trust import Trust
 
 _LEADER_S = 15.0
@@ -51,15 +51,17 @@ def plan(lost: Sequence[str], config: ClusterConfig, members: Sequence[MasterVie
 def issue_certificates(file: Path) -> None:
     """Makes the certificates of new masters, and brings the other secrets up to date. Errors: ConfigError."""
     config = cluster_file.load(file)
-    folder = cluster_file.secrets_folder(file, config)
-    if not (folder / "token").exists():
-        raise ConfigError(f"{folder}/ has no token; copy the folder `secrets` of a master that is left there")
-    secret_upkeep.refresh(config, folder)
-    if new := {master.id: master.host for master in config.masters if not (folder / member_file(master.id)).exists()}:
-        if not (folder / AUTHORITY_KEY_FILE).exists():
-            advice = "bring it back, or make a new authority with `depalmactl cluster rotate`"
-            raise ConfigError(f"{folder / AUTHORITY_KEY_FILE} is needed to certify {', '.join(new)}; {advice}")
-        secret_files.renew(folder, config.cluster, new, new)
+    directory = cluster_file.secrets_folder(file, config)
+    if not (directory / "token").exists():
+        raise ConfigError(f"{directory}/ has no token; copy the directory `secrets` of a master that is left there")
+    secret_upkeep.refresh(config, directory)
+    if new := {
+        master.id: master.host for master in config.masters if not (directory / member_file(master.id)).exists()
+    }:
+        if not (directory / CA_KEY_FILE).exists():
+            advice = "bring it back, or make a new CA with `depalmactl cluster rotate`"
+            raise ConfigError(f"{directory / CA_KEY_FILE} is needed to certify {', '.join(new)}; {advice}")
+        secret_files.renew(directory, config.cluster, new, new)
 
 
 def replace_masters(deployment: Deployment, lost: Sequence[str], wait_s: float, tell: Tell) -> list[str]:
@@ -99,7 +101,7 @@ def _require_majority(client: Client) -> None:
 
 
 def _await_ready(deployment: Deployment, url: str, wait_s: float) -> None:
-    trust = Trust(deployment.secrets / AUTHORITY_FILE) if url.startswith("https:") else None
+    trust = Trust(deployment.secrets / CA_FILE) if url.startswith("https:") else None
     deadline_s = time.monotonic() + wait_s
     while not _is_ready(url, trust):
         if time.monotonic() > deadline_s:

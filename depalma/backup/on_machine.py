@@ -1,4 +1,5 @@
-"""What `cluster restore` and `master replace` do in a master's folder, over ssh: `python -m depalma.backup.on_machine`.
+"""What `cluster restore` and `master replace` do in a master's directory, over ssh: `python -m
+depalma.backup.on_machine`.
 
 Stdin has an order as a line of JSON, then the files that it lists. The report is a line of stdout.
 """

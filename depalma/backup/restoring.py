@@ -1,4 +1,4 @@
-"""Puts a backup back on this machine: the folders of masters, and the cluster file and secrets if they are lost."""
+"""Puts a backup back on this machine: the directories of masters, and the cluster file and secrets if they are lost."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from depalma.backup.master_directories import Additions, RestoreResult, restore
 from depalma.config import ClusterConfig
 from depalma.errors import ConfigError
 from depalma.security import secret_files
-from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE
+from depalma.security.certificates import CA_FILE, CA_KEY_FILE
 
 
 def restore_masters(
     choice: Choice, config: ClusterConfig, ids: Sequence[str], warn: Tell, *, force: bool
 ) -> RestoreResult:
-    """Creates the folders of these masters. Errors: as `offline.restore.restore`."""
+    """Creates the directories of these masters. Errors: as `offline.restore.restore`."""
     manifest, files = choice.manifest, choice.files
     additions = Additions(choice.blobs, choice.newest_version, lambda state: impose(choice.access, state))
     done = restore(choice.snapshot, config, ids, force=force, additions=additions)
@@ -66,34 +66,34 @@ def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
     Errors: ConfigError, OSError.
     """
     config = cluster_file.load(file)
-    folder = cluster_file.secrets_folder(file, config)
+    directory = cluster_file.secrets_folder(file, config)
     addresses = {master.id: master.host for master in config.masters}
     saved = choice.secrets
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if missing := sorted(name for name in saved if not (folder / name).exists()):
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if missing := sorted(name for name in saved if not (directory / name).exists()):
         for name in missing:
-            _create(folder / name, saved[name].read_bytes())
-        tell(f"{folder}: {', '.join(missing)} taken from the backup")
+            _create(directory / name, saved[name].read_bytes())
+        tell(f"{directory}: {', '.join(missing)} taken from the backup")
     networked = not all(host in ("localhost", "::1") or host.startswith("127.") for host in addresses.values())
 
     def prepare() -> set[str]:
         steps = secret_files.prepare(
-            folder, config.cluster, addresses, renew_within_days=0, addresses=addresses, api_tls=networked
+            directory, config.cluster, addresses, renew_within_days=0, addresses=addresses, api_tls=networked
         )
         return {step.file for step in steps if step.action == "made"}
 
     try:
         new = prepare()
     except ConfigError:
-        if (folder / AUTHORITY_KEY_FILE).exists() or folder.stat().st_mode & 0o077:
+        if (directory / CA_KEY_FILE).exists() or directory.stat().st_mode & 0o077:
             raise
-        secret_files.add_new_authority(folder, config.cluster, endorsed=True)
-        tell(f"no backup has {AUTHORITY_KEY_FILE}: a new authority is made, which agents and clients follow")
+        secret_files.add_new_ca(directory, config.cluster, endorsed=True)
+        tell(f"no backup has {CA_KEY_FILE}: a new CA is made, which agents and clients follow")
         new = prepare()
-    secret_files.sync(folder)
-    if "token" in saved and saved["token"].read_bytes() != (folder / "token").read_bytes():
-        new |= {"token", AUTHORITY_FILE}
-    if for_users := [str(folder / name) for name in ("token", AUTHORITY_FILE) if name in new]:
+    secret_files.sync(directory)
+    if "token" in saved and saved["token"].read_bytes() != (directory / "token").read_bytes():
+        new |= {"token", CA_FILE}
+    if for_users := [str(directory / name) for name in ("token", CA_FILE) if name in new]:
         tell(f"users need the new {' and '.join(for_users)}; hosts that joined by string need a new `host invite`")
 
 

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from depalma.audit.files import file_names
 from depalma.backup.access import access_of
 from depalma.backup.databases import DatabaseFailed, export_archive, export_history
-from depalma.backup.directory import BackupFolder
+from depalma.backup.directory import BackupDirectory
 from depalma.backup.manifest import Manifest
 from depalma.backup.snapshot_inspection import load
 from depalma.blobs.attached import attachments_of, table_at
 from depalma.blobs.store import blob_path
 from depalma.config import ClusterConfig, Settings
-from depalma.security.certificates import AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
+from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 from depalma.security.secret_files import TOKEN_FILES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.snapshot.new_cluster import blobs_of
@@ -28,21 +28,21 @@ from depalma.state.snapshot.new_cluster import blobs_of
 class NewBackup:
     """Collects one backup. What cannot be read, but for the snapshot, is left out and named in `lacks`."""
 
-    def __init__(self, folder: BackupFolder, config: ClusterConfig, master_id: str, secrets: Path) -> None:
+    def __init__(self, directory: BackupDirectory, config: ClusterConfig, master_id: str, secrets: Path) -> None:
         self.lacks: list[str] = []
-        self._folder = folder
+        self._folder = directory
         self._config = config
         self._master_id = master_id
         self._directory = config.master(master_id).directory
         self._secrets = secrets
-        self._previous = next(iter(folder.manifests()), None)
+        self._previous = next(iter(directory.manifests()), None)
 
     def save(self, snapshot: IO[bytes], at: float) -> Manifest:
         """Saves it, if a state can be restored from the snapshot. Errors: Damaged, OSError."""
-        folder = self._folder
+        directory = self._folder
         snapshot.seek(0)
-        digest = folder.add(snapshot)
-        state = load(folder.path(digest)).machine.state
+        digest = directory.add(snapshot)
+        state = load(directory.path(digest)).machine.state
         made = Manifest(
             name=f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(at))}-{state.version}",
             cluster=self._config.cluster,
@@ -56,12 +56,12 @@ class NewBackup:
             audit=self._audit(),
             history=self._history(),
             secrets=self._secret_files(),
-            cluster_file=folder.add_bytes(self._cluster_file(state)),
+            cluster_file=directory.add_bytes(self._cluster_file(state)),
         )
         named = (*made.archive.values(), *made.audit.values(), *made.secrets.values())
         files = filter(None, (digest, made.history, made.cluster_file, *named, *made.blobs))
-        made = replace(made, sizes={file: folder.path(file).stat().st_size for file in files})
-        folder.commit(made)
+        made = replace(made, sizes={file: directory.path(file).stat().st_size for file in files})
+        directory.commit(made)
         return made
 
     def _blobs(self, state: ClusterState) -> tuple[str, ...]:
@@ -107,7 +107,7 @@ class NewBackup:
     def _secret_files(self) -> dict[str, str]:
         if not self._config.settings.backup_secrets:
             return {}
-        names = (*TOKEN_FILES, AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(self._master_id))
+        names = (*TOKEN_FILES, CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(self._master_id))
         paths = (self._secrets / name for name in names)
         return {path.name: self._folder.add_bytes(path.read_bytes()) for path in paths if path.exists()}
 

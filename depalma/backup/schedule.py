@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.backup.access import Access, access_of
-from depalma.backup.directory import FOLDER
+from depalma.backup.directory import DIRECTORY
 from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest, run_worker
 from depalma.config import ClusterConfig
 from depalma.consensus import ConsensusError
@@ -31,7 +31,7 @@ LOOK_S = 5.0
 
 
 class _Place(Struct):
-    """What is known of the master's own folder, or of the second place."""
+    """What is known of the master's own directory, or of the second place."""
 
     folder: str
     newest: Outcome = Outcome()
@@ -76,10 +76,11 @@ class BackupSchedule:
         self._snapshot = snapshot
         self._every_s = config.settings.backup_every_s
         self._first_s = min(FIRST_S, self._every_s)
-        self._file = config.master(master_id).directory / FOLDER / "status.json"
+        self._file = config.master(master_id).directory / DIRECTORY / "status.json"
         known = self._remembered()
         self._own, self._second = (
-            known.get(folder) or _Place(folder) for folder in (str(self._file.parent), config.settings.backup_dir)
+            known.get(directory) or _Place(directory)
+            for directory in (str(self._file.parent), config.settings.backup_dir)
         )
         self._saved = asyncio.Event()
         self._noting = asyncio.Lock()

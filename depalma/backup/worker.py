@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from depalma.backup.copying import copy, mount_point
-from depalma.backup.directory import ENDING, FOLDER, BackupFolder, copy_name, read_manifest
+from depalma.backup.directory import DIRECTORY, ENDING, BackupDirectory, copy_name, read_manifest
 from depalma.backup.manifest import Manifest, kept
 from depalma.backup.saving import NewBackup
 from depalma.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest
@@ -32,7 +32,7 @@ _PR_SET_PDEATHSIG = 1
 
 def carry_out(request: SaveRequest | CopyRequest, progress: Callable[[], None]) -> Outcome:
     """Does what a request says; what goes wrong is in the outcome."""
-    own = BackupFolder(request.config.master(request.master).directory / FOLDER, progress)
+    own = BackupDirectory(request.config.master(request.master).directory / DIRECTORY, progress)
     try:
         return _save(request, own) if isinstance(request, SaveRequest) else _copy(request, own)
     except OSError as error:
@@ -41,7 +41,7 @@ def carry_out(request: SaveRequest | CopyRequest, progress: Callable[[], None]) 
         return Outcome(problem=str(error))
 
 
-def _save(request: SaveRequest, own: BackupFolder) -> Outcome:
+def _save(request: SaveRequest, own: BackupDirectory) -> Outcome:
     own.create()
     backup = NewBackup(own, request.config, request.master, Path(request.secrets))
     with os.fdopen(request.snapshot, "rb", closefd=False) as snapshot:
@@ -50,12 +50,14 @@ def _save(request: SaveRequest, own: BackupFolder) -> Outcome:
     return Outcome(made.name, made.saved_at, problem)
 
 
-def _copy(request: CopyRequest, own: BackupFolder) -> Outcome:
+def _copy(request: CopyRequest, own: BackupDirectory) -> Outcome:
     place = Path(request.config.settings.backup_dir).expanduser()
     mount = mount_point(place, request.last_mount)
     root = place / copy_name(request.config.cluster, request.master)
     is_own_disk = place.stat().st_dev == own.root.stat().st_dev
-    target = BackupFolder(root, own.progress) if is_own_disk else BackupFolder(root, own.progress, reserve_bytes=0)
+    target = (
+        BackupDirectory(root, own.progress) if is_own_disk else BackupDirectory(root, own.progress, reserve_bytes=0)
+    )
     target.create()
     manifest = read_manifest(own.root / f"{request.name}{ENDING}")
     _add(request, target, lambda: copy(manifest, own, target))
@@ -65,22 +67,22 @@ def _copy(request: CopyRequest, own: BackupFolder) -> Outcome:
     return Outcome(manifest.name, manifest.saved_at, problem, mount)
 
 
-def _add(request: Request, folder: BackupFolder, make: Callable[[], Manifest]) -> Manifest:
-    """Adds a backup, and deletes old ones. On a full disk all but the newest make way."""
+def _add(request: Request, directory: BackupDirectory, make: Callable[[], Manifest]) -> Manifest:
+    """Adds a backup, and deletes old ones. On a full disk all but the newest make room."""
     settings = request.config.settings
-    folder.scrub(request.number % SCRUB_PARTS, SCRUB_PARTS)
+    directory.scrub(request.number % SCRUB_PARTS, SCRUB_PARTS)
     try:
         try:
             made = make()
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            folder.keep_only(folder.manifests()[:1])
+            directory.keep_only(directory.manifests()[:1])
             made = make()
     except (OSError, DepalmaError):
-        folder.keep_only(folder.manifests())  # failed attempts must not add up
+        directory.keep_only(directory.manifests())  # failed attempts must not add up
         raise
-    folder.keep_only(kept(folder.manifests(), made, settings.backup_days, settings.backup_bytes))
+    directory.keep_only(kept(directory.manifests(), made, settings.backup_days, settings.backup_bytes))
     return made
 
 

@@ -40,7 +40,7 @@ def is_digest(text: str) -> bool:
 
 
 def blob_path(directory: Path, digest: str) -> Path:
-    """Returns where a store in this folder has a blob."""
+    """Returns where a store in this directory has a blob."""
     return directory / digest[:2] / digest[2:]
 
 
@@ -51,20 +51,20 @@ class BlobStore:
         self._directory = directory
         self._temporary = directory / "tmp"
         self._finishing: set[str] = set()  #: digests whose file is being renamed, and may not be durable yet
-        self._folders: set[Path] = set()  #: those that durably exist
+        self._directories: set[Path] = set()  #: those that durably exist
         self._number = 0
         self._prepare()
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 
     def _prepare(self) -> None:
-        """Syncs the folders in which a killed process may have left unsynced names."""
+        """Syncs the directories in which a killed process may have left unsynced names."""
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         for leftover in self._temporary.iterdir():
             leftover.unlink()
-        self._folders.update(self._directory.glob("[0-9a-f][0-9a-f]"))
-        for folder in self._folders:
-            if any(folder.iterdir()):
-                sync_to_disk(folder)
+        self._directories.update(self._directory.glob("[0-9a-f][0-9a-f]"))
+        for directory in self._directories:
+            if any(directory.iterdir()):
+                sync_to_disk(directory)
         sync_to_disk(self._directory)
         sync_to_disk(self._directory.parent)
 
@@ -88,8 +88,8 @@ class BlobStore:
         return await self._run(self._list)
 
     def _list(self) -> list[str]:
-        folders = (folder for folder in self._directory.iterdir() if len(folder.name) == 2)
-        names = (folder.name + file.name for folder in folders for file in folder.iterdir())
+        directories = (directory for directory in self._directory.iterdir() if len(directory.name) == 2)
+        names = (directory.name + file.name for directory in directories for file in directory.iterdir())
         return [name for name in names if is_digest(name)]
 
     def close(self) -> None:
@@ -125,10 +125,10 @@ class BlobStore:
             self._finishing.discard(digest)
 
     def _finish(self, writer: _Writer, chunks: list[bytes], digest: str, target: Path) -> None:
-        if target.parent not in self._folders:
+        if target.parent not in self._directories:
             target.parent.mkdir(exist_ok=True, mode=0o700)
             sync_to_disk(self._directory)
-            self._folders.add(target.parent)
+            self._directories.add(target.parent)
         writer.finish(chunks, digest, target)
 
     async def read(self, digest: str) -> bytes:

@@ -32,8 +32,8 @@ from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, ids_of
-from depalma.client.methods.scheduling_policy import OrderMethods
-from depalma.client.methods.users import PeopleMethods
+from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
+from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
@@ -49,7 +49,14 @@ T = TypeVar("T")
 
 
 class AsyncClient(
-    JobMethods, HostMethods, ClusterMethods, OrderMethods, PeopleMethods, ValueMethods, WebhookMethods, AsyncCaller
+    JobMethods,
+    HostMethods,
+    ClusterMethods,
+    SchedulingPolicyMethods,
+    UsersMethods,
+    ValueMethods,
+    WebhookMethods,
+    AsyncCaller,
 ):
     """A connection to one cluster for asyncio; arguments and guarantees are those of `Client`.
 
@@ -188,7 +195,7 @@ class AsyncClient(
         requirements: str | os.PathLike[str] | None = None,
         timeout_s: float = 60.0,
     ) -> CodeVersion:
-        """Puts a module, a folder or a wheel into the code log; see `Client.add_code`."""
+        """Puts a module, a directory or a wheel into the code log; see `Client.add_code`."""
         return await self._run(add_code(*await _in_thread(packed_code, path, name, requirements), timeout_s))
 
     async def events(self, after: int | None = None, *, follow: bool = False) -> AsyncIterator[EventView]:
@@ -327,7 +334,7 @@ class AsyncTaskHandle(TaskOutcome):
         return value_of(self.job_id, self._result, await self._data())
 
     async def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
-        """Returns the folder with the files that the task was asked to keep. See `TaskHandle.outputs`."""
+        """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         data = await self._client._run(calls.output_files(self.id))
         return await _in_thread(unpack_outputs, data, folder)
 

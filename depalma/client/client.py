@@ -21,8 +21,8 @@ from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, ids_of
-from depalma.client.methods.scheduling_policy import OrderMethods
-from depalma.client.methods.users import PeopleMethods
+from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
+from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
@@ -37,8 +37,8 @@ class Client(
     JobMethods,
     HostMethods,
     ClusterMethods,
-    OrderMethods,
-    PeopleMethods,
+    SchedulingPolicyMethods,
+    UsersMethods,
     ValueMethods,
     WebhookMethods,
     CoreOwner,
@@ -47,7 +47,7 @@ class Client(
     """A connection to one cluster; it follows the leader, and is thread-safe.
 
     Without arguments it connects to the cluster of `DEPALMA_MASTERS`, `DEPALMA_CONTEXT` or the current context. Masters
-    with https URLs are verified with `ca`, the certificate of the cluster's own authority (`DEPALMA_CA`). A call that
+    with https URLs are verified with `ca`, the certificate of the cluster's own CA (`DEPALMA_CA`). A call that
     finds no leader, or loses its answer, is retried for `deadline_s` seconds; however often, it takes effect once.
     Waiting for results continues through up to `patience_s` seconds without any master.
 
@@ -210,7 +210,7 @@ class Client(
         input: bytes = b"",
         timeout_s: float | None = None,
     ) -> ExecResult:
-        """Runs a command inside a running task (no `task`: the only one that runs): on its host, in its folder, with
+        """Runs a command inside a running task (no `task`: the only one that runs): on its host, in its directory, with
         its variables, under its limits. Returns exit code, stdout and stderr.
 
         It ends with the attempt, with this call, and after `timeout_s` (TimeoutError). It does not affect how the task
@@ -236,7 +236,7 @@ class Client(
         requirements: str | os.PathLike[str] | None = None,
         timeout_s: float = 60.0,
     ) -> CodeVersion:
-        """Puts a module, a folder or a wheel into the code log; returns when every live host has it.
+        """Puts a module, a directory or a wheel into the code log; returns when every live host has it.
 
         Hosts that have not acknowledged after `timeout_s` are named in `.missing`, with what is known of the reason in
         `.lagging`. `requirements` is a file of packages that every host installs for it. Errors: ArchiveError,

@@ -23,7 +23,7 @@ class Context(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=Tru
 
     masters: tuple[str, ...]  #: base URLs
     token_file: str = ""
-    ca: str = ""  #: certificate file of the cluster's own authority, for masters by https
+    ca: str = ""  #: certificate file of the cluster's own CA, for masters by https
 
 
 class Contexts(Struct, frozen=True, forbid_unknown_fields=True):

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
-from depalma.client.http.connections import NEEDS_AUTHORITY
+from depalma.client.http.connections import NEEDS_CA
 from depalma.errors import ConfigError
 from depalma.model import saved_text
 from depalma.model.nesting import AGENT_SOCKET
@@ -25,7 +25,7 @@ class ConnectionSettings(NamedTuple):
 
     masters: tuple[str, ...]
     token: str
-    origin: str  #: for people: `argument`, `DEPALMA_MASTERS`, `context lab`
+    origin: str  #: for humans: `argument`, `DEPALMA_MASTERS`, `context lab`
     trust: Trust | None = None  #: for masters by https
 
 
@@ -39,7 +39,7 @@ def resolve(
 ) -> ConnectionSettings:
     """Returns the cluster to use. Errors: ConfigError that says what can be given.
 
-    Each of masters, token and authority comes from the first that has it: the arguments (an explicit `context` counts
+    Each of masters, token and CA comes from the first that has it: the arguments (an explicit `context` counts
     as one), `DEPALMA_MASTERS`, `DEPALMA_TOKEN` or `DEPALMA_TOKEN_FILE`, `DEPALMA_CA`, the context `DEPALMA_CONTEXT`,
     the cluster that runs this task, the current context.
     """
@@ -86,19 +86,19 @@ def _saved_context(name: str) -> tuple[str, Context]:
 
 
 def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trust | None:
-    """Returns the authority with which masters are verified; None for plain http. Errors: ConfigError."""
+    """Returns the CA with which masters are verified; None for plain http. Errors: ConfigError."""
     secure = [url for url in urls if url.startswith("https:")]
     if secure and len(secure) < len(urls):
         raise ConfigError(f"masters: http and https in one list ({origin}); allowed: one of them for all masters")
     if not secure:
         return None
     if not ca:
-        raise ConfigError(f"{secure[0]} ({origin}): {NEEDS_AUTHORITY}")
-    from depalma.security.trust import BadAuthority, Trust
+        raise ConfigError(f"{secure[0]} ({origin}): {NEEDS_CA}")
+    from depalma.security.trust import BadCA, Trust
 
     try:
         return Trust(ca)
-    except BadAuthority as error:
+    except BadCA as error:
         raise ConfigError(str(error)) from error
 
 

@@ -18,7 +18,7 @@ from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
 if TYPE_CHECKING:
-    from depalma.shipping.user_code import OwnCode, Version
+    from depalma.shipping.user_code import UserCode, Version
 
 _SCALARS = frozenset({int, float, bool, str, type(None)})
 Function = Callable[..., Any] | str
@@ -70,19 +70,19 @@ def _explain(error: Exception, values: dict[str, object]) -> None:
 
 
 def code_of(pickles: Sequence[bytes]) -> Version | None:
-    """Returns the own code that these pickles need together, as it is now."""
+    """Returns the user code that these pickles need together, as it is now."""
     found = {one.modules for one in pickles if isinstance(one, Packed) and one.modules}
-    return _own_code(frozenset[str]().union(*found)).for_calls(pickles).version() if found else None
+    return _user_code(frozenset[str]().union(*found)).for_calls(pickles).version() if found else None
 
 
-def _own_code(modules: frozenset[str]) -> OwnCode:
-    from depalma.shipping.user_code import own_code  # not for workers, nor for most commands
+def _user_code(modules: frozenset[str]) -> UserCode:
+    from depalma.shipping.user_code import user_code  # not for workers, nor for most commands
 
-    return own_code(modules)
+    return user_code(modules)
 
 
 def with_code(pickled: bytes, code: Version | None) -> bytes:
-    """Returns the pickle of a call or function, to be run with this own code."""
+    """Returns the pickle of a call or function, to be run with this user code."""
     if code is None:
         return pickled
     packed = pickled if isinstance(pickled, Packed) else Packed(pickled)
@@ -91,10 +91,10 @@ def with_code(pickled: bytes, code: Version | None) -> bytes:
 
 
 class ExecutorCode:
-    """The own code of an executor's calls. Each gets what any before it needed, so that they can share workers."""
+    """The user code of an executor's calls. Each gets what any before it needed, so that they can share workers."""
 
     def __init__(self) -> None:
-        self._code: OwnCode | None = None
+        self._code: UserCode | None = None
         self._function = b""
 
     def add_to(self, call: bytes, function: bytes) -> bytes:
@@ -103,7 +103,7 @@ class ExecutorCode:
         code = self._code
         for one in (call, function):
             if isinstance(one, Packed) and one.modules and (code is None or not one.modules <= code.modules):
-                code = _own_code(one.modules | code.modules if code else one.modules)
+                code = _user_code(one.modules | code.modules if code else one.modules)
         if code is None:
             return call
         self._code = code = code.for_calls(pickles)
@@ -112,7 +112,7 @@ class ExecutorCode:
 
 
 def display_name(function: Function) -> str:
-    """Returns the function's name for people."""
+    """Returns the function's name for humans."""
     if isinstance(function, str):
         return function.rpartition(":")[2]
     return str(getattr(function, "__qualname__", None) or type(function).__name__)

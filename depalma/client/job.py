@@ -86,8 +86,8 @@ class TaskHandle(TaskOutcome):
         return value_of(self.job_id, self._result, data)
 
     def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
-        """Returns the folder with the files that the task was asked to keep: `folder`, which must be new or empty, or
-        a new temporary one. Errors: Rejected (no_outputs), ArchiveError, FileExistsError."""
+        """Returns the directory with the files that the task was asked to keep: `folder`, which must be new or empty,
+        or a new temporary one. Errors: Rejected (no_outputs), ArchiveError, FileExistsError."""
         return unpack_outputs(self._core.run(calls.output_files(self.id)), folder)
 
 

@@ -1,7 +1,7 @@
 """The open clients of this process, and what becomes of them when it forks or ends.
 
 A program that ends waits for its futures, as with the standard executors. Like them it does so before the atexit
-handlers run, which remove folders and stop local clusters; and once more after these, for what they have submitted.
+handlers run, which remove directories and stop local clusters; and once more after these, for what they have submitted.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ class JobOptions(TypedDict, total=False):
     max_processes: int
     max_files: int  #: open at once in a process
     max_output: int | str  #: bytes, or like "10M", of stdout and stderr together
-    scratch: int | str  #: bytes, or like "10G", in the scratch folder
+    scratch: int | str  #: bytes, or like "10G", in the scratch directory
     gpus: float  #: GPUs of each task alone; below 1, in hundredths: a fraction of one that it shares
     resources: Mapping[str, int]  #: countable resources of its host, such as licences
     alternatives: Sequence[Mapping[str, Any]]  #: other resource requests, the best first: {"cpus": 16}
@@ -53,9 +53,9 @@ class JobOptions(TypedDict, total=False):
     pack: bool  #: fill one host after the other, instead of spreading tasks
     gang: int | str  #: this many tasks start together or none of them; "all": all of the job
     isolate: bool  #: each task of a function in a process of its own
-    inputs: Sequence[str | os.PathLike[str]]  #: files and folders to put into the scratch folder, or "PATH=NAME"
+    inputs: Sequence[str | os.PathLike[str]]  #: files and directories to put into the scratch directory, or "PATH=NAME"
     stdin: str | os.PathLike[str] | bytes  #: what each task of a command reads: a file here, or the bytes themselves
-    outputs: Sequence[str]  #: globs of files in the scratch folder to keep: `task.outputs()`
+    outputs: Sequence[str]  #: globs of files in the scratch directory to keep: `task.outputs()`
     max_running: int  #: at most this many tasks at once
     retries: int  #: further attempts after a failure
     backoff_s: float  #: before the next attempt; doubles each time, up to an hour

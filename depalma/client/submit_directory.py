@@ -1,4 +1,4 @@
-"""Asks hosts to run a job in the current folder, if they share it."""
+"""Asks hosts to run a job in the current directory, if they share it."""
 
 from __future__ import annotations
 
@@ -10,17 +10,20 @@ from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 
 
 def variables() -> dict[str, str]:
-    """Returns the variables of such a job; none if no host could find the folder."""
+    """Returns the variables of such a job; none if no host could find the directory."""
     try:
-        folder, found = os.getcwd(), os.stat(".")
-        folder.encode()
+        directory, found = os.getcwd(), os.stat(".")
+        directory.encode()
     except (OSError, UnicodeEncodeError):
         return {}
-    return {SUBMIT_DIR: folder, SUBMIT_DIR_ID: f"{found.st_ino}:{int(found.st_ctime)}"} if folder[0] == "/" else {}
+    return (
+        {SUBMIT_DIR: directory, SUBMIT_DIR_ID: f"{found.st_ino}:{int(found.st_ctime)}"} if directory[0] == "/" else {}
+    )
 
 
 def is_program_here(argv: Sequence[str]) -> bool:
-    """Returns whether a command begins with a relative path of a file, such as `./step`: no scratch folder has that."""
+    """Returns whether a command begins with a relative path of a file, such as `./step`: no scratch directory has
+    that."""
     first = argv[2] if len(argv) > 2 and argv[0].endswith("sh") and argv[1] == "-c" else argv[0]
     first = first.removeprefix('eval "$1"; ').removeprefix("exec ")  # as `depalmactl map` begins its lines
     names = first, re.split(r"[\s;|&<>]", first.strip(), maxsplit=1)[0]

@@ -108,11 +108,12 @@ def original_error(error: DepalmaError) -> BaseException:
     return raised
 
 
-def unpack_outputs(data: bytes, folder: str | os.PathLike[str] | None) -> Path:
-    """Returns the folder into which an archive of output files was unpacked. Errors: ArchiveError, FileExistsError."""
+def unpack_outputs(data: bytes, directory: str | os.PathLike[str] | None) -> Path:
+    """Returns the directory into which an archive of output files was unpacked. Errors: ArchiveError,
+    FileExistsError."""
     from depalma.files import task_files
 
-    target = Path(folder) if folder is not None else Path(tempfile.mkdtemp(prefix="depalma-outputs-"))
+    target = Path(directory) if directory is not None else Path(tempfile.mkdtemp(prefix="depalma-outputs-"))
     task_files.unpack(data, target)
     return target
 

@@ -95,7 +95,7 @@ class CredentialStore:
             "new certificates: ours is valid until %s; %d %s believed; they are used for new connections",
             end,
             believed,
-            "authority is" if believed == 1 else "authorities are",
+            "CA is" if believed == 1 else "CAs are",
         )
 
     def _warn_of_expiry(self) -> None:

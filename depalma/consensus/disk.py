@@ -56,7 +56,7 @@ class Disk(Protocol):
         ...
 
     def path(self, name: str) -> str:
-        """The path to show to people."""
+        """The path to show to users."""
         ...
 
     def read(self, name: str) -> bytes:

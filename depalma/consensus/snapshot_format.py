@@ -46,7 +46,7 @@ class Header(msgspec.Struct, frozen=True):
     index: int
     term: int
     sequence: int
-    #: the cluster and the release that wrote it, for people and tools
+    #: the cluster and the release that wrote it, for humans and tools
     cluster: str = ""
     release: str = ""
     #: the members as of `index`; None: the log had no list yet, and the settings apply

@@ -31,7 +31,7 @@ class Reason(StrEnum):
 
     PLAIN_TEXT = "plain_text"  #: the peer does not speak TLS
     NO_CERTIFICATE = "no_certificate"
-    WRONG_CA = "wrong_ca"  #: the certificate was not issued by an authority of this cluster
+    WRONG_CA = "wrong_ca"  #: the certificate was not issued by a CA of this cluster
     EXPIRED = "expired"  #: or not valid yet
     WRONG_NAME = "wrong_name"  #: the certificate names no master of this cluster, or not the one that was dialled
     NOT_A_MEMBER = "not_a_member"  #: the certificate names a master that is not a member
@@ -51,7 +51,7 @@ class Refusal(Exception):
 
 
 class Credentials(NamedTuple):
-    """A member's certificate, key and trusted authorities, loaded for both ends of a connection."""
+    """A member's certificate, key and trusted CAs, loaded for both ends of a connection."""
 
     cluster: str
     dialing: ssl.SSLContext
@@ -90,7 +90,7 @@ def _context(protocol: int, files: CertificateFiles) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     context.set_alpn_protocols([ALPN])
-    context.load_verify_locations(cadata=files.authority_pem())
+    context.load_verify_locations(cadata=files.ca_pem())
     context.load_cert_chain(files.member)
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # a resumed session would skip the check of the certificate
@@ -145,7 +145,7 @@ def _message_of(error: OSError) -> str:
 class TlsChannel:
     """Encrypts and decrypts one connection, without doing I/O.
 
-    `peer` is the peer's id once its certificate is verified: issued by one of our authorities, valid now, and for a
+    `peer` is the peer's id once its certificate is verified: issued by one of our CAs, valid now, and for a
     master of our cluster. Before that no content passes in either direction.
     """
 

@@ -255,7 +255,7 @@ class PeerConnections:
         """None of them ever ends by itself: without it we would go on half deaf."""
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "a connection's duty failed", "exception": task.exception(), "task": task}
+                {"message": "a connection's service failed", "exception": task.exception(), "task": task}
             )
 
     def close(self) -> None:

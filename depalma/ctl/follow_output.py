@@ -58,7 +58,7 @@ def follow_task(
     """Yields what the task writes until it is over: its present attempt from the beginning (or the first one), then
     each further one, however quickly they follow each other.
 
-    `note` gets a line for people when an attempt is followed by another. What is missing is warned of, if there is one.
+    `note` gets a line for humans when an attempt is followed by another. What is missing is warned of, if there is one.
     Errors: Rejected, NoLeader.
     """
     say = note or (lambda _text: None)

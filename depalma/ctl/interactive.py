@@ -14,7 +14,7 @@ from typing import Any
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import FINAL, ending, exit_code
 from depalma.ctl.render.text_format import clean
-from depalma.ctl.render.working_directories import tell_folders
+from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.waiting import wait_for
@@ -27,7 +27,7 @@ _ENTER = _FIFO + 'exec 9>"$d/exit"; trap : INT QUIT; "$@" 9>&-; code=$?; echo $c
 
 
 def wants_terminal(words: Sequence[str]) -> bool:
-    """Returns whether a command is a bare shell or interpreter, and a person is there to type."""
+    """Returns whether a command is a bare shell or interpreter, and a user is there to type."""
     is_bare = set(words[1:]) <= {"-i", "-l", "-il", "-li", "--login", "--norc", "--noprofile"}
     return is_bare and os.isatty(0) and os.isatty(1) and bool(re.fullmatch(_PROMPTS, os.path.basename(words[0])))
 
@@ -43,7 +43,7 @@ def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
         if _await_start(session, job):
             run_in_task(session, job, None, ("/bin/sh", "-c", _ENTER, "sh", *words), wants_tty=True)
         view = wait_for(session, job)
-    tell_folders(session, view)
+    tell_directories(session, view)
     session.narrate(ending(view))
     return exit_code(session, view)
 

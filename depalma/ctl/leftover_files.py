@@ -1,4 +1,4 @@
-"""Fetches the files that a task has left in its scratch folder from its host."""
+"""Fetches the files that a task has left in its scratch directory from its host."""
 
 from __future__ import annotations
 
@@ -12,25 +12,26 @@ import msgspec
 from depalma.ctl.failures import Failure
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.model.working_directory import LeftFile
+from depalma.model.working_directory import LeftoverFile
 
 
-def index_of(session: CliSession, task: str, attempt: int) -> list[LeftFile]:
+def index_of(session: CliSession, task: str, attempt: int) -> list[LeftoverFile]:
     """Returns the files of an attempt. Errors: Rejected, Failure."""
     try:
-        return msgspec.json.decode(b"".join(_pieces(session, task, attempt, "index")), type=list[LeftFile])
+        return msgspec.json.decode(b"".join(_pieces(session, task, attempt, "index")), type=list[LeftoverFile])
     except msgspec.MsgspecError as error:
         raise Failure(f"the host of task {task} keeps no files: upgrade its agent", code="no_outputs") from error
 
 
-def fetch(session: CliSession, task: str, attempt: int, folder: Path) -> None:
-    """Writes the files below a folder; overwrites none, and leaves no half one. Errors: Rejected, Failure, OSError."""
+def fetch(session: CliSession, task: str, attempt: int, directory: Path) -> None:
+    """Writes the files below a directory; overwrites none, and leaves no half one. Errors: Rejected, Failure,
+    OSError."""
     pieces, rest = _pieces(session, task, attempt, "bytes"), memoryview(b"")
     for left in index_of(session, task, attempt):
         if left.problem:
             session.warn(clean(f"{task}: {unquote(left.path)} was not kept: {left.problem}"))
             continue
-        path, missing = folder / _relative(left.path), left.size_bytes
+        path, missing = directory / _relative(left.path), left.size_bytes
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch(0o777 if left.executable else 0o666, exist_ok=False)
         try:
@@ -49,7 +50,7 @@ def _relative(encoded: str) -> PurePath:
     name = unquote(encoded) if os.name == "nt" else os.fsdecode(unquote_to_bytes(encoded))
     path = PurePath(name)
     if path.anchor or ".." in path.parts or not path.parts or "\0" in name:
-        raise OSError(f"{name!a} would not be inside the folder")
+        raise OSError(f"{name!a} would not be inside the directory")
     return path
 
 

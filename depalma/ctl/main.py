@@ -25,7 +25,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "cron": ("commands.cron:cron", "Submit jobs on a schedule: add, ls, show, rm"),
         "run": ("commands.run:run", "Submit a command, stream its output, exit with its code"),
     },
-    "Watch and steer jobs": {
+    "Watch and control jobs": {
         "jobs": ("commands.jobs:jobs", "List jobs"),
         "search": ("commands.search:search", "Find, count and sort jobs, and act on all that are found"),
         "queue": ("commands.why:queue", "List waiting jobs in the order of their turn"),
@@ -60,7 +60,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "usage": ("commands.usage:usage", "Say what to ask for, from what past jobs of a name used"),
         "top": ("commands.top:top", "Live view of the whole cluster"),
-        "ui": ("commands.ui:ui", "Open the cluster's web page"),
+        "ui": ("commands.ui:ui", "Open the cluster's web UI"),
         "history": ("commands.history:history", "List what happened to hosts, masters and the code"),
         "rewind": ("commands.history:rewind", "Show the cluster as it was at a moment"),
         "events": ("commands.events:events", "Print what happened, one line an event"),
@@ -80,7 +80,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "dev": ("commands.dev:dev", "Start a local cluster of real processes"),
         "cluster": ("commands.cluster:cluster", "A cluster of several machines: init, up, down, status"),
         "snapshot": ("commands.snapshot:snapshot", "Snapshots of the whole state: save, inspect, restore"),
-        "user": ("commands.users:user", "People and their tokens: add, ls, set, token, revoke, remove"),
+        "user": ("commands.users:user", "Users and their tokens: add, ls, set, token, revoke, remove"),
         "whoami": ("commands.users:whoami", "Show whom your token stands for"),
         "context": ("commands.context:context", "Which cluster to talk to: add, use, ls, rm"),
         "config": ("commands.config:config", "The cluster file: check"),
@@ -105,7 +105,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
 @click.option("--context", metavar="NAME", help="Use this context, not the current one.", allow_from_autoenv=False)
 @click.option("--masters", metavar="URL,URL,…", help="Talk to these masters.", allow_from_autoenv=False)
 @click.option("--token-file", metavar="FILE", help="Read the access token from here.", allow_from_autoenv=False)
-@click.option("--ca", metavar="FILE", help="The cluster's authority (ca.crt), for https.", allow_from_autoenv=False)
+@click.option("--ca", metavar="FILE", help="The cluster's CA (ca.crt), for https.", allow_from_autoenv=False)
 @click.option(
     "-o",
     "--output",

@@ -71,7 +71,7 @@ class CliSession:
         return self.output in ("json", "jsonl", "yaml")
 
     def narrate(self, text: str) -> None:
-        """Prints a line for people on stderr, unless -q was given."""
+        """Prints a line for humans on stderr, unless -q was given."""
         if not self.quiet:
             click.echo(text, err=True)
 

@@ -25,7 +25,7 @@ from depalma.deploy.unlisted import Unlisted
 from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import saved_text
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 
 __all__ = ["Deployment", "MachineOutcome", "Options"]
 
@@ -284,7 +284,7 @@ class Deployment:
         token = saved_text.secret_of((self.secrets / "token").read_bytes(), self.secrets / "token")
         urls = [self.config.url(master) for master in self.config.masters]
         deadline_s = deadline_s or self.fleet.options.wait_s
-        return Client(urls, token=token, ca=self.secrets / AUTHORITY_FILE, deadline_s=deadline_s)
+        return Client(urls, token=token, ca=self.secrets / CA_FILE, deadline_s=deadline_s)
 
     @contextlib.contextmanager
     def _asking(self) -> Iterator[Client]:

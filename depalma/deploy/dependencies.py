@@ -53,12 +53,12 @@ class RemotePython(Struct, frozen=True):
         return f"3.{self.tag.rpartition('-')[2][1:]}"
 
 
-def gather(remote: RemotePython, folder: Path, wheelhouse: Path | None) -> list[Path]:
-    """Returns the wheels, which it puts below `folder`. Errors: CannotPack.
+def gather(remote: RemotePython, directory: Path, wheelhouse: Path | None) -> list[Path]:
+    """Returns the wheels, which it puts below `directory`. Errors: CannotPack.
 
     They are packed from this environment where that suits, else taken from the wheelhouse or this machine's index.
     """
-    here, chosen = folder / "here", folder / "chosen"
+    here, chosen = directory / "here", directory / "chosen"
     here.mkdir()
     packed = wheels.pack_dependencies(here)
     own_kind = sys.implementation.cache_tag, sysconfig.get_platform(), platform.libc_ver()[1]
@@ -116,5 +116,5 @@ def _no_wheels(remote: RemotePython, wheelhouse: Path | None, said: str) -> str:
     why = (said.strip().splitlines() or ["pip failed"])[-1].removeprefix("ERROR: ")
     return (
         f"{wheelhouse or 'this machine'} lacks wheels for Python {remote.version} on {remote.platform} ({why}): where "
-        "that Python reaches an index, run `pip wheel -w DIR . pip` in Depalma's folder, and give --wheelhouse DIR"
+        "that Python reaches an index, run `pip wheel -w DIR . pip` in Depalma's directory, and give --wheelhouse DIR"
     )

@@ -20,7 +20,7 @@ from depalma.deploy.messages import (
     DaemonReport,
     DaemonSpec,
     Findings,
-    KeeperRequest,
+    HelperRequest,
     Needs,
     Role,
     decode_reply,
@@ -33,7 +33,7 @@ from depalma.errors import DepalmaError
 
 AT_ONCE = 16
 LOOK_S = 90.0
-#: How much longer than its own timeouts the keeper may take.
+#: How much longer than its own timeouts the remote helper may take.
 SPARE_S = 60.0
 
 
@@ -177,7 +177,7 @@ class Fleet:
         if action != "start":  # secrets are sent only when they are needed
             daemons = [replace(daemon, files={}) for daemon in daemons]
         patience_s = self.options.wait_s if action == "verify" else self.options.patience_s
-        request = KeeperRequest(
+        request = HelperRequest(
             action=action,
             cluster=self._config.cluster,
             daemons=tuple(daemons),
@@ -193,7 +193,7 @@ class Fleet:
             return
         reply = decode_reply(done.output)
         if reply is None or done.code:
-            raise HostFailed(f"the keeper failed: {done.last_error()}")
+            raise HostFailed(f"the remote helper failed: {done.last_error()}")
         outcome.version, outcome.executable = reply.version, reply.executable
         in_file = {daemon.name for daemon in machine.daemons}
         outcome.take(replace(report, asked_for=report.name in in_file) for report in reply.reports)
@@ -247,7 +247,7 @@ class Fleet:
                     outcome.note = f"it has Python {bare.version}, and runs functions only for clients that have it too"
 
         self.each(machines, check)
-        for target, missing in with_shared_folders(found).items():
+        for target, missing in with_shared_directories(found).items():
             self.outcomes[target].problem = "; ".join(missing)
 
     def _needs(self, machine: Machine) -> Needs:
@@ -261,7 +261,7 @@ class Fleet:
             masters=list(dict.fromkeys(master.host for master in config.masters)),
             folders={f"master {m.id}": m.dir for m in masters} | {f"host {h.name}": h.dir for h in hosts if h.dir},
             ports=ports,
-            cluster_folders=[f"clusters/{config.cluster}", f"joined/{joined_agents.folder_name(config.cluster)}"],
+            cluster_folders=[f"clusters/{config.cluster}", f"joined/{joined_agents.directory_name(config.cluster)}"],
         )
 
     def _install(self, machine: Machine, uploads: Uploads) -> None:
@@ -274,8 +274,8 @@ class Fleet:
             raise HostFailed(f"the installed release does not run: delete ~/.local/state/depalma/env/{self.release}-*")
 
 
-def with_shared_folders(found: dict[str, Findings]) -> dict[str, list[str]]:
-    """Returns what each machine lacks, including a folder of its own for each daemon."""
+def with_shared_directories(found: dict[str, Findings]) -> dict[str, list[str]]:
+    """Returns what each machine lacks, including a directory of its own for each daemon."""
     users: dict[str, list[str]] = {}
     for findings in found.values():
         for daemon, place in findings.on_servers.items():

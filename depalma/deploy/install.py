@@ -18,7 +18,8 @@ import venv
 import zipfile
 from pathlib import Path
 
-#: What compiled dependencies rely on. It differs between machines that share a home folder, and after a system upgrade.
+#: What compiled dependencies rely on. It differs between machines that share a home directory, and after a system
+#: upgrade.
 SYSTEM = "(sys.implementation.cache_tag, platform.libc_ver())"
 
 
@@ -32,7 +33,7 @@ def main() -> int:
     target.parent.mkdir(parents=True, exist_ok=True)
     with (target.parent / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if (target / "complete").exists():  # a machine with the same home folder was quicker
+        if (target / "complete").exists():  # a machine with the same home directory was quicker
             return 0
         for left in (target, *target.parent.glob(".wheels-*")):  # from an interrupted installation
             shutil.rmtree(left, ignore_errors=True)
@@ -51,13 +52,13 @@ def main() -> int:
                 shutil.rmtree(target, ignore_errors=True)
 
 
-def unpack(folder: Path) -> None:
+def unpack(directory: Path) -> None:
     """Unpacks the wheels, plain files only. They are trusted: the sender can run any program here anyway."""
     with tarfile.open(fileobj=sys.stdin.buffer, mode="r|") as archive:
         for member in archive:
             source = archive.extractfile(member) if member.isfile() else None
             if source is not None:
-                (folder / Path(member.name).name).write_bytes(source.read())
+                (directory / Path(member.name).name).write_bytes(source.read())
 
 
 def install(target: Path, wheels: Path, origin: str) -> int:

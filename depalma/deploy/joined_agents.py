@@ -37,15 +37,15 @@ class JoinedAgent(NamedTuple):
             self.process.kill()
 
 
-def folder_name(cluster: str) -> str:
-    """Returns the name that `depalma-agent --join` gives the cluster's folder."""
+def directory_name(cluster: str) -> str:
+    """Returns the name that `depalma-agent --join` gives the cluster's directory."""
     return re.sub(r"[^A-Za-z0-9_-]", "_", cluster)
 
 
 def running(cluster: str) -> Iterator[JoinedAgent]:
     """Yields the agents of a cluster that run here."""
     state = Path.home() / ".local/state/depalma"
-    for file in sorted((state / "joined" / folder_name(cluster)).glob("*/cluster.yaml")):
+    for file in sorted((state / "joined" / directory_name(cluster)).glob("*/cluster.yaml")):
         # Most machines have none, and these imports would be a quarter of each order that they get.
         import psutil
 

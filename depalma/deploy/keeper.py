@@ -1,9 +1,9 @@
 """Starts and stops the daemons of one machine: `python -m depalma.deploy.keeper`, a request on stdin, the reply on
 stdout.
 
-Each daemon has its own folder, `~/.local/state/depalma/clusters/CLUSTER/ROLE-ID/`, with its cluster file, only the
+Each daemon has its own directory, `~/.local/state/depalma/clusters/CLUSTER/ROLE-ID/`, with its cluster file, only the
 secrets that it needs, its log, the record of its process, and its service (depalma/service/). So machines can share a
-home folder. A process is signalled only if pid, start time and boot match the record.
+home directory. A process is signalled only if pid, start time and boot match the record.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from depalma.deploy.messages import (
     REPLY_MARK,
     DaemonReport,
     DaemonSpec,
-    KeeperReply,
-    KeeperRequest,
+    HelperReply,
+    HelperRequest,
     decode_request,
     digest,
     encode,
 )
 from depalma.errors import ConfigError
 from depalma.local.processes import ProcessIdentity, alive, descendants, identify, send
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 from depalma.service import autostart, control, installation, status
-from depalma.service.directory import MARK, Definition, Ending, ServiceFolder, write
-from depalma.service.directory import clusters_folder as clusters_folder
+from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory, write
+from depalma.service.directory import clusters_directory as clusters_directory
 from depalma.service.supervisor import describe
 
 MASTER_START_S, AGENT_START_S = 30.0, 1.0
@@ -59,11 +59,11 @@ class DaemonRecord(Struct, frozen=True):
 
 
 class RecordedDaemon:
-    """A daemon of this machine, by its folder and the record in it."""
+    """A daemon of this machine, by its directory and the record in it."""
 
     def __init__(self, cluster: str, name: str) -> None:
-        self.folder = clusters_folder() / cluster / name
-        self._service = ServiceFolder(self.folder)
+        self.folder = clusters_directory() / cluster / name
+        self._service = ServiceDirectory(self.folder)
         self.role, _, self.id = name.partition("-")
         self.record = self._read()
 
@@ -96,7 +96,7 @@ class RecordedDaemon:
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
-        """Locks the folder, so that no other keeper starts or stops the daemon."""
+        """Locks the directory, so that no other remote helper starts or stops the daemon."""
         with self._service.locked():
             self.record = self._read()
             yield
@@ -160,7 +160,7 @@ class RecordedDaemon:
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
             control.start(self._service, definition)
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
-            # A new master has made its folder by now.
+            # A new master has made its directory by now.
             self._service.define(dataclasses.replace(definition, state=self._definition(spec).state))
             did = "" if problem else "restarted" if restarted else "started"
             note = f"the previous process had to be killed after {patience_s:g} s" if forced else ""
@@ -171,10 +171,10 @@ class RecordedDaemon:
 
     def _definition(self, spec: DaemonSpec) -> Definition:
         module, option = PROGRAMS[spec.role]
-        # -P: do not import a folder named depalma in the home folder.
+        # -P: do not import a directory named depalma in the home directory.
         argv = [spec.python or sys.executable, "-P", "-m", module, "--config", str(self._config(spec)), option, spec.id]
-        data = self._data_folder(spec)
-        # A master on an empty folder would have forgotten its votes, or would found a new cluster.
+        data = self._data_directory(spec)
+        # A master on an empty directory would have forgotten its votes, or would found a new cluster.
         journal = Path.home() / os.path.expanduser(data) / "raft"
         return Definition(
             argv=argv + (["--join"] if spec.join else []),
@@ -186,7 +186,7 @@ class RecordedDaemon:
             autostart=spec.autostart,
         )
 
-    def _data_folder(self, spec: DaemonSpec) -> str:
+    def _data_directory(self, spec: DaemonSpec) -> str:
         from depalma import config as cluster_file  # slow to import, and needed only for a start
 
         try:
@@ -219,7 +219,7 @@ class RecordedDaemon:
         return problem
 
     def _answers(self, url: str, page: str) -> bool:
-        trust = Trust(self.folder / "secrets" / AUTHORITY_FILE) if url.startswith("https:") else None
+        trust = Trust(self.folder / "secrets" / CA_FILE) if url.startswith("https:") else None
         connection = HttpConnection.to(url, trust, timeout_s=2.0)
         try:
             connection.request("GET", f"/{page}")
@@ -240,7 +240,8 @@ class RecordedDaemon:
             was_ours = installation.uninstall(self._service)
             if ran and self._lives():
                 return self.report(problem="cannot be stopped")
-            if was_ours or self._service.ran_since_boot():  # or else it is another machine's, in a shared home folder
+            # or else it is another machine's, in a shared home directory
+            if was_ours or self._service.ran_since_boot():
                 self._service.record_file.unlink(missing_ok=True)
             note = f"had to be killed after {patience_s:g} s" if forced else ""
             return self.report(did=did, note=note) if ran else None
@@ -264,7 +265,7 @@ class RecordedDaemon:
         return forced
 
     def _survivors(self) -> set[ProcessIdentity]:
-        """Returns the living processes that have this folder in their environment, or its brand."""
+        """Returns the living processes that have this directory in their environment, or its brand."""
         brand = b" %d " % launch.brand(str(self.folder))
         mark = f"{MARK}={self.folder}".encode()
         found = set()
@@ -287,11 +288,11 @@ def _wait_for(gone: set[ProcessIdentity], timeout_s: float) -> None:
         time.sleep(0.02)
 
 
-def handle(request: KeeperRequest) -> KeeperReply:
+def handle(request: HelperRequest) -> HelperReply:
     """Carries out a request; returns a report on each daemon that it names or that was found here."""
     named = {daemon.name: daemon for daemon in request.daemons}
-    folder = clusters_folder() / request.cluster
-    here = sorted(path.name for path in folder.iterdir() if path.is_dir()) if folder.is_dir() else []
+    directory = clusters_directory() / request.cluster
+    here = sorted(path.name for path in directory.iterdir() if path.is_dir()) if directory.is_dir() else []
     reports: list[DaemonReport] = []
     names = list(dict.fromkeys(named if request.named_only else (*named, *here)))
     if request.action in ("stop", "kill"):
@@ -311,7 +312,7 @@ def handle(request: KeeperRequest) -> KeeperReply:
             reports.append(daemon.look(named[name]))
         else:
             reports.append(daemon.start(named[name], request.patience_s))
-    return KeeperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
+    return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 
 
 def main() -> None:

@@ -15,7 +15,7 @@ import sys
 
 
 def boot_id() -> str:
-    """Returns an id for this boot of this machine: machines may share a folder, and it survives a reboot."""
+    """Returns an id for this boot of this machine: machines may share a directory, and it survives a reboot."""
     with open("/proc/sys/kernel/random/boot_id") as file:
         return file.read().strip()
 
@@ -39,12 +39,12 @@ def _stat(pid: int) -> list[bytes]:
         return file.read().rpartition(b")")[2].split()
 
 
-def brand(folder: str) -> int:
+def brand(directory: str) -> int:
     """Returns the mark of a daemon and of all that it starts: their value of RLIMIT_RSS, which Linux ignores.
 
     It stays with a process that has dropped its environment, or has written its title over it.
     """
-    return 1 << 62 | int.from_bytes(hashlib.sha256(os.fsencode(folder)).digest()[:7])
+    return 1 << 62 | int.from_bytes(hashlib.sha256(os.fsencode(directory)).digest()[:7])
 
 
 def _store(record: str, text: str) -> None:
@@ -56,7 +56,7 @@ def _store(record: str, text: str) -> None:
             os.fsync(file.fileno())
         os.replace(temporary, record)
     except OSError:
-        # A full home folder must not keep a lab from starting: the last record has the room for this one.
+        # A full home directory must not keep a lab from starting: the last record has the room for this one.
         with open(record, "r+") as file:
             file.write(text)
             file.truncate()

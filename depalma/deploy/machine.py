@@ -1,7 +1,7 @@
 """What `depalmactl cluster` runs on a machine: a request on stdin, the reply on stdout.
 
-The keeper starts and stops daemons. This adds what upgrades need: which release each one runs, whether it stays up,
-agents without a record, and the removal of old releases.
+The remote helper starts and stops daemons. This adds what upgrades need: which release each one runs, whether it stays
+up, agents without a record, and the removal of old releases.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from depalma.deploy.messages import (
     REPLY_MARK,
     DaemonReport,
     DaemonSpec,
-    KeeperReply,
-    KeeperRequest,
+    HelperReply,
+    HelperRequest,
     decode_request,
     encode,
 )
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 
 #: A master has come up when it has served for so long without a break.
@@ -39,7 +39,7 @@ STEADY_S = 2.0
 _PRINT_DIGEST = "from depalma.deploy.wheels import own_digest; print(own_digest())"
 
 
-def handle(request: KeeperRequest) -> KeeperReply:
+def handle(request: HelperRequest) -> HelperReply:
     """Carries out a request."""
     reports = []
     if request.action == "prune":
@@ -50,10 +50,10 @@ def handle(request: KeeperRequest) -> KeeperReply:
         reports = _keep(request)
     here = f"{launch.boot_id()} {Path.home()}"
     reports = [replace(report, machine_id=here) for report in reports]
-    return KeeperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
+    return HelperReply(version=__version__, python=platform.python_version(), reports=tuple(reports))
 
 
-def _keep(request: KeeperRequest) -> list[DaemonReport]:
+def _keep(request: HelperRequest) -> list[DaemonReport]:
     named = {daemon.name for daemon in request.daemons}
     stops = request.action in ("stop", "kill")
     by_hand = {}
@@ -67,18 +67,18 @@ def _keep(request: KeeperRequest) -> list[DaemonReport]:
             agent.stop(request.patience_s)
             if stops:
                 by_hand[name] = replace(_of_joined(agent), running=False, pid=0, did="stopped", differs="")
-    folder = keeper.clusters_folder() / request.cluster
-    records = _records(folder)  # `stop` deletes them
+    directory = keeper.clusters_directory() / request.cluster
+    records = _records(directory)  # `stop` deletes them
     reports = keeper.handle(request).reports
-    records |= _records(folder)
-    recorded = {report.name: _with_release(report, folder, records) for report in reports}
+    records |= _records(directory)
+    recorded = {report.name: _with_release(report, directory, records) for report in reports}
     return list((recorded | by_hand).values())
 
 
-def _records(folder: Path) -> dict[str, tuple[list[str], str]]:
+def _records(directory: Path) -> dict[str, tuple[list[str], str]]:
     """Returns the command and the fingerprint with which each daemon was last started, also before a reboot."""
     found = {}
-    for file in folder.glob("*/process.json"):
+    for file in directory.glob("*/process.json"):
         try:
             record = json.loads(file.read_bytes())
         except (OSError, ValueError):  # a power cut may leave it empty
@@ -87,12 +87,12 @@ def _records(folder: Path) -> dict[str, tuple[list[str], str]]:
     return found
 
 
-def _with_release(report: DaemonReport, folder: Path, records: dict[str, tuple[list[str], str]]) -> DaemonReport:
+def _with_release(report: DaemonReport, directory: Path, records: dict[str, tuple[list[str], str]]) -> DaemonReport:
     if report.name not in records:
         return report
     argv, fingerprint = records[report.name]
     file = Path(argv[argv.index("--config") + 1])
-    own = file.parent == folder / report.name
+    own = file.parent == directory / report.name
     other = not _is_this_release(argv[0])
     return replace(
         report,
@@ -129,7 +129,7 @@ def _is_this_release(python: str) -> bool:
     return done.stdout.strip() == own_digest()
 
 
-def _verified(request: KeeperRequest, master: DaemonSpec) -> DaemonReport:
+def _verified(request: HelperRequest, master: DaemonSpec) -> DaemonReport:
     """Waits until a master serves steadily; the report has a problem if it ends or the time is over."""
     daemon = RecordedDaemon(request.cluster, master.name)
     since = time.monotonic()
@@ -142,12 +142,12 @@ def _verified(request: KeeperRequest, master: DaemonSpec) -> DaemonReport:
             if since > deadline:
                 problem = f"does not serve at {master.url}/readyz after {request.patience_s:g} s"
         time.sleep(0.1)
-    folder = daemon.folder.parent
-    return _with_release(replace(daemon.look(master), problem=problem), folder, _records(folder))
+    directory = daemon.folder.parent
+    return _with_release(replace(daemon.look(master), problem=problem), directory, _records(directory))
 
 
-def _serves(folder: Path, url: str) -> bool:
-    trust = Trust(folder / "secrets" / AUTHORITY_FILE) if url.startswith("https:") else None
+def _serves(directory: Path, url: str) -> bool:
+    trust = Trust(directory / "secrets" / CA_FILE) if url.startswith("https:") else None
     connection = HttpConnection.to(url, trust, timeout_s=5.0)
     try:
         connection.request("GET", "/readyz")

@@ -1,4 +1,5 @@
-"""The messages between `depalmactl cluster` and the keeper on each machine (keeper.py): one request, one reply."""
+"""The messages between `depalmactl cluster` and the remote helper on each machine (keeper.py): one request, one
+reply."""
 
 from __future__ import annotations
 
@@ -21,22 +22,22 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     role: Role
     id: str
     fingerprint: str  #: of everything that it reads only at its start: a change requires a restart
-    files: dict[str, bytes] = {}  #: for its own folder, mode 0600; only sent with `start`. Empty: they stay
+    files: dict[str, bytes] = {}  #: for its own directory, mode 0600; only sent with `start`. Empty: they stay
     files_digest: str = ""
     url: str = ""  #: base URL of a master
     join: bool = False  #: a master that has no state yet waits to be added to the running cluster
-    python: str = ""  #: the interpreter of the release to run; empty: the keeper's own
-    config: str = ""  #: its cluster file, if that is not in its folder: it joined with an invitation
+    python: str = ""  #: the interpreter of the release to run; empty: the remote helper's own
+    config: str = ""  #: its cluster file, if that is not in its directory: it joined with an invitation
     autostart: bool = False  #: start it when the machine boots
 
     @property
     def name(self) -> str:
-        """Returns the name of its folder."""
+        """Returns the name of its directory."""
         return f"{self.role}-{self.id}"
 
 
-class KeeperRequest(Struct, frozen=True, kw_only=True):
-    """A request to the keeper. `stop` and `kill` also apply to daemons that the request does not name."""
+class HelperRequest(Struct, frozen=True, kw_only=True):
+    """A request to the remote helper. `stop` and `kill` also apply to daemons that the request does not name."""
 
     action: Action
     cluster: str
@@ -68,17 +69,17 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Returns the name of its folder."""
+        """Returns the name of its directory."""
         return f"{self.role}-{self.id}"
 
 
-class KeeperReply(Struct, frozen=True, kw_only=True):
-    """The keeper's reply."""
+class HelperReply(Struct, frozen=True, kw_only=True):
+    """The remote helper's reply."""
 
     version: str
     python: str
     reports: tuple[DaemonReport, ...] = ()
-    executable: str = ""  #: the interpreter of the keeper's release
+    executable: str = ""  #: the interpreter of the remote helper's release
 
 
 class Needs(Struct, frozen=True, kw_only=True):
@@ -96,25 +97,25 @@ class Findings(Struct, kw_only=True):
     """What preflight.py has found."""
 
     missing: list[str]
-    on_servers: dict[str, str]  #: by daemon, for folders on a network file system: `server:/path`
+    on_servers: dict[str, str]  #: by daemon, for directories on a network file system: `server:/path`
     has_daemons: bool  #: one of `cluster_folders` is there
 
 
-def encode(value: KeeperRequest | KeeperReply | Needs) -> bytes:
+def encode(value: HelperRequest | HelperReply | Needs) -> bytes:
     """Returns one line of JSON."""
     return msgspec.json.encode(value)
 
 
-def decode_request(data: bytes) -> KeeperRequest:
+def decode_request(data: bytes) -> HelperRequest:
     """Returns the request. Errors: msgspec.DecodeError."""
-    return msgspec.json.decode(data, type=KeeperRequest)
+    return msgspec.json.decode(data, type=HelperRequest)
 
 
-def decode_reply(output: bytes) -> KeeperReply | None:
+def decode_reply(output: bytes) -> HelperReply | None:
     """Finds the reply in the output of a machine; returns None if there is none."""
     for line in reversed(output.splitlines()):
         if line.startswith(REPLY_MARK.encode()):
-            return msgspec.json.decode(line.removeprefix(REPLY_MARK.encode()), type=KeeperReply)
+            return msgspec.json.decode(line.removeprefix(REPLY_MARK.encode()), type=HelperReply)
     return None
 
 

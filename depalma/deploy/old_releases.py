@@ -1,4 +1,4 @@
-"""Removes the releases that nothing uses any more, on this machine or on another with the same home folder."""
+"""Removes the releases that nothing uses any more, on this machine or on another with the same home directory."""
 
 from __future__ import annotations
 

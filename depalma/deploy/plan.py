@@ -14,13 +14,13 @@ from depalma.config import ClusterConfig, HostConfig, MasterConfig
 from depalma.deploy.messages import DaemonSpec, digest
 from depalma.errors import ConfigError
 from depalma.model.owner_policy import OwnerPolicy
-from depalma.security.certificates import AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
+from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 
 #: In the path of every release that `cluster up` has installed.
 RELEASES = "/.local/state/depalma/env/"
 _NAME = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
 _TARGET = re.compile(r"^[^\s-]\S*$")
-_MASTER_SECRETS = ("token", "agent.token", "raft.secret", AUTHORITY_FILE)
+_MASTER_SECRETS = ("token", "agent.token", "raft.secret", CA_FILE)
 _HOSTS = (HOSTS_FILE, HOSTS_KEY_FILE)
 #: Read only when a master starts; certificates are reloaded while it runs.
 _READ_AT_START = ("token", "agent.token", "raft.secret")
@@ -39,7 +39,7 @@ class Machine(Struct, frozen=True):
 
 def machines(config: ClusterConfig, secrets: Path, release: str, *, autostart: bool = False) -> list[Machine]:
     """Returns the machines in the order of the file; hosts without an address are left out. Errors: ConfigError."""
-    if not _NAME.match(config.cluster):  # it becomes the name of a folder
+    if not _NAME.match(config.cluster):  # it becomes the name of a directory
         raise ConfigError(
             f"cluster: {config.cluster!r} given; allowed here: letters, digits, '.', '_', '-', at most 63"
         )
@@ -84,7 +84,7 @@ def _target(entry: MasterConfig | HostConfig, where: str) -> str:
 def _master(config: ClusterConfig, master: MasterConfig, secrets: Path, release: str) -> DaemonSpec:
     names = (*_MASTER_SECRETS, member_file(master.id))
     files = {f"secrets/{name}": _read(secrets / name) for name in names}
-    # Older clusters have no authority for hosts until `cluster init` creates one.
+    # Older clusters have no CA for hosts until `cluster init` creates one.
     files |= {f"secrets/{name}": _read(secrets / name) for name in _HOSTS if (secrets / name).exists()}
     start = [files[f"secrets/{name}"] for name in _READ_AT_START]
     files["cluster.yaml"] = _config_file(config)
@@ -106,7 +106,7 @@ def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str)
     alone = msgspec.structs.replace(config, hosts=(host,))
     files = {"secrets/agent.token": token, "cluster.yaml": _config_file(alone)}
     if config.settings.api_tls != "off":
-        files[f"secrets/{AUTHORITY_FILE}"] = _read(secrets / AUTHORITY_FILE)
+        files[f"secrets/{CA_FILE}"] = _read(secrets / CA_FILE)
     # Only masters use groups, labels, priority and owner policy: a change must not restart the agent and its tasks.
     # Agents learn from the masters while they run whether to use https, and a new token.
     settings = msgspec.structs.asdict(config.settings)

@@ -30,17 +30,20 @@ def findings(needs: dict[str, Any]) -> dict[str, Any]:
     state = Path.home() / ".local/state/depalma"
     missing = [*_modules(), *_kernel(), *_clock(needs["now"]), *_names(needs["masters"])]
     missing += _folder(state, RELEASE_BYTES if needs["release"] else 0)
-    folders = {name: Path.home() / os.path.expanduser(folder) for name, folder in needs["folders"].items()}
-    for folder in folders.values():
-        missing += _folder(folder, 0)
-    own = [state / folder for folder in needs["cluster_folders"]]
-    if not any(any(folder.glob("master-*/process.json")) for folder in own):  # else the ports may be a master's own
+    directories = {name: Path.home() / os.path.expanduser(directory) for name, directory in needs["folders"].items()}
+    for directory in directories.values():
+        missing += _folder(directory, 0)
+    own = [state / directory for directory in needs["cluster_folders"]]
+    # else the ports may be a master's own
+    if not any(any(directory.glob("master-*/process.json")) for directory in own):
         for port in needs["ports"]:
             missing += _port(*port)
     mounts = Path("/proc/self/mounts").read_text(errors="replace")
     return {
         "missing": list(dict.fromkeys(missing)),
-        "on_servers": {name: place for name, folder in folders.items() if (place := on_server(folder, mounts))},
+        "on_servers": {
+            name: place for name, directory in directories.items() if (place := on_server(directory, mounts))
+        },
         "has_daemons": any(map(os.path.isdir, own)),
     }
 
@@ -77,8 +80,8 @@ def _names(masters: list[str]) -> Iterator[str]:
         yield f"it cannot look up {', '.join(masters)}: give the masters' full names or addresses as `host`"
 
 
-def _folder(folder: Path, needed_bytes: int) -> Iterator[str]:
-    nearest = next(place for place in (folder, *folder.parents) if os.path.exists(place))
+def _folder(directory: Path, needed_bytes: int) -> Iterator[str]:
+    nearest = next(place for place in (directory, *directory.parents) if os.path.exists(place))
     try:
         with tempfile.TemporaryFile(dir=nearest, buffering=0) as file:
             file.write(b"x")
@@ -93,7 +96,7 @@ def _folder(folder: Path, needed_bytes: int) -> Iterator[str]:
     if (free_bytes := shutil.disk_usage(nearest).free) < needed_bytes:
         yield f"{nearest} has {free_bytes >> 20} MiB free, and a release needs {needed_bytes >> 20}"
     if needed_bytes and os.statvfs(nearest).f_flag & os.ST_NOEXEC:
-        yield f"{nearest} is mounted with noexec: make {folder} a link to a folder where programs may run"
+        yield f"{nearest} is mounted with noexec: make {directory} a link to a directory where programs may run"
 
 
 def _port(host: str, port: int) -> Iterator[str]:
@@ -104,14 +107,14 @@ def _port(host: str, port: int) -> Iterator[str]:
             yield f"port {port}: {os.strerror(error.errno)}: choose another in the cluster file"
 
 
-def on_server(folder: Path, mounts: str) -> str:
-    """Returns `server:/path` for a folder on a network file system, else nothing. `mounts`: as in /proc."""
-    folder, place, depth = Path(os.path.realpath(folder)), "", 0
+def on_server(directory: Path, mounts: str) -> str:
+    """Returns `server:/path` for a directory on a network file system, else nothing. `mounts`: as in /proc."""
+    directory, place, depth = Path(os.path.realpath(directory)), "", 0
     for line in mounts.splitlines():
         source, point, kind = (word.replace("\\040", " ") for word in line.split(" ")[:3])
-        if folder.is_relative_to(point) and len(point) >= depth:
+        if directory.is_relative_to(point) and len(point) >= depth:
             depth = len(point)
-            place = str(source / folder.relative_to(point)) if kind in NETWORK_FILE_SYSTEMS else ""
+            place = str(source / directory.relative_to(point)) if kind in NETWORK_FILE_SYSTEMS else ""
     return place
 
 

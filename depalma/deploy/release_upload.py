@@ -34,7 +34,7 @@ _PYTHONS = (
 KEEPER = (
     'S=$HOME/.local/state/depalma; D=$S/env; run() { if [ -f "$1/complete" ] && '
     '"$1/bin/python" -I -S "$1/complete" </dev/null 2>/dev/null; then '
-    'M=machine; [ -s "$1/complete" ] || M=keeper; '  # the first release has only the keeper
+    'M=machine; [ -s "$1/complete" ] || M=keeper; '  # the first release has only the remote helper
     'exec "$1/bin/python" -I -m depalma.deploy.$M; fi; }; '
     'A=$(uname -m); for E in "$D/$1-$A"-*; do run "$E"; done; '
     'if [ "$3" ]; then for E in $(ls -t "$D" 2>/dev/null); do case $E in *-"$A"*) run "$D/$E";; esac; done; '
@@ -102,8 +102,8 @@ class Uploads:
         with self._lock:
             if remote.kind not in self._gathered:
                 try:
-                    folder = Path(tempfile.mkdtemp(dir=self._folder))
-                    self._gathered[remote.kind] = dependencies.gather(remote, folder, self._wheelhouse)
+                    directory = Path(tempfile.mkdtemp(dir=self._folder))
+                    self._gathered[remote.kind] = dependencies.gather(remote, directory, self._wheelhouse)
                 except wheels.CannotPack as error:
                     self._gathered[remote.kind] = str(error)
         gathered = self._gathered[remote.kind]
@@ -119,11 +119,11 @@ class Uploads:
 
     def _bundle(self, kind: object, others: list[Path]) -> Path:
         if kind not in self._made:
-            folder = Path(tempfile.mkdtemp(dir=self._folder))
-            contents = [wheels.pack_own(folder), *others]
+            directory = Path(tempfile.mkdtemp(dir=self._folder))
+            contents = [wheels.pack_own(directory), *others]
             if not any(path.name.startswith("pip-") for path in contents):
-                contents.append(wheels.pack_pip(folder))
-            self._made[kind] = _pack(folder / "bundle", contents)
+                contents.append(wheels.pack_pip(directory))
+            self._made[kind] = _pack(directory / "bundle", contents)
         return self._made[kind]
 
 

@@ -1,6 +1,6 @@
-"""Replaces the authority, and all other secrets if need be, on masters that go on running.
+"""Replaces the CA, and all other secrets if need be, on masters that go on running.
 
-Three steps, each on all masters before the next: trust both authorities; show a new certificate; trust the new one only
+Three steps, each on all masters before the next: trust both CAs; show a new certificate; trust the new one only
 and take the new tokens. The plan is on disk first, and every step can be repeated, so a broken run can be finished.
 """
 
@@ -24,7 +24,7 @@ from depalma.deploy.secret_upkeep import ROTATION_FILE, read_secret
 from depalma.errors import ConfigError, DepalmaError
 from depalma.security import cross_signing, preissued_certificates, secret_files
 from depalma.security.certificate_names import names_in
-from depalma.security.certificates import AUTHORITY_FILE, AUTHORITY_KEY_FILE, Authority, member_file, member_of
+from depalma.security.certificates import CA_FILE, CA_KEY_FILE, CertificateAuthority, member_file, member_of
 from depalma.security.pem_files import read_pem
 from depalma.security.secret_files import NewSecrets
 from depalma.security.tokens import master_token
@@ -43,7 +43,7 @@ class Rotation(Struct, frozen=True, kw_only=True):
     cluster: str
     urls: dict[str, str]  #: of the masters that get the new secrets
     old_secret: bytes
-    both: bytes  #: `ca.crt` with the new and the old authorities
+    both: bytes  #: `ca.crt` with the new and the old CAs
     key: bytes
     certificates: dict[str, bytes]  #: by master
     last: dict[str, bytes]  #: the files of the third step
@@ -54,57 +54,57 @@ class Rotation(Struct, frozen=True, kw_only=True):
 
 
 @contextlib.contextmanager
-def locked(folder: Path) -> Iterator[None]:
-    """Keeps other replacements out of a folder of secrets. Errors: ConfigError."""
+def locked(directory: Path) -> Iterator[None]:
+    """Keeps other replacements out of a directory of secrets. Errors: ConfigError."""
     try:
-        descriptor = os.open(folder / ".lock", os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = os.open(directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
-        raise ConfigError(f"{folder}: {error.strerror}; if it is lost, copy that of a master here") from error
+        raise ConfigError(f"{directory}: {error.strerror}; if it is lost, copy that of a master here") from error
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise ConfigError(f"{folder}: another command is replacing these secrets; wait for it") from None
+            raise ConfigError(f"{directory}: another command is replacing these secrets; wait for it") from None
         yield
     finally:
         os.close(descriptor)
 
 
-def plan(config: ClusterConfig, folder: Path, urls: Mapping[str, str], *, all_secrets: bool) -> Rotation:
+def plan(config: ClusterConfig, directory: Path, urls: Mapping[str, str], *, all_secrets: bool) -> Rotation:
     """Makes new secrets for these masters, and changes nothing. Errors: ConfigError."""
-    old, authority = read_pem(folder / AUTHORITY_FILE), Authority.make(config.cluster)
-    new = secret_files.endorsed_bundle(folder, authority)
+    old, ca = read_pem(directory / CA_FILE), CertificateAuthority.make(config.cluster)
+    new = secret_files.cross_signed_bundle(directory, ca)
     if not cross_signing.successor(old, new.decode()):
-        raise ConfigError(f"{folder}: has no valid master-ID.pem to vouch for a new authority; copy a master's here")
+        raise ConfigError(f"{directory}: has no valid master-ID.pem to vouch for a new CA; copy a master's here")
     return Rotation(
         cluster=config.cluster,
         urls=dict(urls),
-        old_secret=read_secret(folder / "raft.secret").encode(),
+        old_secret=read_secret(directory / "raft.secret").encode(),
         both=new + old[old.index("-----BEGIN") :].encode(),
-        key=authority.key_pem(),
+        key=ca.key_pem(),
         certificates={
-            name: preissued_certificates.issue(authority, config.cluster, name, urlsplit(url).hostname or "")
+            name: preissued_certificates.issue(ca, config.cluster, name, urlsplit(url).hostname or "")
             for name, url in urls.items()
         },
-        last={AUTHORITY_FILE: new, **(secret_files.new_shared_secrets(config.cluster) if all_secrets else {})},
+        last={CA_FILE: new, **(secret_files.new_shared_secrets(config.cluster) if all_secrets else {})},
     )
 
 
-def interrupted(folder: Path, without: str = "") -> Rotation | None:
+def interrupted(directory: Path, without: str = "") -> Rotation | None:
     """Returns the plan of a run that did not end, without one master. Errors: ConfigError."""
     try:
-        found = msgspec.msgpack.decode((folder / ROTATION_FILE).read_bytes(), type=Rotation)
+        found = msgspec.msgpack.decode((directory / ROTATION_FILE).read_bytes(), type=Rotation)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.MsgspecError) as error:
         advice = "delete it, and copy the secrets of the leading master here"
-        raise ConfigError(f"{folder / ROTATION_FILE}: cannot be read: {error}; {advice}") from error
+        raise ConfigError(f"{directory / ROTATION_FILE}: cannot be read: {error}; {advice}") from error
     found.urls.pop(without, None)
     return found
 
 
-def carry_out(rotation: Rotation, folder: Path, *, force: bool) -> list[str]:
-    """Brings the new secrets to the masters and into the folder. With `force` a minority of masters may be away;
+def carry_out(rotation: Rotation, directory: Path, *, force: bool) -> list[str]:
+    """Brings the new secrets to the masters and into the directory. With `force` a minority of masters may be away;
     returns those. Errors: DepalmaError."""
     away = {}
     for master in rotation.urls:
@@ -117,10 +117,10 @@ def carry_out(rotation: Rotation, folder: Path, *, force: bool) -> list[str]:
         raise DepalmaError(f"no secret was replaced, as a majority of masters is needed: {'; '.join(away.values())}")
     if away and not force:
         raise DepalmaError(f"no secret was replaced: {'; '.join(away.values())}. Mend that, or go on with --force")
-    secret_files.replace_files(folder, {ROTATION_FILE: msgspec.msgpack.encode(rotation), AUTHORITY_FILE: rotation.both})
+    secret_files.replace_files(directory, {ROTATION_FILE: msgspec.msgpack.encode(rotation), CA_FILE: rotation.both})
     try:
         for master in present:
-            _ask(rotation, master, {AUTHORITY_FILE: rotation.both})
+            _ask(rotation, master, {CA_FILE: rotation.both})
         for master in present:
             _ask(rotation, master, {member_file(master): rotation.certificates[master]})
         for master in present:
@@ -128,8 +128,8 @@ def carry_out(rotation: Rotation, folder: Path, *, force: bool) -> list[str]:
     except MasterFailed as error:
         raise DepalmaError(f"{error}. The replacement is not finished: run the same command again") from error
     members = {member_file(master): data for master, data in rotation.certificates.items()}
-    secret_files.replace_files(folder, {AUTHORITY_KEY_FILE: rotation.key, **members, **rotation.last})
-    (folder / ROTATION_FILE).unlink()
+    secret_files.replace_files(directory, {CA_KEY_FILE: rotation.key, **members, **rotation.last})
+    (directory / ROTATION_FILE).unlink()
     return list(away)
 
 

@@ -1,4 +1,4 @@
-"""Keeps the administrator's folder of secrets in step with the cluster, so that `cluster up` sends nothing outdated,
+"""Keeps the administrator's directory of secrets in step with the cluster, so that `cluster up` sends nothing outdated,
 and nothing to a stolen machine."""
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.identity import TrustView
 from depalma.security import secret_files
-from depalma.security.certificates import AUTHORITY_FILE, CertificateFiles
+from depalma.security.certificates import CA_FILE, CertificateFiles
 from depalma.security.joining import common_tokens
-from depalma.security.trust import BadAuthority, Trust
+from depalma.security.trust import BadCA, Trust
 
 #: The plan of a replacement of secrets that has not ended.
 ROTATION_FILE = ".rotation"
@@ -35,44 +35,46 @@ def read_secret(file: Path) -> str:
         raise ConfigError(f"{file}: cannot be read: {error.strerror}; if it is lost, copy a master's here") from error
 
 
-def refresh(config: ClusterConfig, folder: Path) -> None:
+def refresh(config: ClusterConfig, directory: Path) -> None:
     """Renews the masters' certificates, and learns of revocations if a leader answers. Errors: ConfigError."""
-    if (folder / ROTATION_FILE).exists():
-        raise ConfigError(f"{folder}: a replacement of secrets was interrupted; finish it: depalmactl cluster rotate")
+    if (directory / ROTATION_FILE).exists():
+        raise ConfigError(
+            f"{directory}: a replacement of secrets was interrupted; finish it: depalmactl cluster rotate"
+        )
     for master in config.masters:
         with contextlib.suppress(ConfigError, OSError):  # who needs the file says what is wrong with it
-            files = CertificateFiles.of(folder, config.cluster, master.id, renew_for=master.host)
+            files = CertificateFiles.of(directory, config.cluster, master.id, renew_for=master.host)
             secret_files.keep_renewed(files, master.id)
-    view = _ask(config, folder)
+    view = _ask(config, directory)
     if view is None:
         return
-    secret, token = read_secret(folder / "raft.secret").encode(), read_secret(folder / "agent.token")
+    secret, token = read_secret(directory / "raft.secret").encode(), read_secret(directory / "agent.token")
     present = common_tokens(secret, token, view.revoked_tokens)[-1]
     if present != token:
-        replace_file(folder / "agent.token", f"{present}\n".encode())
-    masters = [line for line in _lines(folder) if line.startswith("master ")]
-    _write(folder, [*masters, *(f"agent {name}" for name in view.revoked)])
+        replace_file(directory / "agent.token", f"{present}\n".encode())
+    masters = [line for line in _lines(directory) if line.startswith("master ")]
+    _write(directory, [*masters, *(f"agent {name}" for name in view.revoked)])
 
 
-def revoked(config: ClusterConfig, folder: Path) -> set[tuple[str, str]]:
+def revoked(config: ClusterConfig, directory: Path) -> set[tuple[str, str]]:
     """Returns role and name of what the cluster file still lists though it was revoked."""
-    lines = _lines(folder)
+    lines = _lines(directory)
     masters = {("master", master.id) for master in config.masters if _line(master) in lines}
     return masters | {("agent", host.name) for host in config.hosts if f"agent {host.name}" in lines}
 
 
-def note_revoked(folder: Path, master: MasterConfig) -> None:
+def note_revoked(directory: Path, master: MasterConfig) -> None:
     """Notes that the machine of a master must get no secrets any more."""
-    _write(folder, sorted({*_lines(folder), _line(master)}))
+    _write(directory, sorted({*_lines(directory), _line(master)}))
 
 
-def _ask(config: ClusterConfig, folder: Path) -> TrustView | None:
+def _ask(config: ClusterConfig, directory: Path) -> TrustView | None:
     try:
-        endpoints, trust = Endpoints([config.url(master) for master in config.masters]), Trust(folder / AUTHORITY_FILE)
-        pool = ConnectionPool(endpoints, read_secret(folder / "token"), deadline_s=_ASK_S, trust=trust)
+        endpoints, trust = Endpoints([config.url(master) for master in config.masters]), Trust(directory / CA_FILE)
+        pool = ConnectionPool(endpoints, read_secret(directory / "token"), deadline_s=_ASK_S, trust=trust)
         with contextlib.closing(pool):
             answer = pool.call_once(Request("GET", "/v1/trust"), deadline_s=_ASK_S)
-    except (DepalmaError, BadAuthority):  # it does not run yet, or is of an older release
+    except (DepalmaError, BadCA):  # it does not run yet, or is of an older release
         return None
     return msgspec.json.decode(answer.body, type=TrustView)
 
@@ -81,11 +83,11 @@ def _line(master: MasterConfig) -> str:
     return f"master {master.id} {master.host}"
 
 
-def _lines(folder: Path) -> list[str]:
-    file = folder / REVOKED_FILE
+def _lines(directory: Path) -> list[str]:
+    file = directory / REVOKED_FILE
     return file.read_text(errors="replace").splitlines() if file.exists() else []
 
 
-def _write(folder: Path, lines: list[str]) -> None:
-    if lines != _lines(folder):
-        replace_file(folder / REVOKED_FILE, "".join(line + "\n" for line in lines).encode())
+def _write(directory: Path, lines: list[str]) -> None:
+    if lines != _lines(directory):
+        replace_file(directory / REVOKED_FILE, "".join(line + "\n" for line in lines).encode())

@@ -17,7 +17,7 @@ CONNECT_S = 10
 #: How long the shared connection stays open if depalmactl is killed.
 PERSIST_S = 60
 #: The path of a socket has at most 107 bytes, and ssh needs 75 of them.
-_LONGEST_FOLDER = 30
+_LONGEST_DIRECTORY = 30
 #: The exit code of ssh if the connection failed.
 _NOT_CONNECTED = 255
 #: Printed on both streams before a script: what comes earlier is from login scripts.
@@ -42,11 +42,11 @@ class SshResult(Struct, frozen=True):
 
 
 class ControlSockets:
-    """A temporary folder for control sockets, whose paths must be short. Use it as a context."""
+    """A temporary directory for control sockets, whose paths must be short. Use it as a context."""
 
     def __enter__(self) -> Path:
         usual = tempfile.gettempdir()
-        place = usual if len(usual) <= _LONGEST_FOLDER else "/tmp"
+        place = usual if len(usual) <= _LONGEST_DIRECTORY else "/tmp"
         self._folder = tempfile.TemporaryDirectory(prefix="dpc-", dir=place)
         return Path(self._folder.name)
 

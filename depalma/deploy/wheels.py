@@ -43,7 +43,7 @@ def own_digest() -> str:
     return whole.hexdigest()[:12]
 
 
-def pack_own(folder: Path) -> Path:
+def pack_own(directory: Path) -> Path:
     """Packs the wheel of this release. Errors: CannotPack.
 
     The version is that of the code: the metadata of a checkout keeps the one that it had when it was installed.
@@ -58,7 +58,7 @@ def pack_own(folder: Path) -> Path:
             version_line = f"Version: {depalma.__version__}".encode()
             source = re.sub(rb"(?m)^Version: .*$", version_line, _contents(source), count=1)
         members.append((f"{stem}.dist-info/{name}", source))
-    return _pack(stem, members, folder)
+    return _pack(stem, members, directory)
 
 
 def required(name: str, *, deep: bool = False) -> list[str]:
@@ -74,24 +74,24 @@ def required(name: str, *, deep: bool = False) -> list[str]:
     return found
 
 
-def pack_dependencies(folder: Path) -> list[Path]:
+def pack_dependencies(directory: Path) -> list[Path]:
     """Packs a wheel of each dependency of this release, as installed here. Errors: CannotPack."""
     found = map(_distribution, required(_OWN, deep=True))
-    return [_pack(_stem(distribution), list(_installed(distribution)), folder) for distribution in found]
+    return [_pack(_stem(distribution), list(_installed(distribution)), directory) for distribution in found]
 
 
-def pack_pip(folder: Path) -> Path:
+def pack_pip(directory: Path) -> Path:
     """Packs pip's wheel, for machines whose Python has no pip. Errors: CannotPack."""
     try:
         distribution = importlib.metadata.distribution("pip")
-        return _pack(_stem(distribution), list(_installed(distribution)), folder)
+        return _pack(_stem(distribution), list(_installed(distribution)), directory)
     except PackageNotFoundError:
         pass
     spec = importlib.util.find_spec("ensurepip")
     places = [Path(spec.origin).parent / "_bundled"] if spec and spec.origin else []
     for place in (*places, Path("/usr/share/python-wheels")):
         for wheel in sorted(place.glob("pip-*.whl")):
-            target = folder / wheel.name
+            target = directory / wheel.name
             target.write_bytes(wheel.read_bytes())
             return target
     raise CannotPack("there is no pip here that could be sent to the machines: python -m ensurepip, or install pip")
@@ -172,12 +172,12 @@ def _contents(source: Path | bytes) -> bytes:
     return source if isinstance(source, bytes) else source.read_bytes()
 
 
-def _pack(stem: str, members: Iterable[Member], folder: Path) -> Path:
+def _pack(stem: str, members: Iterable[Member], directory: Path) -> Path:
     sources = dict(members)
     about = next((found[1] for member in sources if (found := re.fullmatch(r"([^/]+-info)/WHEEL", member))), None)
     if about is None:
         raise CannotPack(f"{stem} is incomplete here: install Depalma in a new virtual environment")
-    wheel = folder / f"{stem}-{_tags(_contents(sources[f'{about}/WHEEL']).decode())}.whl"
+    wheel = directory / f"{stem}-{_tags(_contents(sources[f'{about}/WHEEL']).decode())}.whl"
     record = []
     with zipfile.ZipFile(wheel, "w") as archive:
         for member, source in sorted(sources.items()):

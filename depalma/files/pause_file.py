@@ -1,5 +1,5 @@
-"""The pause file, by which the owner of a machine keeps tasks away: it is in the agent's folder, and the agent watches
-it.
+"""The pause file, by which the owner of a machine keeps tasks away: it is in the agent's directory, and the agent
+watches it.
 
 It needs no master, outlasts restarts of the agent and of the machine, and also holds for an agent that is started
 later. A file that cannot be read means a pause: the owner comes first.
@@ -21,15 +21,15 @@ _NAME_FILE = "host"
 _MAX_BYTES = 10_000
 
 
-def begin(folder: Path, pause: HostPause) -> None:
+def begin(directory: Path, pause: HostPause) -> None:
     """Writes the pause file, in one step. Errors: OSError."""
-    replace_file(folder / FILE, msgspec.json.encode(pause))
+    replace_file(directory / FILE, msgspec.json.encode(pause))
 
 
-def end(folder: Path) -> bool:
+def end(directory: Path) -> bool:
     """Removes the pause file. Returns whether there was one. Errors: OSError."""
     try:
-        os.unlink(folder / FILE)
+        os.unlink(directory / FILE)
     except FileNotFoundError:
         return False
     return True
@@ -43,29 +43,33 @@ class LocalAgent(NamedTuple):
     runs: bool
 
 
-def name_folder(folder: Path, host: str) -> None:
-    """Writes the name of the host into its agent's folder. Errors: OSError."""
-    (folder / _NAME_FILE).write_text(host)
+def name_directory(directory: Path, host: str) -> None:
+    """Writes the name of the host into its agent's directory. Errors: OSError."""
+    (directory / _NAME_FILE).write_text(host)
 
 
 def local_agents() -> list[LocalAgent]:
     """Returns the agents of this machine: all that run, and those of this user that do not."""
-    running = {folder for folder in map(_folder_of, Path("/proc").glob("[0-9]*")) if folder is not None}
+    running = {directory for directory in map(_directory_of, Path("/proc").glob("[0-9]*")) if directory is not None}
     usual = set(Path("~/.local/state/depalma").expanduser().glob("agent-*"))
     return sorted(
-        LocalAgent(_host_of(folder), folder, folder in running) for folder in running | usual if os.path.isdir(folder)
+        LocalAgent(_host_of(directory), directory, directory in running)
+        for directory in running | usual
+        if os.path.isdir(directory)
     )
 
 
-def agent_of(folder: Path) -> LocalAgent:
-    """Returns the agent of a folder."""
+def agent_of(directory: Path) -> LocalAgent:
+    """Returns the agent of a directory."""
     return LocalAgent(
-        _host_of(folder), folder, any(_folder_of(process) == folder for process in Path("/proc").glob("[0-9]*"))
+        _host_of(directory),
+        directory,
+        any(_directory_of(process) == directory for process in Path("/proc").glob("[0-9]*")),
     )
 
 
-def _folder_of(process: Path) -> Path | None:
-    """Returns the folder of an agent, if a process is its monitor."""
+def _directory_of(process: Path) -> Path | None:
+    """Returns the directory of an agent, if a process is its monitor."""
     try:
         words = (process / "cmdline").read_bytes().split(b"\0")
     except OSError:
@@ -75,18 +79,18 @@ def _folder_of(process: Path) -> Path | None:
     return Path(os.fsdecode(words[6]))
 
 
-def _host_of(folder: Path) -> str:
+def _host_of(directory: Path) -> str:
     try:
-        return (folder / _NAME_FILE).read_text().strip()
+        return (directory / _NAME_FILE).read_text().strip()
     except OSError:
-        return folder.name.removeprefix("agent-")
+        return directory.name.removeprefix("agent-")
 
 
 class PauseFile:
     """Reads the pause file, and only if it has changed."""
 
-    def __init__(self, folder: Path) -> None:
-        self._path = folder / FILE
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / FILE
         self._known: tuple[int, int, int] | None = None
         self._pause: HostPause | None = None
 

@@ -1,7 +1,7 @@
 """Input and output files of tasks: archives like those of code (archive.py), of what a user names.
 
-Whoever unpacks one trusts nothing in it: see `archive.unpack`. What is packed are plain files and folders only; a link
-is refused by name, so that nothing from outside the folder travels by mistake.
+Whoever unpacks one trusts nothing in it: see `archive.unpack`. What is packed are plain files and directories only; a
+link is refused by name, so that nothing from outside the directory is sent by mistake.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from depalma.model.names import normalised
 LIMITS = Limits(size_bytes=4 * 1024**3, members=100_000, ratio=2000)
 #: Packed inputs of a job: whoever submits holds them in memory.
 INPUT_BYTES = 1024**3
-_WILD = frozenset("*?[")
+_FUZZED = frozenset("*?[")
 
 Member = tuple[str, Path]
 
@@ -50,9 +50,9 @@ class _Hashed:
 
 
 def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int, within: str = "") -> tuple[str, int]:
-    """Writes an archive of files and folders; returns its SHA-256 and size. Equal members give equal bytes.
+    """Writes an archive of files and directories; returns its SHA-256 and size. Equal members give equal bytes.
 
-    `within`: the real path of a folder that no member may leave by a link that is put on its way meanwhile.
+    `within`: the real path of a directory that no member may leave by a link that is put on its way meanwhile.
     Errors: ArchiveError that names the file; OSError.
     """
     out = _Hashed(target, limit_bytes)
@@ -81,16 +81,16 @@ def _add(tar: tarfile.TarFile, name: str, path: Path, within: str) -> int:
         return 0
     # Not blocking: a pipe that nobody writes must not hold up whoever packs. Windows has only the last of these.
     fd = os.open(path, os.O_RDONLY | sum(getattr(os, flag, 0) for flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY")))
-    with os.fdopen(fd, "rb", closefd=True) if not stat.S_ISDIR(os.fstat(fd).st_mode) else _Folder(fd) as file:
+    with os.fdopen(fd, "rb", closefd=True) if not stat.S_ISDIR(os.fstat(fd).st_mode) else _Directory(fd) as file:
         found = os.fstat(fd)
         if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):
-            raise ArchiveError(f"{name!r}: it is not in the scratch folder")
+            raise ArchiveError(f"{name!r}: it is not in the scratch directory")
         if stat.S_ISDIR(found.st_mode):
             info.type, info.mode = tarfile.DIRTYPE, 0o755
             tar.addfile(info)
             return 0
         if not stat.S_ISREG(found.st_mode):
-            raise ArchiveError(f"{name!r}: neither a file nor a folder")
+            raise ArchiveError(f"{name!r}: neither a file nor a directory")
         if found.st_size > LIMITS.size_bytes:
             raise ArchiveError(f"{name!r}: the files have more than {LIMITS.size_bytes} bytes")
         info.size = found.st_size
@@ -102,13 +102,13 @@ def _add(tar: tarfile.TarFile, name: str, path: Path, within: str) -> int:
         return info.size
 
 
-class _Folder:
-    """An open folder, as a context."""
+class _Directory:
+    """An open directory, as a context."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
 
-    def __enter__(self) -> _Folder:
+    def __enter__(self) -> _Directory:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -119,9 +119,9 @@ class _Folder:
 
 
 def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
-    """Returns what the entries name: `PATH`, or `PATH=NAME` to call it otherwise; a folder brings what is below it.
+    """Returns what the entries name: `PATH`, or `PATH=NAME` to call it otherwise; a directory brings what is below it.
 
-    Errors: ArchiveError that names the entry: nothing there, a link below a folder, a name twice.
+    Errors: ArchiveError that names the entry: nothing there, a link below a directory, a name twice.
     """
     found: dict[str, Path] = {}
     for entry in entries:
@@ -131,7 +131,7 @@ def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
             before, _, name = text.rpartition("=")
             path = Path(os.path.expanduser(before))
         if not path.exists():
-            raise ArchiveError(f"{text}: no such file or folder")
+            raise ArchiveError(f"{text}: no such file or directory")
         name = name.strip("/") or Path(os.path.abspath(path)).name  # of a link, its own name
         for member, inside in _below(name, path.resolve()):
             if member in found:
@@ -154,26 +154,26 @@ def _below(name: str, path: Path) -> Iterator[Member]:
 # ---------------------------------------------------------------- outputs
 
 
-def output_members(folder: Path, globs: Sequence[str]) -> list[Member]:
-    """Returns what below the folder matches the globs: `*` and `?` stay within a name, `**` is any depth, a folder that
-    matches brings what is below it.
+def output_members(directory: Path, globs: Sequence[str]) -> list[Member]:
+    """Returns what below the directory matches the globs: `*` and `?` stay within a name, `**` is any depth, a
+    directory that matches brings what is below it.
 
     Errors: ArchiveError: a name without wildcards that is not there, a link or device that matches.
     """
     parts = [tuple(normalised(glob).split("/")) for glob in globs]
     found: dict[str, Path] = {}
     used: set[int] = set()
-    _look(folder, (), parts, found, used)
+    _look(directory, (), parts, found, used)
     for number, glob in enumerate(globs):
-        if number not in used and not _WILD & set(glob):
-            raise ArchiveError(f"there is no {glob!r} in the scratch folder")
+        if number not in used and not _FUZZED & set(glob):
+            raise ArchiveError(f"there is no {glob!r} in the scratch directory")
     return sorted(found.items())
 
 
 def _look(
-    folder: Path, above: tuple[str, ...], globs: list[tuple[str, ...]], found: dict[str, Path], used: set[int]
+    directory: Path, above: tuple[str, ...], globs: list[tuple[str, ...]], found: dict[str, Path], used: set[int]
 ) -> None:
-    with os.scandir(folder) as scanned:
+    with os.scandir(directory) as scanned:
         entries = list(scanned)
     for entry in entries:
         path = (*above, entry.name)
@@ -189,9 +189,9 @@ def _look(
 
 def _take(entry: os.DirEntry[str], name: str, found: dict[str, Path]) -> None:
     if entry.is_symlink() or not (entry.is_file(follow_symlinks=False) or entry.is_dir(follow_symlinks=False)):
-        raise ArchiveError(f"{name!r}: neither a file nor a folder")
+        raise ArchiveError(f"{name!r}: neither a file nor a directory")
     if name.count("/") >= LIMITS.depth:
-        raise ArchiveError(f"{name[:200]!r}: deeper than {LIMITS.depth} folders")
+        raise ArchiveError(f"{name[:200]!r}: deeper than {LIMITS.depth} directories")
     if len(found) >= LIMITS.members:
         raise ArchiveError(f"more than {LIMITS.members} files")
     found[name] = Path(entry.path)
@@ -215,7 +215,7 @@ def _matches(path: tuple[str, ...], glob: tuple[str, ...]) -> bool:
 
 
 def unpack(source: bytes | Path, target: Path) -> None:
-    """Makes the new folder `target` with the files, all at once; an empty one that is there is replaced.
+    """Makes the new directory `target` with the files, all at once; an empty one that is there is replaced.
 
     Errors: ArchiveError; FileExistsError if there is something in it.
     """

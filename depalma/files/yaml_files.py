@@ -1,4 +1,4 @@
-"""YAML files that people write: read whole and strictly, or refused in one message that names the file.
+"""YAML files that users write: read whole and strictly, or refused in one message that names the file.
 
 YAML guesses a type from how a value looks: `1.10` is 1.1, `no` is false, `18:30` is 1110. Here the type that the caller
 expects at a place, its *shape*, decides. What does not fit the shape is left to YAML, for the caller's check to refuse.

@@ -18,7 +18,7 @@ from msgspec import Struct
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.history.database import DAY_S, HistoryDatabase, HistoryRows
 from depalma.history.recorder import HistoryRecorder
-from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
+from depalma.jobarchive.files import BALLAST_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.peers import Peers, ask
 from depalma.state.cluster_state import ClusterState
 
@@ -56,14 +56,14 @@ class ClusterHistory:
     def __init__(
         self,
         master_id: str,
-        folder: Path,
+        directory: Path,
         days: float,
         state: Callable[[], ClusterState],
         replica: ObservedReplica,
         peers: Peers,
         *,
         wall: Callable[[], float] = time.time,
-        reserve_bytes: int = RESERVE_BYTES,
+        reserve_bytes: int = BALLAST_BYTES,
     ) -> None:
         self._master_id = master_id
         self._keep_s = max(1.0, days) * DAY_S
@@ -72,7 +72,7 @@ class ClusterHistory:
         self._peers = peers
         self._wall = wall
         self._missed = asyncio.Event()
-        self._file = ArchiveFile(folder, HistoryDatabase, on_new=self._begin_again, reserve_bytes=reserve_bytes)
+        self._file = ArchiveFile(directory, HistoryDatabase, on_new=self._begin_again, reserve_bytes=reserve_bytes)
         self._recorder = HistoryRecorder(state(), HistoryRows(), wall())
         self._term: tuple[int, str, float, float] | None = None  #: number, leader, first and last seen
         self._snapshot: tuple[int, int] | None = None

@@ -21,7 +21,7 @@ from depalma.accounting import JobUse
 from depalma.jobarchive import peers as between
 from depalma.jobarchive import record as records
 from depalma.jobarchive.database import Database, Dropped
-from depalma.jobarchive.files import RESERVE_BYTES, ArchiveFile, ArchivePaused
+from depalma.jobarchive.files import BALLAST_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.gaps import Gaps
 from depalma.jobarchive.matches import ArchivedMatches, archived_matches
 from depalma.jobarchive.peers import BYTES_AT_ONCE, RECORDS_AT_ONCE, Peers
@@ -78,14 +78,14 @@ class JobArchive:
     def __init__(
         self,
         master_id: str,
-        folder: Path,
+        directory: Path,
         limits: ArchiveLimits,
         state: Callable[[], ClusterState],
         peers: Peers,
         dispose: Callable[[list[Job]], None],
         *,
         wall: Callable[[], float] = time.time,
-        reserve_bytes: int = RESERVE_BYTES,
+        reserve_bytes: int = BALLAST_BYTES,
     ) -> None:
         self.master_id = master_id
         self.limits = limits
@@ -94,7 +94,7 @@ class JobArchive:
         self._peers = peers
         self._dispose = dispose
         self._wall = wall
-        self._file = ArchiveFile(folder, Database, on_new=self._suspect, reserve_bytes=reserve_bytes)
+        self._file = ArchiveFile(directory, Database, on_new=self._suspect, reserve_bytes=reserve_bytes)
         self._gaps = Gaps(self._file, peers, state)
         self._forgotten: list[Job] = []
         self._wake = asyncio.Event()

@@ -69,7 +69,7 @@ def is_damage(error: BaseException) -> bool:
 
 
 class Connection:
-    """One connection to a file in a master's folder. Errors of every method: sqlite3.Error."""
+    """One connection to a file in a master's directory. Errors of every method: sqlite3.Error."""
 
     FILE: str
     WHAT: str  #: for messages

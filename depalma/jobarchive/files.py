@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 FILE = Database.FILE
 #: Disk space that the archive leaves free for the Raft log: a master that cannot write its log stops.
-RESERVE_BYTES = 256 * 1024 * 1024
+BALLAST_BYTES = 256 * 1024 * 1024
 #: A file that could not be used is tried again after this long.
 RETRY_S = 30.0
 _SIDE_FILES = ("-wal", "-shm")
@@ -39,9 +39,9 @@ class ArchiveFile(Generic[C]):
     """The file with its connections, opened at the first use. `on_new` is called when a damaged file was replaced."""
 
     def __init__(
-        self, folder: Path, kind: type[C], *, on_new: Callable[[], None], reserve_bytes: int = RESERVE_BYTES
+        self, directory: Path, kind: type[C], *, on_new: Callable[[], None], reserve_bytes: int = BALLAST_BYTES
     ) -> None:
-        self.path = folder / kind.FILE
+        self.path = directory / kind.FILE
         self._kind = kind
         self.problem = ""  #: why it is paused, or empty
         self._reserve_bytes = reserve_bytes

@@ -19,7 +19,7 @@ from depalma.jobarchive.usage import asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.jobs import Alternative
 from depalma.model.submit_directory import SUBMIT_DIR
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import CompletionsRecord, SharedOutcome
 from depalma.state.jobs import NOTHING_DONE, Job
@@ -184,8 +184,8 @@ def _shortened(table: list[SharedOutcome]) -> list[SharedOutcome]:
         if len(error) > LINE_CHARACTERS:
             long += 1
             error = error[-ERROR_CHARACTERS:] if long <= LONG_ERRORS else error.strip()[-LINE_CHARACTERS:]
-        folder = note.folder and FolderReport(note.folder.in_submit_dir, note.folder.disk_bytes)
-        made.append(replace(note, error=error, outputs=None, folder=folder))
+        directory = note.folder and DirectoryReport(note.folder.in_submit_dir, note.folder.disk_bytes)
+        made.append(replace(note, error=error, outputs=None, folder=directory))
     return made
 
 

@@ -11,7 +11,7 @@ from msgspec import Struct
 from depalma.model.names import spellings
 from depalma.state.jobs import Job
 
-_WILD = re.compile(r"[*?\[]")
+_FUZZED = re.compile(r"[*?\[]")
 
 
 class JobQuery(Struct, frozen=True, kw_only=True):
@@ -32,7 +32,7 @@ class JobQuery(Struct, frozen=True, kw_only=True):
         users = None if self.user is None else spellings(self.user)
         names = None if self.name is None else spellings(self.name)
         since, submitted, before = self.ended_since, self.submitted_before, self.ended_before
-        pattern = re.compile("|".join(map(translate, names))) if names and _WILD.search(names[0]) else None
+        pattern = re.compile("|".join(map(translate, names))) if names and _FUZZED.search(names[0]) else None
 
         def fits(job: Job) -> bool:
             spec, ended = job.spec, job.finished_at
@@ -85,12 +85,12 @@ def any_spelling(column: str, name: str, index: str = "") -> SqlCondition:
 
 
 def _name(name: str) -> SqlCondition:
-    wild = _WILD.search(name)
-    if wild is None:
+    fuzzed = _FUZZED.search(name)
+    if fuzzed is None:
         return SqlCondition("name = ?", (name,), "jobs_name")
     # SQLite says [^…] where the shell, and fnmatch, say [!…].
     pattern = name.replace("[!", "[^")
-    start = name[: wild.start()]
+    start = name[: fuzzed.start()]
     if not start or start[-1] in "\ud7ff\U0010ffff":  # these have no successor for the upper bound
         return SqlCondition("(name = ? OR name GLOB ?)", (name, pattern))
     return SqlCondition(

@@ -83,7 +83,7 @@ class AgentSession:
         self._outbox.append(data)
         self._outbox_bytes += len(data)
         if self._outbox_bytes > OUTBOX_LIMIT_BYTES:
-            log.warning("host %s does not read its orders; closing its connection", self.host)
+            log.warning("host %s does not read its messages; closing its connection", self.host)
             self._outbox.clear()
             self.close()
         self._has_work.set()
@@ -153,7 +153,7 @@ class AgentSession:
         await self._websocket.close()
 
     def forget_kills(self, refs: Iterable[AttemptRef]) -> None:
-        """Forgets the kill orders for ended attempts: a connection may last for years."""
+        """Forgets the kill messages for ended attempts: a connection may last for years."""
         if self.killed:
             over = frozenset(refs)
             self.killed = {each: why for each, why in self.killed.items() if each[0] not in over}

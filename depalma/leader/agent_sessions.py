@@ -27,7 +27,7 @@ from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
 from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_messages import TaskOrders, frames_of
+from depalma.leader.task_messages import TaskMessages, frames_of
 from depalma.model import AttemptRef, Load, Report, protocol
 from depalma.model.lease import RENEWALS
 from depalma.model.protocol import (
@@ -83,7 +83,7 @@ class AgentSessions:
     def __init__(self, context: LeaderContext, leases: Leases) -> None:
         self._context = context
         self._leases = leases
-        self.orders = TaskOrders(context)
+        self.orders = TaskMessages(context)
         self.by_host: dict[str, AgentSession] = {}
         self.capacity_version = 0  #: grows when connections change the available capacity
         self.queries = AgentQueries(context, self.by_host)
@@ -123,7 +123,7 @@ class AgentSessions:
         return self._leases.last_seen_s(host, self._context.clock())
 
     async def gone(self, host: str, incarnation: str, reason: str, reports: tuple[Report, ...] = ()) -> None:
-        """Records that an agent died and its supervisor killed its tasks, so that they move without waiting for a
+        """Records that an agent died and its monitor killed its tasks, so that they move without waiting for a
         lease.
 
         `reports`: attempts that ended before, and that the agent had not reported.
@@ -167,7 +167,7 @@ class AgentSessions:
             raise NotAdmitted(stranger(hello.host))
         session = AgentSession(hello.host, hello.incarnation, hello.facts, websocket)
         session.tells_history, session.suspends_jobs = hello.tells_history, hello.suspends_jobs
-        session.supports_exec, session.lends_slots = hello.takes_visits, hello.lends_slots
+        session.supports_exec, session.lends_slots = hello.takes_exec_sessions, hello.lends_slots
         session.tells_installed = hello.tells_installed
         self.welcome(session)
         # No await from here on: an earlier commit is in the state that _reconcile reads, a later one finds the session.
@@ -418,7 +418,8 @@ class AgentSessions:
         except Rejected as refusal:
             log.warning("what host %s said was refused: %s", session.host, refusal)
             if refusal.code == "wrong_tree" and not session.code_sent_whole:
-                # Its code folder belongs to another code log. If it gets ours from the first entry on, it starts again.
+                # Its code directory belongs to another code log. If it gets ours from the first entry on, it starts
+                # again.
                 session.code_sent_whole, session.code_sent = True, 0
                 self.send_code(session)
         return None
@@ -449,5 +450,5 @@ class AgentSessions:
         if not task.cancelled() and task.exception() is not None:
             # Not an expected refusal but a defect: the process ends, and another master takes over.
             asyncio.get_running_loop().call_exception_handler(
-                {"message": "a leader's duty failed", "exception": task.exception(), "task": task}
+                {"message": "a leader's service failed", "exception": task.exception(), "task": task}
             )

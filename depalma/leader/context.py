@@ -1,4 +1,4 @@
-"""The interfaces through which the leader's duties use the master process."""
+"""The interfaces through which the leader's services use the master process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ArchiveOfJobs(Protocol):
 
 
 class LeaderContext(Protocol):
-    """The master, as its leader's duties use it."""
+    """The master, as its leader's services use it."""
 
     master_id: str
     config: ClusterConfig

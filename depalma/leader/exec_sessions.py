@@ -19,7 +19,7 @@ from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef, exec_protocol
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, PER_HOST, PER_LEADER, WINDOW_BYTES, Exited
-from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromVisit, OpenExec
+from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromExecSession, OpenExec
 
 log = logging.getLogger(__name__)
 
@@ -159,7 +159,7 @@ class ExecSessions:
             if isinstance(result, Exception) and not isinstance(result, ConnectionError | TimeoutError):
                 raise result
 
-    def told(self, agent: AgentSession, frame: FromVisit) -> None:
+    def told(self, agent: AgentSession, frame: FromExecSession) -> None:
         """Passes a host's frame to its session; ignores frames for ended sessions and for those of other hosts."""
         exec_session = self._open.get(frame.visit)
         if exec_session is None or exec_session.agent is not agent:

@@ -43,7 +43,7 @@ class Tally:
     streak: int = 0  #: failures since the last success
     streak_since_s: float = 0.0
     pauses: int = 0  #: how often it was kept away since then
-    is_blamed: bool = False
+    is_at_fault: bool = False
     is_proven: bool = False
 
     @property
@@ -57,7 +57,7 @@ class JobRecord:
     """Of a job of which something has failed."""
 
     on: defaultdict[str, Tally] = field(default_factory=lambda: defaultdict(Tally))
-    acquittals: int = 0  #: each doubles the failures that raise suspicion
+    times_cleared: int = 0  #: each doubles the failures that raise suspicion
     faulty_until_s: float = -inf  #: spares a look at every host for each report of a job that fails everywhere
 
 
@@ -68,8 +68,8 @@ class HostRecord:
     succeeded_s: float = -inf
     failed: dict[int, tuple[float, Cause]] = field(default_factory=dict)  #: the latest jobs, each when it first failed
     proven: set[int] = field(default_factory=set)  #: those of them that were its fault
-    acquittals: int = 0
-    acquitted_s: float = -inf
+    times_cleared: int = 0
+    cleared_s: float = -inf
     released_s: float = -inf  #: the end of its last quarantine
 
     @property
@@ -92,12 +92,12 @@ def past_attempts(job: Job, index: int) -> list[PastAttempt]:
     return history.attempts if history is not None else []
 
 
-def blamed_hosts(job: Job, index: int) -> list[str]:
+def hosts_at_fault(job: Job, index: int) -> list[str]:
     """Returns the host of each attempt of a task that was not counted."""
     return [past.host for past in past_attempts(job, index) if past.reason.startswith(NOT_COUNTED)]
 
 
-class Blame:
+class FailureAttribution:
     """What one leader has seen. Times are of its own clock."""
 
     def __init__(self) -> None:
@@ -115,8 +115,8 @@ class Blame:
             if ended := job.outcome(job.first + position):
                 record.on[ended.host].successes += 1
         for position in islice(reversed(job.histories), _KEPT):
-            for host in blamed_hosts(job, job.first + position):
-                record.on[host].is_blamed = not record.on[host].successes
+            for host in hosts_at_fault(job, job.first + position):
+                record.on[host].is_at_fault = not record.on[host].successes
         return record
 
     def note_failure(self, job: Job, host: str, cause: Cause, now: float) -> None:
@@ -142,7 +142,7 @@ class Blame:
         tally = on[host]
         tally.successes += 1
         tally.streak = tally.pauses = 0
-        tally.is_blamed = tally.is_proven = False
+        tally.is_at_fault = tally.is_proven = False
         for past in past_attempts(job, index):
             failure = self.hosts[past.host].failed.get(job.id)
             # What fails on both hosts and then succeeds is flaky.
@@ -150,24 +150,24 @@ class Blame:
                 on[past.host].is_proven = True
                 self.hosts[past.host].proven.add(job.id)
 
-    def acquit(self, job: Job, index: int, host: str, now: float) -> list[str]:
+    def clear_suspicion(self, job: Job, index: int, host: str, now: float) -> list[str]:
         """Notes that a task has failed by its own fault on `host`. Returns the hosts that were wrongly blamed."""
         record = self.record_of(job)
         cleared = []
-        for other in blamed_hosts(job, index):
+        for other in hosts_at_fault(job, index):
             tally, its = record.on[other], self.hosts[other]
-            if other != host and tally.is_blamed and not tally.is_proven:
-                tally.is_blamed, tally.streak = False, 0
-                record.acquittals = min(_MOST_DOUBLINGS, record.acquittals + 1)
+            if other != host and tally.is_at_fault and not tally.is_proven:
+                tally.is_at_fault, tally.streak = False, 0
+                record.times_cleared = min(_MOST_DOUBLINGS, record.times_cleared + 1)
                 failure = its.failed.pop(job.id, None)
                 if failure and failure[1].has_begun:  # a typing error that is tried twice has cost nothing
-                    its.acquittals, its.acquitted_s = min(_MOST_DOUBLINGS, self._doublings(its, now) + 1), now
+                    its.times_cleared, its.cleared_s = min(_MOST_DOUBLINGS, self._doublings(its, now) + 1), now
                 cleared.append(other)
         return cleared
 
     @staticmethod
     def _doublings(record: HostRecord, now: float) -> int:
-        return record.acquittals if now < record.acquitted_s + WINDOW_S else 0
+        return record.times_cleared if now < record.cleared_s + WINDOW_S else 0
 
     def streak_since(self, host: str, cause: Cause, now: float) -> float | None:
         """Returns since when different jobs fail of a cause on a host, if they are enough for suspicion."""
@@ -197,10 +197,12 @@ class Blame:
         """
         record = self.record_of(job)
         tally, since_s = record.on[host], self.streak_since(host, cause, now)
-        has_streak = tally.streak >= (TASKS * (2 if tally.successes else 1)) << record.acquittals
-        has_streak = has_streak or (tally.is_blamed and job.total > 1)
-        is_hint = cause.is_typical and not (record.acquittals or is_second_host)
-        if not (has_streak or is_hint or since_s is not None) or (now < record.faulty_until_s and not tally.is_blamed):
+        has_streak = tally.streak >= (TASKS * (2 if tally.successes else 1)) << record.times_cleared
+        has_streak = has_streak or (tally.is_at_fault and job.total > 1)
+        is_hint = cause.is_typical and not (record.times_cleared or is_second_host)
+        if not (has_streak or is_hint or since_s is not None) or (
+            now < record.faulty_until_s and not tally.is_at_fault
+        ):
             return "job"
         good = [other for other in others if other.name not in record.on or record.on[other.name].is_good]
         for other in good:
@@ -249,7 +251,7 @@ class Blame:
         if len(jobs) < (1 if record.is_on_trial else JOBS):
             return ""
         since_s, cause = record.failed[jobs[0]]
-        # Jobs that need what few hosts have, such as a folder on their user's own machine.
+        # Jobs that need what few hosts have, such as a directory on their user's own machine.
         if 2 * sum(bool(its.failures(cause, since_s - 60)) for its in self.hosts.values()) > hosts:
             return ""
         named = f"job{'s' * (len(jobs) > 1)} {', '.join(map(str, jobs[:JOBS]))}"

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from depalma.model import Report
 
-#: An attempt that fails later than this eats no queue, and is too dear to repeat on suspicion.
+#: An attempt that fails later than this eats no queue, and is too expensive to repeat on suspicion.
 QUICK_S = 30.0
 _LAST_CHARACTERS = 500
 
@@ -65,8 +65,8 @@ def cause_of(report: Report, stderr: str = "") -> Cause | None:
     if report.exit_code == 127:
         return Cause(_MISSING_PROGRAM, True, has_begun)
     if not has_begun:
-        is_folder = error.startswith("working folder")
-        return Cause("a missing working folder" if is_folder else "a program that cannot be started", True, False)
+        is_directory = error.startswith("working directory")
+        return Cause("a missing working directory" if is_directory else "a program that cannot be started", True, False)
     if report.signal:
         return Cause(f"signal {report.signal}", report.signal == _SIGILL)
     if report.exit_code:

@@ -10,10 +10,17 @@ from msgspec.structs import replace
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
-from depalma.leader.failure_attribution import NOT_COUNTED, OUTLIVES_S, Blame, Verdict, blamed_hosts, past_attempts
+from depalma.leader.failure_attribution import (
+    NOT_COUNTED,
+    OUTLIVES_S,
+    FailureAttribution,
+    Verdict,
+    hosts_at_fault,
+    past_attempts,
+)
 from depalma.leader.failure_causes import HANGING, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
 from depalma.leader.task_failures import FailureReader
-from depalma.leader.task_messages import TaskOrders
+from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report
 from depalma.scheduler.pauses import Pauses
 from depalma.state.hosts import Host
@@ -38,11 +45,11 @@ def _pause_s(pause: tuple[float, float, float], earlier: int) -> float:
 class FailureReview:
     """Of one leader."""
 
-    def __init__(self, context: LeaderContext, orders: TaskOrders, sessions: Mapping[str, AgentSession]) -> None:
+    def __init__(self, context: LeaderContext, orders: TaskMessages, sessions: Mapping[str, AgentSession]) -> None:
         self._context = context
         self._orders = orders
         self._sessions = sessions
-        self.blame = Blame()
+        self.blame = FailureAttribution()
         self.pauses = Pauses()
         self.not_counted_total = 0
         self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
@@ -74,7 +81,7 @@ class FailureReview:
         verdicts: dict[tuple[int, Cause, bool], Verdict] = {}
         for place, job, cause in failures:
             report, why = reports[place], ""
-            blamed = blamed_hosts(job, report.task)
+            blamed = hosts_at_fault(job, report.task)
             if cause and problem:
                 is_related = cause.is_typical or problem.check == "disk" or duration_s(report) < QUICK_S
                 why = f"its host is {problem.reason}" if is_related and session.host not in blamed else ""
@@ -95,7 +102,7 @@ class FailureReview:
             job = self._job(session, ref)
             if job is None or job.gangs or not job.spec.restartable or (ref, "moved") in session.killed:
                 continue
-            blamed = blamed_hosts(job, ref[1])
+            blamed = hosts_at_fault(job, ref[1])
             if (len(blamed) < MOST_HOSTS or set(blamed) == {session.host}) and any(self._others(job, session.host)):
                 self.blame.note_failure(job, session.host, HANGING, self._context.clock())
                 self._keep_away(session, job, HANGING)
@@ -160,7 +167,7 @@ class FailureReview:
                 self._others(job, session.host),
                 context.clock(),
                 outlived_at=context.wall() - 2 * took_s - OUTLIVES_S,
-                is_second_host=any(host != session.host for host in blamed_hosts(job, report.task)),
+                is_second_host=any(host != session.host for host in hosts_at_fault(job, report.task)),
                 has_queue=bool(context.state.ready),
             )
             is_late = context.clock() > began_s + min(took_s, QUICK_S) + 2 * OUTLIVES_S
@@ -178,7 +185,7 @@ class FailureReview:
             if cause.has_begun and not job.spec.restartable:
                 self.blame.note_unprovable(job, name, cause)
             return f"its host may be at fault ({cause.words})"
-        for host in self.blame.acquit(job, report.task, name, now):
+        for host in self.blame.clear_suspicion(job, report.task, name, now):
             self.pauses.let_back(job.id, host)
         if self.blame.streak_since(name, cause, now) is not None:
             session.chosen_last = True
@@ -196,12 +203,12 @@ class FailureReview:
     def _keep_away(self, session: AgentSession, job: Job, cause: Cause) -> None:
         """Keeps a job from a host, for longer each time, and takes back what waits there."""
         tally = self.blame.record_of(job).on[session.host]
-        if tally.is_blamed and session.host in self.pauses.hosts_of(job.id):
+        if tally.is_at_fault and session.host in self.pauses.hosts_of(job.id):
             return
         until_s = self._context.clock() + _pause_s(HOST_PAUSE, tally.pauses)
         if cause is HANGING:  # it takes its time to die, and each try takes long
             until_s += job.spec.grace_s + QUICK_S
-        tally.is_blamed, tally.pauses = True, tally.pauses + 1
+        tally.is_at_fault, tally.pauses = True, tally.pauses + 1
         self.pauses.keep_away(job.id, session.host, until_s, cause.words)
         self.take_back(session, job.id)
 

@@ -72,7 +72,7 @@ class HostHealth:
                 review.blame.release(name, now)
                 tried.add(name)
         for name in [name for name, record in review.blame.hosts.items() if record.proven]:
-            self._try_to_convict(name, now)
+            self._try_to_confirm_fault(name, now)
         for name in sorted(tried & self._sessions.keys()):
             self._sessions[name].no_ahead_until = now + TRIAL_S
             self._judge(self._sessions[name])
@@ -142,7 +142,7 @@ class HostHealth:
                 left += host.state == "up" and host.drain is None
         return left >= out
 
-    def _try_to_convict(self, name: str, now: float) -> None:
+    def _try_to_confirm_fault(self, name: str, now: float) -> None:
         if name in self._quarantines or name not in self._sessions:
             return
         why = self._review.blame.conviction(name, len(self._sessions))

@@ -48,8 +48,8 @@ log = logging.getLogger(__name__)
 IDLE_S = 60.0  #: how often idle jobs are searched
 
 
-class LeaderDuties:
-    """The duties of one leader: they begin once it has applied everything of earlier terms, and end with its
+class LeaderServices:
+    """The services of one leader: they begin once it has applied everything of earlier terms, and end with its
     leadership."""
 
     def __init__(self, context: LeaderContext) -> None:
@@ -68,7 +68,7 @@ class LeaderDuties:
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
-        """Starts the duties."""
+        """Starts the services."""
         self._leases.begin(self._context.clock())
         self._context.rates.begin()
         self._host_reconciler.begin()
@@ -93,7 +93,7 @@ class LeaderDuties:
         self._dispatch_loop.wake()
 
     def end(self) -> None:
-        """Stops the duties and disconnects the agents."""
+        """Stops the services and disconnects the agents."""
         for task in self._tasks:
             task.cancel()
         self._tasks = []
@@ -103,7 +103,7 @@ class LeaderDuties:
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
             asyncio.get_running_loop().call_exception_handler(
-                {"message": f"duty '{task.get_name()}' failed", "exception": task.exception(), "task": task}
+                {"message": f"service '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
 
     def first_assignments(self, command: AnyCommand) -> list[AssignTasks]:

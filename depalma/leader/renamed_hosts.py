@@ -7,7 +7,7 @@ from collections.abc import Container, Iterable, Iterator
 import msgspec
 
 from depalma.model.identity import HostIdentity
-from depalma.state.commands import AnyCommand, DrainHost, RemoveHost, SetHost, SetHostPerson, SetOwner
+from depalma.state.commands import AnyCommand, DrainHost, RemoveHost, SetHost, SetHostUser, SetOwner
 from depalma.state.hosts import Host
 
 _ALIVE = ("up", "suspect")
@@ -43,7 +43,7 @@ def hand_over(old: Host, new: Host, at: float) -> Iterator[AnyCommand]:
     if old.owner_given and not new.owner_given:
         yield SetOwner("", new.name, msgspec.structs.asdict(old.owner_policy), at)
     if old.person and not new.person:
-        yield SetHostPerson("", new.name, old.person, at)
+        yield SetHostUser("", new.name, old.person, at)
     if old.drain is not None and new.drain is None:
         yield DrainHost("", new.name, None, at, old.drain.reason, old.drain.by)
     yield RemoveHost("", old.name, True, at, f"its new name {new.name}")

@@ -10,14 +10,14 @@ from collections.abc import Mapping
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
-from depalma.leader.task_messages import TaskOrders
+from depalma.leader.task_messages import TaskMessages
 from depalma.model.protocol import Suspended
 
 
 class Suspensions:
     """Sends the suspended jobs to the agents while this master leads."""
 
-    def __init__(self, context: LeaderContext, orders: TaskOrders, by_host: Mapping[str, AgentSession]) -> None:
+    def __init__(self, context: LeaderContext, orders: TaskMessages, by_host: Mapping[str, AgentSession]) -> None:
         self._context = context
         self._orders = orders
         self._by_host = by_host

@@ -1,4 +1,4 @@
-"""Sends agents the orders about tasks: committed assignments with all that a task needs, and kills."""
+"""Sends agents the messages about tasks: committed assignments with all that a task needs, and kills."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ MAX_SENT_JOBS = 2_000
 _FRAME_LIMIT_BYTES = 1024 * 1024
 
 
-class TaskOrders:
-    """Sends the orders of one leader, which are numbered for its whole term."""
+class TaskMessages:
+    """Sends the messages of one leader, which are numbered for its whole term."""
 
     def __init__(self, context: LeaderContext) -> None:
         self._context = context
@@ -62,7 +62,7 @@ class TaskOrders:
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
-            size_bytes += 66 * len(assignment.own_code + assignment.attached)
+            size_bytes += 66 * len(assignment.user_code + assignment.attached)
             if size_bytes > _FRAME_LIMIT_BYTES:
                 self._send_live(session, templates, tasks)
                 templates, tasks, size_bytes = {}, [], 0
@@ -124,10 +124,10 @@ class TaskOrders:
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
-        person = job.spec.user if job.submitted_by else ""
+        user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         return JobTemplate(
-            job_id, job.spec, job.code_index, state.tree_digest(job.code_index), person=person, token=token
+            job_id, job.spec, job.code_index, state.tree_digest(job.code_index), person=user, token=token
         )
 
     def _live(self, session: AgentSession, ref: AttemptRef) -> Attempt | None:
@@ -193,7 +193,7 @@ def _inline_table(payload: Payload | None) -> Table:
 def _with_attachments(bare: Assignment, of_function: Table, of_calls: Table, position: int) -> Assignment:
     own, shared = attached_to(of_calls, position), attached_to(of_function, 0)
     code = own.code if own.code == shared.code else own.code + shared.code
-    return replace(bare, own_code=code, attached=own.data + shared.data)
+    return replace(bare, user_code=code, attached=own.data + shared.data)
 
 
 def frames_of(entries: Iterable[CodeEntry]) -> Iterator[tuple[CodeEntry, ...]]:

@@ -68,12 +68,12 @@ def headers_of(webhook: Webhook, number: int, kind: str, body: bytes, now: float
     }
 
 
-def pause_s(failures: int, chance: float, retry_after_s: float) -> float:
-    """Returns the pause after this many failures in a row; `chance` is 0..1."""
+def pause_s(failures: int, rng: float, retry_after_s: float) -> float:
+    """Returns the pause after this many failures in a row; `rng` is 0..1."""
     first, last = BACKOFF_S
     # The limit avoids an overflow.
     backoff = min(last, first * 2.0 ** min(failures - 1, 30))
-    return max(backoff * (1 - JITTER * chance), retry_after_s)
+    return max(backoff * (1 - JITTER * rng), retry_after_s)
 
 
 def retry_after_s(headers: Mapping[str, str], now: float) -> float:

@@ -43,12 +43,12 @@ from depalma.local.processes import (
     stop_all,
 )
 from depalma.model import HostView
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 
 START_S = 30.0
 STOP_S = 10.0
-#: How long processes of tasks may outlive a killed agent: its supervisor notices the closed pipe or the expired lease.
+#: How long processes of tasks may outlive a killed agent: its monitor notices the closed pipe or the expired lease.
 _LEFTOVER_S = 8.0
 _TRIES = 3
 
@@ -67,7 +67,7 @@ class LocalCluster:
     """A cluster of `masters` (1, 3 or 5) and `agents` on loopback, ready when the constructor returns.
 
     Its files are in `directory`, which can be used again later and keeps the cluster's state; by default it is a
-    temporary folder that is deleted at the end. `slots` of each agent default to the CPUs divided by the agents. All
+    temporary directory that is deleted at the end. `slots` of each agent default to the CPUs divided by the agents. All
     daemons inherit the environment of this process. Leaving the context, `stop`, or the end of the program stops
     everything.
     Errors: ConfigError, DepalmaError if it is not ready within `start_s` seconds (with the end of the log).
@@ -117,7 +117,7 @@ class LocalCluster:
                 processes=folder.entries(config, self.directory),
                 masters=[config.url(master) for master in config.masters if master not in displaced],
                 token_file=str(self.directory / "secrets" / "token"),
-                ca=str(self.directory / "secrets" / AUTHORITY_FILE),
+                ca=str(self.directory / "secrets" / CA_FILE),
             )
             for entry in self._record.processes:
                 if entry.id not in {master.id for master in displaced}:
@@ -251,7 +251,7 @@ class LocalCluster:
 
     @property
     def ca(self) -> str:
-        """The file with the certificate of the cluster's authority, which clients need for https."""
+        """The file with the certificate of the cluster's CA, which clients need for https."""
         return self._record.ca
 
     @property
@@ -446,7 +446,7 @@ class LocalCluster:
 
     @classmethod
     def attach(cls, directory: str | os.PathLike[str]) -> LocalCluster:
-        """Returns the running cluster of a folder; leaving its context stops it, too. Errors: ConfigError."""
+        """Returns the running cluster of a directory; leaving its context stops it, too. Errors: ConfigError."""
         self = cls.__new__(cls)
         self.directory = Path(directory).resolve()
         self._record = folder.load_record(self.directory)

@@ -1,9 +1,9 @@
 """Starts the masters and agents of one local cluster by forks: what they all import is imported once.
 
 Started by file name as `daemon_forkserver.py PADDING MODULE…`, with its socket to the cluster's program as descriptor
-0. The padding makes room for the command line of a daemon. A message is one marshalled tuple: `("start", argv, folder,
-environment, log file)` is answered by the pid, `("ended", pid)` by the exit code, None while the process runs. The
-daemons outlive this process.
+0. The padding makes room for the command line of a daemon. A message is one marshalled tuple: `("start", argv,
+directory, environment, log file)` is answered by the pid, `("ended", pid)` by the exit code, None while the process
+runs. The daemons outlive this process.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import NoReturn
 _MESSAGE_BYTES = 1024 * 1024
 
 
-def start(sock: socket.socket, argv: list[str], folder: str, environment: dict[str, str], log: str) -> bool:
+def start(sock: socket.socket, argv: list[str], directory: str, environment: dict[str, str], log: str) -> bool:
     """Forks a daemon and answers with its pid. Returns whether this is the daemon."""
     pid = os.fork()
     if pid:
@@ -35,7 +35,7 @@ def start(sock: socket.socket, argv: list[str], folder: str, environment: dict[s
         os.dup2(source, target)
     os.close(nothing)
     os.close(output)
-    os.chdir(folder)
+    os.chdir(directory)
     os.environ.clear()
     os.environ.update(environment)
     show_as(argv)

@@ -1,4 +1,4 @@
-"""The folder of a local cluster: secrets, cluster file, logs, and `cluster.json`, which lists the daemons."""
+"""The directory of a local cluster: secrets, cluster file, logs, and `cluster.json`, which lists the daemons."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def make(
 ) -> ClusterConfig:
     """Writes missing secrets and the cluster file; returns the configuration.
 
-    A folder that held a cluster before continues with its state, and so must have the same number of masters.
+    A directory that held a cluster before continues with its state, and so must have the same number of masters.
     Errors: ConfigError; nothing is changed then.
     """
     chosen = _settings(settings or {})
@@ -100,7 +100,7 @@ def new_master(directory: Path, taken: Iterable[str]) -> MasterConfig:
 
 
 def _known_masters(directory: Path, count: int) -> list[MasterConfig]:
-    """Returns the masters of the folder's cluster. Errors: ConfigError.
+    """Returns the masters of the directory's cluster. Errors: ConfigError.
 
     A single master gets other ports if another program has taken its own. Several know each other by the addresses in
     their log, which only a majority of them can change: they must be able to start where they were.
@@ -109,7 +109,7 @@ def _known_masters(directory: Path, count: int) -> list[MasterConfig]:
         return []
     known = [replace(one, dir=str(directory / one.id)) for one in load(directory / CLUSTER_FILE).masters]
     if len(known) != count:
-        raise ConfigError(f"{directory} holds the state of {len(known)} masters, not {count}; take another folder")
+        raise ConfigError(f"{directory} holds the state of {len(known)} masters, not {count}; take another directory")
     taken = displaced(known)
     if count == 1:
         return [on_free_ports(known[0])] if taken else known

@@ -51,12 +51,12 @@ class DaemonForkServer:
                 start_new_session=True,
             )
 
-    def start(self, argv: list[str], folder: Path, environ: Mapping[str, str], log: Path) -> ForkedDaemon | None:
+    def start(self, argv: list[str], directory: Path, environ: Mapping[str, str], log: Path) -> ForkedDaemon | None:
         """Starts a daemon; returns None if this program, or its environment, needs an interpreter of its own."""
         known = argv[:2] == [sys.executable, "-m"] and argv[2] in self._modules
         if not known or _read_at_start(environ) != self._inherited:
             return None
-        pid = self._ask("start", argv, str(folder), dict(environ), str(log))
+        pid = self._ask("start", argv, str(directory), dict(environ), str(log))
         return ForkedDaemon(self, pid) if pid else None
 
     def exit_code(self, pid: int) -> int | None:

@@ -1,7 +1,7 @@
 """Stops a local cluster whose program was killed (SIGKILL, a restarted notebook kernel).
 
-Reads lines from stdin: `agent PID STARTED`, `master PID STARTED`, `remove FOLDER`, `done`. If stdin closes without
-`done`, the program has died, and the guard stops the processes and deletes the folder. Run by file name; standard
+Reads lines from stdin: `agent PID STARTED`, `master PID STARTED`, `remove DIRECTORY`, `done`. If stdin closes without
+`done`, the program has died, and the guard stops the processes and deletes the directory. Run by file name; standard
 library only, so that it is small and starts fast.
 """
 
@@ -47,7 +47,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)  # it must outlive its program
     known: dict[str, dict[int, int]] = {"agent": {}, "master": {}}
-    folder = ""
+    directory = ""
     for line in sys.stdin:
         word, *rest = line.split(maxsplit=1)
         if word == "done":
@@ -56,11 +56,11 @@ def main() -> None:
             pid, start = rest[0].split()
             known[word][int(pid)] = int(start)
         elif word == "remove":
-            folder = rest[0].strip()
+            directory = rest[0].strip()
     for processes in known.values():  # agents first: they report to the masters how their tasks ended
         end(processes)
-    if folder:
-        shutil.rmtree(folder, ignore_errors=True)
+    if directory:
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -97,7 +97,7 @@ def descendants(roots: Iterable[ProcessIdentity]) -> set[ProcessIdentity]:
 
 
 def marked(mark: str, directory: Path) -> set[ProcessIdentity]:
-    """Returns the other living processes that have the cluster's MARK, or work in its folder."""
+    """Returns the other living processes that have the cluster's MARK, or work in its directory."""
     needle = f"{MARK}={mark}".encode()
     found = set()
     for pid in _pids():
@@ -172,7 +172,7 @@ class Daemon:
     def start(
         self, argv: list[str], directory: Path, environ: Mapping[str, str], fork_server: DaemonForkServer | None = None
     ) -> None:
-        """Starts it in that folder, which is made if necessary."""
+        """Starts it in that directory, which is made if necessary."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._popen = launch(argv, directory, environ, self.log, fork_server)
         self.identity = identify(self._popen.pid)

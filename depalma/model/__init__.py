@@ -1,7 +1,7 @@
 """Values that all parts of Depalma share: job specifications, and the views that programs get. [pure]
 
-Each is loaded at its first use. Programs that start fast, such as `depalmactl --help`, use small modules of this folder
-and none of the rest.
+Each is loaded at its first use. Programs that start fast, such as `depalmactl --help`, use small modules of this
+directory and none of the rest.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _PARTS = ("jobs", "hosts", "views", "owner_policy", "output_tail")
 
 
 def __getattr__(name: str) -> object:
-    """Finds the names above; asked for anything else, such as a module of this folder, it loads nothing."""
+    """Finds the names above; asked for anything else, such as a module of this directory, it loads nothing."""
     if name in __all__:
         for part in _PARTS:
             module = import_module(f"depalma.model.{part}")

@@ -1,4 +1,4 @@
-"""Attachments: blobs with own code or large data, which the pickles of a function job refer to. [pure]
+"""Attachments: blobs with user code or large data, which the pickles of a function job refer to. [pure]
 
 Masters never open pickles, so a table beside them names the attachments. It is the header of packed arguments
 (items.py), or stands before a function's pickle, as opcodes that push it and pop it again. Readers that know nothing of
@@ -27,7 +27,7 @@ _PUSH_BYTES, _POP = b"B", b"0"
 class Attached(Struct, frozen=True, array_like=True, gc=False):
     """The attachments of a call or a function."""
 
-    code: Annotated[tuple[Digest, ...], Meta(max_length=1)] = ()  #: its bundle of own code
+    code: Annotated[tuple[Digest, ...], Meta(max_length=1)] = ()  #: its bundle of user code
     data: Annotated[tuple[Digest, ...], Meta(max_length=MOST_DIGESTS)] = ()
 
 

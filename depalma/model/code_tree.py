@@ -1,6 +1,6 @@
 """Which code a host has at a code index, and its digest. [pure]
 
-Entry n of the code log puts one named thing (a module file, a folder, a wheel) in place; the tree at index n is the
+Entry n of the code log puts one named thing (a module file, a directory, a wheel) in place; the tree at index n is the
 newest entry of each name up to n. A rollback makes the tree that of an earlier index again; a command changes no tree,
 every host runs it once, in its place. Masters, agents and clients compute the same digest from the same log.
 """

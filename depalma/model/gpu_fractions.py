@@ -34,7 +34,7 @@ def parts_of(gpus: int | float) -> int:
 
 
 def gpus_of(parts: int) -> int | float:
-    """Returns how many GPUs these hundredths are, for people."""
+    """Returns how many GPUs these hundredths are, for humans."""
     return parts / WHOLE if parts % WHOLE else parts // WHOLE
 
 

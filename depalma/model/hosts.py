@@ -21,9 +21,9 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     version: str
     python: str
     address: str
-    limits: str = ""  #: how tasks are limited there, for people: `memory: cgroup v2, …`
+    limits: str = ""  #: how tasks are limited there, for humans: `memory: cgroup v2, …`
     lease_s: float = 0.0  #: the lease that this incarnation was given; the leader fills it in. 0 = that of the settings
-    attachments: bool = False  #: it fetches own code and large data for calls (model/attachments.py)
+    attachments: bool = False  #: it fetches user code and large data for calls (model/attachments.py)
     identity: HostIdentity = HostIdentity()
 
 
@@ -51,7 +51,7 @@ class Load(Struct, frozen=True, gc=False):
     memory_available_bytes: int = 0
     swap_total_bytes: int = 0
     swap_used_bytes: int = 0
-    folder_total_bytes: int = 0  #: the file system of the agent's folder
+    folder_total_bytes: int = 0  #: the file system of the agent's directory
     folder_free_bytes: int = 0
     root_total_bytes: int = 0  #: the file system `/`
     root_free_bytes: int = 0
@@ -106,7 +106,7 @@ class MasterAddress(Struct, frozen=True, array_like=True, gc=False):
 
     id: str
     host: str
-    port: int  #: API, agents, web page, metrics
+    port: int  #: API, agents, web UI, metrics
     raft_port: int
 
     @property

@@ -50,9 +50,9 @@ class IgnoreRules:
         self._files = GitIgnoreSpec.from_lines(for_files, backend="simple")
         self._directories = GitIgnoreSpec.from_lines(map(_without_final_slash, patterns), backend="simple")
 
-    def leaves_out(self, path: str, *, is_folder: bool) -> bool:
+    def leaves_out(self, path: str, *, is_directory: bool) -> bool:
         """Returns whether a relative path is left out. The directories above it are for the caller to check."""
-        spec = self._directories if is_folder else self._files
+        spec = self._directories if is_directory else self._files
         # pathspec finds nothing below a directory with a line break in its name, not even hidden files.
         return spec.match_file(normalised(path).replace("\n", "\0"))
 

@@ -1,4 +1,4 @@
-"""How a host keeps people apart, as a part of its text `limits`, which masters of every release keep. [pure]"""
+"""How a host keeps users apart, as a part of its text `limits`, which masters of every release keep. [pure]"""
 
 from __future__ import annotations
 

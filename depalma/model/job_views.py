@@ -106,7 +106,7 @@ class JobUsage(Struct, frozen=True):
     run_s: Measured | None
     cpu_s: Measured | None
     peak_memory_bytes: Measured | None
-    disk_bytes: Measured | None = None  #: of those that had anything in their scratch folder
+    disk_bytes: Measured | None = None  #: of those that had anything in their scratch directory
     scratch_bytes: int = 0
     error_codes: tuple[str, ...] = ()  #: the limits that have ended tasks, and the like
 

@@ -13,9 +13,9 @@ from msgspec.structs import force_setattr, replace
 
 from depalma.model.gpu_fractions import normal
 from depalma.model.output_tail import OutputTail
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 
-#: Payloads and results up to this size travel in the log; larger ones go beside it, as blobs.
+#: Payloads and results up to this size are sent in the log; larger ones go beside it, as blobs.
 INLINE_LIMIT_BYTES = 4096
 #: Most tasks one job may have.
 MAX_TASKS = 10_000_000
@@ -104,10 +104,10 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     max_processes: int = 0  #: of a task at once; 0 = no limit
     max_files: int = 0  #: open at once in each process; 0 = the host's own limit
     max_output_bytes: int = 0  #: of stdout and stderr together; 0 = no limit (what is captured has the host's)
-    scratch_bytes: int = 0  #: in its scratch folder; 0 = no limit
+    scratch_bytes: int = 0  #: in its scratch directory; 0 = no limit
     isolate: bool = False  #: each task of a function job in a process of its own
-    inputs: Payload | None = None  #: an archive (task_files.py), unpacked into the scratch folder before the start
-    outputs: tuple[str, ...] = ()  #: globs below the scratch folder: what matches is kept as the task's outputs
+    inputs: Payload | None = None  #: an archive (task_files.py), unpacked into the scratch directory before the start
+    outputs: tuple[str, ...] = ()  #: globs below the scratch directory: what matches is kept as the task's outputs
     labels: tuple[str, ...] = ()  #: rules for the labels of its host, all of them: `disk=ssd`, `ram_gb>64`, …
     prefer: tuple[str, ...] = ()  #: preferred labels: hosts that match most of them come first
     gpus: int | float = 0  #: GPUs of each task alone; below 1: a fraction of one that it shares
@@ -171,7 +171,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     outcome: str
     exit_code: int | None = None
     signal: int | None = None
-    error: str = ""  #: one line for people, or the remote traceback
+    error: str = ""  #: one line for humans, or the remote traceback
     result: Payload | None = None  #: function jobs: the pickled value, or the pickled exception when failed
     started_at: float | None = None
     finished_at: float | None = None
@@ -181,7 +181,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     outputs: Payload | None = None  #: an archive of the files that it was asked for
     tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
     usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
-    folder: FolderReport | None = None
+    folder: DirectoryReport | None = None
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files could not be had.

@@ -1,4 +1,4 @@
-"""Owner policy: when the owner of a machine lets tasks run there, and how tasks make way for the owner. [pure]"""
+"""Owner policy: when the owner of a machine lets tasks run there, and how tasks are evicted for the owner. [pure]"""
 
 from __future__ import annotations
 
@@ -177,7 +177,7 @@ def is_open(hours: str, weekday: int, minute: int) -> bool:
 
 
 def described(policy: OwnerPolicy) -> str:
-    """Returns the policy in one line for people."""
+    """Returns the policy in one line for humans."""
     rules = [
         f"no input for {_time(policy.idle_s)}" if policy.idle_s else "",
         f"others use at most {policy.cpu_percent:g} % of the processors" if policy.cpu_percent else "",

@@ -1,7 +1,7 @@
 """The frames between an agent and the leader: msgpack, one WebSocket that the agent opens (`/v1/agent`).
 
 Both sides decode into these closed unions with the size limits below; anything else closes the connection.
-Orders carry the leader's term; an agent refuses an order of an older term than it has seen. Reports are resent until
+Messages carry the leader's term; an agent refuses a message of an older term than it has seen. Reports are resent until
 `ReportsCommitted` names them; a master records an attempt's outcome once, so resending is harmless.
 """
 
@@ -41,7 +41,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     unreported: tuple[AttemptRef, ...]
     tells_history: bool = False  #: AskLoadHistory may be sent
     suspends_jobs: bool = False  #: Suspended may be sent
-    takes_visits: bool = False  #: OpenExec may be sent
+    takes_exec_sessions: bool = False  #: OpenExec may be sent
     #: incarnations of this host of which it is certain that nothing lives; None: an older agent, which does not say
     over: tuple[str, ...] | None = None
     lends_slots: bool = False  #: Waiting may be sent
@@ -124,7 +124,7 @@ class Output(Frame, frozen=True, tag="output"):
 
 
 class OwnerReport(Frame, frozen=True, tag="owner"):
-    """Whether the owner of the machine uses it (`reason`; empty: no), and how far tasks made way; only for leaders
+    """Whether the owner of the machine uses it (`reason`; empty: no), and how far tasks were evicted; only for leaders
     whose welcome says what they know of it."""
 
     reason: str = ""
@@ -189,7 +189,8 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     gpus: tuple[int, ...] = ()  #: those that it has
     gang: tuple[str, ...] = ()  #: hosts of its gang, in order of rank; empty = it is in none
     alternative: int = 0  #: as which of its job's alternatives it runs; 0 = as the job says first
-    own_code: tuple[str, ...] = ()  #: digests of the bundles that it imports from, in this order (model/attachments.py)
+    #: digests of the bundles that it imports from, in this order (model/attachments.py)
+    user_code: tuple[str, ...] = ()
     attached: tuple[str, ...] = ()  #: digests of the blobs with its large data
 
 
@@ -200,7 +201,7 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     spec: JobSpec
     code_index: int
     tree_digest: str
-    person: str = ""  #: `spec.user` if a personal token has proven it; empty = that name is only claimed
+    person: str = ""  #: `spec.user` if a personal token has authenticated it; empty = that name is unauthenticated
     token: str = ""  #: with which its tasks may submit
 
 
@@ -299,7 +300,8 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
 
 class OpenExec(Frame, frozen=True, tag="visit_open"):
     """Run this inside a running attempt (no words: a shell), with a terminal or without; see `model/exec_protocol.py`.
-    Its number is one of this connection; the visit ends with it. Only for agents whose hello says that they do it."""
+    Its number is one of this connection; the exec session ends with it. Only for agents whose hello says that they do
+    it."""
 
     visit: int
     job: int
@@ -328,12 +330,14 @@ class ExecMessage(Frame, frozen=True, tag="visit"):
 #: What answers a question, and what is one.
 Answer = Processes | LoadHistoryAnswer | Installed | Output
 Question = AskProcesses | AskLoadHistory | AskInstalled | AskOutput
-FromVisit = ExecMessage | ExecEnded
-ToVisit = OpenExec | ExecMessage | CloseExec
-FromAgent = Hello | Heartbeat | Started | Reports | CodeAcknowledged | CodeProblem | OwnerReport | Answer | FromVisit
+FromExecSession = ExecMessage | ExecEnded
+ToExecSession = OpenExec | ExecMessage | CloseExec
+FromAgent = (
+    Hello | Heartbeat | Started | Reports | CodeAcknowledged | CodeProblem | OwnerReport | Answer | FromExecSession
+)
 ToAgent = (
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
-    CodeLog | Waiting | Question | ToVisit )  # fmt: skip
+    CodeLog | Waiting | Question | ToExecSession )  # fmt: skip
 
 _encoder = msgspec.msgpack.Encoder()
 _from_agent: msgspec.msgpack.Decoder[FromAgent] = msgspec.msgpack.Decoder(FromAgent)

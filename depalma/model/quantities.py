@@ -1,4 +1,4 @@
-"""The parsers of durations and sizes, wherever people write them (docs/values.md). [pure]"""
+"""The parsers of durations and sizes, wherever users write them (docs/values.md). [pure]"""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _UNITS_S = {
     )
     for word in words.split()
 }
-#: What people may mean by a number without a unit after weeks, days or hours.
+#: What users may mean by a number without a unit after weeks, days or hours.
 _NEXT_UNIT = {604_800.0: "d", 86_400.0: "h", 3600.0: "m"}
 
 

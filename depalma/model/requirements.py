@@ -1,4 +1,4 @@
-"""Requirements files that travel to other machines: what would not mean the same there is refused. [pure]"""
+"""Requirements files that are sent to other machines: what would not mean the same there is refused. [pure]"""
 
 from __future__ import annotations
 

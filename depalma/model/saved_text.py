@@ -1,4 +1,4 @@
-"""The one reader of texts that people save or paste, whatever their editor or mail program made of them. [pure]"""
+"""The one reader of texts that users save or paste, whatever their editor or mail program made of them. [pure]"""
 
 from __future__ import annotations
 

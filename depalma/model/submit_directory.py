@@ -1,4 +1,4 @@
-"""The variables of a job that is to run where it was submitted, on hosts that share that folder. [pure]
+"""The variables of a job that is to run where it was submitted, on hosts that share that directory. [pure]
 
 They are no fields of its spec, so that masters and agents of every release take the job. See
 agent/monitor/submit_directory.py.

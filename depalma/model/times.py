@@ -1,4 +1,4 @@
-"""The parser of points in time, wherever people write them (docs/values.md). [pure]
+"""The parser of points in time, wherever users write them (docs/values.md). [pure]
 
 `zone` is that of times which name none; None is the machine's.
 """

@@ -1,4 +1,4 @@
-"""People, their tokens and the audit record, as the HTTP interface shows them. [pure]"""
+"""Users, their tokens and the audit log, as the HTTP interface shows them. [pure]"""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class TokenView(Struct, frozen=True, kw_only=True):
 class UserView(Struct, frozen=True, kw_only=True):
     name: str
     role: str  #: viewer, user, admin
-    submits_for: tuple[str, ...]  #: people in whose name this one may submit
+    submits_for: tuple[str, ...]  #: users in whose name this one may submit
     hosts: tuple[str, ...]  #: their workstations
     created_at: float
     tokens: tuple[TokenView, ...]
@@ -44,7 +44,7 @@ class NewToken(Struct, frozen=True, kw_only=True):
 
 
 class UserRemoval(Struct, frozen=True):
-    """The jobs of a removed person, which go on, and the schedules that were removed with them."""
+    """The jobs of a removed user, which go on, and the schedules that were removed with them."""
 
     jobs: tuple[int, ...]
     schedules: tuple[str, ...]
@@ -55,23 +55,23 @@ class Identity(Struct, frozen=True, kw_only=True):
 
     name: str  #: empty for the shared token
     role: str
-    proven: bool  #: False: names are only claimed
+    proven: bool  #: False: names are unauthenticated
     kind: str  #: shared, personal, browser, task
     token: str  #: its id
     expires_at: float | None
-    others: str  #: what users may do with other people's jobs: change, read, list
+    others: str  #: what users may do with other users' jobs: change, read, list
     submits_for: tuple[str, ...]
     hosts: tuple[str, ...]
     has_people: bool  #: of the cluster
 
 
 class AuditView(Struct, frozen=True, gc=False):
-    """One entry of the audit record; the fields are the columns of the export."""
+    """One entry of the audit log; the fields are the columns of the export."""
 
     index: int  #: the version of the state that it made; rises, with gaps
     at: float
     person: str
-    proven: bool  #: False: the name is only claimed
+    proven: bool  #: False: the name is unauthenticated
     token: str  #: its id, `shared`, either of them with `/browser`, `job/42`, or `invitation`
     address: str
     action: str  #: `job.submit`, `host.drain`, …

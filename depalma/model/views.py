@@ -13,7 +13,7 @@ from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import JobSpec, Payload, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.working_directory import LeftFiles
+from depalma.model.working_directory import LeftoverFiles
 
 
 class TaskCounts(Struct, frozen=True, gc=False):
@@ -58,9 +58,9 @@ class JobView(Struct, frozen=True, kw_only=True):
     exit_code: int | None = None
     reason: str = ""
     open: bool = False
-    command: str = ""  #: the command line or the function's name, for people
+    command: str = ""  #: the command line or the function's name, for humans
     archived: bool = False  #: the masters have it in their archives only: its results and its output are gone
-    submitted_by: str = ""  #: the person whose token submitted it; empty = `user` is only claimed
+    submitted_by: str = ""  #: the user whose token submitted it; empty = `user` is unauthenticated
     failure: TaskFailure | None = None  #: of its first task that failed; not in lists of jobs
 
 
@@ -97,9 +97,9 @@ class TaskView(Struct, frozen=True, kw_only=True):
     cpu_s: float | None = None  #: processor time of its final attempt; None = not measured
     peak_memory_bytes: int | None = None
     failure: TaskFailure | None = None
-    disk_bytes: int | None = None  #: the most that was seen in its scratch folder
-    folder: str = ""  #: where it ran, once it has ended; empty = in its scratch folder
-    left_files: LeftFiles | None = None
+    disk_bytes: int | None = None  #: the most that was seen in its scratch directory
+    folder: str = ""  #: where it ran, once it has ended; empty = in its scratch directory
+    left_files: LeftoverFiles | None = None
 
 
 class HostView(Struct, frozen=True, kw_only=True):
@@ -124,7 +124,7 @@ class HostView(Struct, frozen=True, kw_only=True):
     deadline_at: float | None = None  #: of a drain: what still runs then is moved; None = nothing is moved
     limits: str = ""  #: how its tasks are limited: `memory: cgroup v2, …`
     owner_policy: OwnerPolicy = OwnerPolicy()  #: when its owner lets it work
-    owner_step: str = ""  #: while the owner is there: how far its tasks made way
+    owner_step: str = ""  #: while the owner is there: how far its tasks were evicted
     resources: dict[str, int] = {}  #: what it has so many of, besides slots, memory and GPUs
     taken: dict[str, int | float] = {}  #: what its tasks have of them: `memory_bytes`, `gpus`, and its resources
     person: str = ""  #: whose workstation it is
@@ -208,7 +208,7 @@ class ScheduleView(Struct, frozen=True, kw_only=True):
     overlap: str
     created_at: float
     by: str
-    command: str  #: for people
+    command: str  #: for humans
     spec: JobSpec
 
 

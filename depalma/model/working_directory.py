@@ -1,49 +1,52 @@
-"""Where a task ran, and what it left in its scratch folder. [pure]"""
+"""Where a task ran, and what it left in its scratch directory. [pure]"""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
-#: Streams that a host has of an attempt besides its output: the list of its left files, and their bytes in that order.
+#: Streams that a host has of an attempt besides its output: the list of its leftover files, and their bytes in that
+#: order.
 LEFT_INDEX, LEFT_BYTES = "left-index", "left-bytes"
 
 
-class FolderReport(Struct, frozen=True, array_like=True, gc=False):
+class DirectoryReport(Struct, frozen=True, array_like=True, gc=False):
     """Part of a report. Attempts of which all this is as the defaults say have none."""
 
     in_submit_dir: bool = False
-    disk_bytes: int = 0  #: the most that was seen in the scratch folder
+    disk_bytes: int = 0  #: the most that was seen in the scratch directory
     files: int = 0  #: that it left there
     files_bytes: int = 0
     names: tuple[str, ...] = ()  #: the first of them
-    is_due: bool = False  #: the scratch folder is still to be looked at
+    is_due: bool = False  #: the scratch directory is still to be looked at
 
 
-class LeftFiles(Struct, frozen=True):
-    """New and changed files of a scratch folder that are not among the outputs. They stay on the host."""
+class LeftoverFiles(Struct, frozen=True):
+    """New and changed files of a scratch directory that are not among the outputs. They stay on the host."""
 
     count: int
     size_bytes: int
     names: tuple[str, ...]  #: the first of them
 
 
-class LeftFile(Struct, frozen=True, omit_defaults=True):
+class LeftoverFile(Struct, frozen=True, omit_defaults=True):
     path: str  #: percent-encoded, as a name may have any bytes
     size_bytes: int = 0
     executable: bool = False
     problem: str = ""  #: why it is not kept
 
 
-class JobFolders(Struct, frozen=True):
+class JobDirectories(Struct, frozen=True):
     """Where the tasks of a job run, and what the finished ones have left."""
 
     cwd: str
     submit_dir: str
-    not_shared_by: tuple[str, ...]  #: hosts that ran it in a scratch folder instead
+    not_shared_by: tuple[str, ...]  #: hosts that ran it in a scratch directory instead
     tasks_with_files: int
-    first_tasks: dict[str, LeftFiles]
+    first_tasks: dict[str, LeftoverFiles]
 
 
-def left_files(report: FolderReport | None) -> LeftFiles | None:
+def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:
     """Returns what users see of the files; None if there are none."""
-    return LeftFiles(report.files, report.files_bytes, report.names) if report is not None and report.files else None
+    return (
+        LeftoverFiles(report.files, report.files_bytes, report.names) if report is not None and report.files else None
+    )

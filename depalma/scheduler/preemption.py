@@ -28,7 +28,7 @@ from depalma.state.queue.user_shares import UserUsage
 
 #: Waiting tasks for which room is made at a time.
 MOST = 32
-#: Tasks that are named to people.
+#: Tasks that are named to users.
 _NAMED = 5
 
 
@@ -96,7 +96,7 @@ def _by(job: int) -> str:
 def ending_lines(
     state: ClusterState, job: Job, index: int | None, why_ending: Callable[[str, AttemptRef], str]
 ) -> Iterator[str]:
-    """Yields for people what is under way: that the task was told to end, and which tasks make room for the job.
+    """Yields for humans what is under way: that the task was told to end, and which tasks make room for the job.
 
     `why_ending` is what the leader knows: why a host was told to end an attempt; empty if it was not.
     """

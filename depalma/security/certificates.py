@@ -23,17 +23,17 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey, EllipticCurvePublicKey
 
-#: the authority's certificate, or two while it is being replaced; public
-AUTHORITY_FILE = "ca.crt"
-#: a line before the authority's certificate: the API of this cluster uses TLS unless the cluster file says otherwise.
+#: the CA's certificate, or two while it is being replaced; public
+CA_FILE = "ca.crt"
+#: a line before the CA's certificate: the API of this cluster uses TLS unless the cluster file says otherwise.
 #: Only new clusters have it, so that older ones stay as they are.
-AUTHORITY_WANTS_TLS = b"# the API of this cluster speaks TLS\n"
+CA_WANTS_TLS = b"# the API of this cluster speaks TLS\n"
 #: its private key: issues certificates; running masters do not need it
-AUTHORITY_KEY_FILE = "ca.key"
-#: another authority with its key, for hosts only: masters have the key, and neither masters nor clients accept its
+CA_KEY_FILE = "ca.key"
+#: another CA with its key, for hosts only: masters have the key, and neither masters nor clients accept its
 #: certificates as a master's (docs/adr/0011)
 HOSTS_FILE, HOSTS_KEY_FILE = "hosts.crt", "hosts.key"
-AUTHORITY_DAYS = 20 * 365.0
+CA_DAYS = 20 * 365.0
 MEMBER_DAYS = 2 * 365.0
 HOST_DAYS = 90.0
 #: certificates are valid from before they are made, for machines whose clocks are slow
@@ -44,29 +44,29 @@ class CertificateFiles(Struct, frozen=True, kw_only=True):
     """The certificate files of one master."""
 
     cluster: str
-    authority: Path  #: certificates of all trusted authorities
+    authority: Path  #: certificates of all trusted CAs
     member: Path  #: its own certificate and key, in one file, so that both are replaced in one step
-    hosts: Path | None = None  #: the authority of agents' certificates, if there is one
+    hosts: Path | None = None  #: the CA of agents' certificates, if there is one
     renew_for: str = ""  #: the master's address, if it renews its own certificate
 
     @classmethod
-    def of(cls, folder: Path, cluster: str, member_id: str, renew_for: str = "") -> CertificateFiles:
-        """Returns the files of a master in the cluster's folder of secrets."""
+    def of(cls, directory: Path, cluster: str, member_id: str, renew_for: str = "") -> CertificateFiles:
+        """Returns the files of a master in the cluster's directory of secrets."""
         return cls(
             cluster=cluster,
-            authority=folder / AUTHORITY_FILE,
-            member=folder / member_file(member_id),
-            hosts=folder / HOSTS_FILE,
+            authority=directory / CA_FILE,
+            member=directory / member_file(member_id),
+            hosts=directory / HOSTS_FILE,
             renew_for=renew_for,
         )
 
-    def authority_pem(self) -> str:
-        """Returns the text of the authority's file. Errors: OSError."""
+    def ca_pem(self) -> str:
+        """Returns the text of the CA's file. Errors: OSError."""
         return read_pem(self.authority)
 
 
 def member_file(member_id: str) -> str:
-    """Returns the name of a master's file in the folder of secrets."""
+    """Returns the name of a master's file in the directory of secrets."""
     return f"master-{member_id}.pem"
 
 
@@ -87,7 +87,7 @@ def member_of(uri: str, cluster: str) -> str | None:
     return member_id if member_id and uri in own else None
 
 
-class Authority:
+class CertificateAuthority:
     """A certificate authority with its key."""
 
     def __init__(self, certificate: x509.Certificate, key: EllipticCurvePrivateKey) -> None:
@@ -95,12 +95,12 @@ class Authority:
         self._key = key
 
     @classmethod
-    def make(cls, cluster: str, *, now: datetime | None = None, days: float = AUTHORITY_DAYS) -> Authority:
-        """Returns a new authority. Its subject is unique, so that one bundle can hold two authorities of a cluster."""
+    def make(cls, cluster: str, *, now: datetime | None = None, days: float = CA_DAYS) -> CertificateAuthority:
+        """Returns a new CA. Its subject is unique, so that one bundle can hold two CAs of a cluster."""
         from cryptography import x509
 
         key = _new_key()
-        common_name = f"Depalma authority {x509.random_serial_number():040x}"
+        common_name = f"Depalma CA {x509.random_serial_number():040x}"
         builder = _begin(key.public_key(), common_name, cluster, now)
         builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -109,20 +109,20 @@ class Authority:
         return cls(_sign(builder, key, key.public_key()), key)
 
     @classmethod
-    def load(cls, folder: Path, name: str = AUTHORITY_FILE, key_name: str = AUTHORITY_KEY_FILE) -> Authority:
-        """Returns the authority whose key is in the folder of secrets. Errors: ConfigError."""
+    def load(cls, directory: Path, name: str = CA_FILE, key_name: str = CA_KEY_FILE) -> CertificateAuthority:
+        """Returns the CA whose key is in the directory of secrets. Errors: ConfigError."""
         from cryptography.hazmat.primitives.asymmetric import ec
         from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-        file = folder / key_name
+        file = directory / key_name
         try:
             key = load_pem_private_key(_read(file), password=None)
         except (ValueError, TypeError) as error:
             raise ConfigError(f"{file}: is not a key: {error}") from error
-        for certificate in load_certificates(folder / name):
+        for certificate in load_certificates(directory / name):
             if isinstance(key, ec.EllipticCurvePrivateKey) and certificate.public_key() == key.public_key():
                 return cls(certificate, key)
-        raise ConfigError(f"{file}: belongs to none of the certificates in {folder / name}")
+        raise ConfigError(f"{file}: belongs to none of the certificates in {directory / name}")
 
     def certificate_pem(self) -> bytes:
         """Returns what goes into `ca.crt`."""
@@ -143,7 +143,7 @@ class Authority:
     ) -> bytes:
         """Returns a master's certificate, for servers and clients, and its new key, as PEM.
 
-        It is valid for `days`, but no longer than the authority. Depalma checks the URI; other programs that use the
+        It is valid for `days`, but no longer than the CA. Depalma checks the URI; other programs that use the
         API (Prometheus, curl) check the address, which may be a name or a number.
         """
         from cryptography.x509.oid import ExtendedKeyUsageOID
@@ -235,12 +235,12 @@ def load_certificates(file: Path) -> list[x509.Certificate]:
         raise ConfigError(f"{file}: holds no certificate: {error}") from error
 
 
-def was_issued_by(certificate: x509.Certificate, authority: x509.Certificate) -> bool:
-    """Returns whether the authority signed the certificate."""
+def was_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
+    """Returns whether the CA signed the certificate."""
     from cryptography.exceptions import InvalidSignature
 
     try:
-        certificate.verify_directly_issued_by(authority)
+        certificate.verify_directly_issued_by(ca)
     except (ValueError, TypeError, InvalidSignature):
         return False
     return True
@@ -260,8 +260,8 @@ def sign_as_master(member: bytes, message: bytes) -> tuple[bytes, bytes]:
     return certificate, key.sign(message, ec.ECDSA(hashes.SHA256()))
 
 
-def is_signed_by_master(message: bytes, signature: bytes, master: bytes, authority: bytes) -> bool:
-    """Returns whether a master of an authority (both DER) signed. Dates do not count: it may have been years ago."""
+def is_signed_by_master(message: bytes, signature: bytes, master: bytes, ca: bytes) -> bool:
+    """Returns whether a master of a CA (both DER) signed. Dates do not count: it may have been years ago."""
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes
@@ -269,7 +269,7 @@ def is_signed_by_master(message: bytes, signature: bytes, master: bytes, authori
 
     try:
         certificate = x509.load_der_x509_certificate(master)
-        if not was_issued_by(certificate, x509.load_der_x509_certificate(authority)):
+        if not was_issued_by(certificate, x509.load_der_x509_certificate(ca)):
             return False
         key = certificate.public_key()
         if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -282,15 +282,15 @@ def is_signed_by_master(message: bytes, signature: bytes, master: bytes, authori
 
 def problem_of(
     certificate: x509.Certificate,
-    authorities: Sequence[x509.Certificate],
+    cas: Sequence[x509.Certificate],
     cluster: str,
     member_id: str,
     *,
     now: datetime | None = None,
 ) -> str:
     """Returns why the other masters would not accept this as the member's certificate; empty if they would."""
-    if not any(was_issued_by(certificate, authority) for authority in authorities):
-        return "was issued by no trusted authority"
+    if not any(was_issued_by(certificate, ca) for ca in cas):
+        return "was issued by no trusted CA"
     wanted, uris = member_uri(cluster, member_id), uris_of(certificate)
     if [member_of(uri, cluster) for uri in uris] != [member_id]:
         return f"is for {', '.join(uris) or 'nobody'}, not for {wanted}"

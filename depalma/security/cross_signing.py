@@ -1,6 +1,6 @@
-"""How those who trust an old authority come to trust the next one, even if the old one's key is lost.
+"""How those who trust an old CA come to trust the next one, even if the old one's key is lost.
 
-A master of the old authority signs the new one. That is a comment line of `ca.crt`, which masters hand to anybody:
+A master of the old CA signs the new one. That is a comment line of `ca.crt`, which masters hand to anybody:
 `# endorsed AUTHORITY MASTER SIGNATURE`, each in Base64. The lines of all replacements stay, oldest first.
 """
 
@@ -25,45 +25,45 @@ _ASK_S = 3.0
 _MAX_BYTES = 1 << 20
 
 
-def authorities_in(bundle: str) -> list[bytes]:
+def cas_in(bundle: str) -> list[bytes]:
     """Returns the certificates of a PEM text as DER. Errors: ValueError."""
     return [ssl.PEM_cert_to_DER_cert(pem) for pem in _PEM.findall(bundle)]
 
 
 def comments_of(bundle: str) -> str:
-    """Returns the lines of `ca.crt` that outlive its authorities."""
+    """Returns the lines of `ca.crt` that outlive its CAs."""
     return "".join(line + "\n" for line in bundle.splitlines() if line.startswith("#"))
 
 
-def endorse(new: str, bundle: str, master_files: Iterable[bytes]) -> str:
-    """Returns a line for each authority of the bundle that has issued one of these files."""
-    (authority,) = authorities_in(new)
+def cross_sign(new: str, bundle: str, master_files: Iterable[bytes]) -> str:
+    """Returns a line for each CA of the bundle that has issued one of these files."""
+    (ca,) = cas_in(new)
     lines = {}
     for data in master_files:
         with contextlib.suppress(ValueError):  # a damaged file; another one will do
-            master, signature = sign_as_master(data, _PURPOSE + authority)
-            words = b" ".join(map(base64.b64encode, (authority, master, signature))).decode()
-            for old in authorities_in(bundle):
-                if is_signed_by_master(_PURPOSE + authority, signature, master, old):
+            master, signature = sign_as_master(data, _PURPOSE + ca)
+            words = b" ".join(map(base64.b64encode, (ca, master, signature))).decode()
+            for old in cas_in(bundle):
+                if is_signed_by_master(_PURPOSE + ca, signature, master, old):
                     lines[old] = f"# endorsed {words}\n"
     return "".join(lines.values())
 
 
 def successor(trusted: str, offered: str) -> str:
-    """Returns what to trust instead of `trusted`: those authorities of `offered`, which may come from anybody, to
-    which endorsements lead. Empty if they lead to none that is new."""
+    """Returns what to trust instead of `trusted`: those CAs of `offered`, which may come from anybody, to
+    which cross-signatures lead. Empty if they lead to none that is new."""
     try:
-        before, wanted = authorities_in(trusted), authorities_in(offered)
+        before, wanted = cas_in(trusted), cas_in(offered)
         reached, comments = list(before), comments_of(trusted)
         for line in _LINE.finditer(offered):
-            authority, master, signature = map(base64.b64decode, line.groups())
-            message = _PURPOSE + authority
-            if authority not in reached and any(is_signed_by_master(message, signature, master, a) for a in reached):
-                reached.append(authority)
+            ca, master, signature = map(base64.b64decode, line.groups())
+            message = _PURPOSE + ca
+            if ca not in reached and any(is_signed_by_master(message, signature, master, a) for a in reached):
+                reached.append(ca)
                 comments += line[0] + "\n"
     except ValueError:
         return ""
-    kept = [authority for authority in wanted if authority in reached]
+    kept = [ca for ca in wanted if ca in reached]
     return "" if set(kept) <= set(before) else comments + "".join(map(ssl.DER_cert_to_PEM_cert, kept))
 
 

@@ -1,7 +1,7 @@
 """The join string, with which a new machine joins the cluster, and the messages that are exchanged for it.
 
-The string has the hash of the cluster's authority. The machine sends nothing secret before the other side has proven by
-that authority to be a master: by the API's TLS, or, if the API is plain HTTP, by TLS inside a WebSocket
+The string has the hash of the cluster's CA. The machine sends nothing secret before the other side has proven by
+that CA to be a master: by the API's TLS, or, if the API is plain HTTP, by TLS inside a WebSocket
 (security/tls_tunnel.py).
 """
 
@@ -36,7 +36,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----\s*", re.DOTALL)
 
 
-class UnprovenMaster(DepalmaError):
+class UnauthenticatedMaster(DepalmaError):
     """The other side could not prove to be a master of the cluster; no secret was sent to it."""
 
 
@@ -46,7 +46,7 @@ class JoinString(Struct, frozen=True, array_like=True):
     cluster: str
     host: str
     masters: tuple[str, ...]  #: base URLs
-    authority: str  #: SHA-256 of the authority's certificate, in hex
+    authority: str  #: SHA-256 of the CA's certificate, in hex
     secret: str
 
     def text(self) -> str:
@@ -65,7 +65,7 @@ class JoinString(Struct, frozen=True, array_like=True):
             found = msgspec.msgpack.decode(raw, type=cls)
         except (binascii.Error, msgspec.MsgspecError, UnicodeDecodeError, ValueError):
             raise ConfigError("--join: the string is damaged: was all of it copied?") from None
-        if not (_NAME.fullmatch(found.host) and found.masters):  # the host's name becomes the name of a folder
+        if not (_NAME.fullmatch(found.host) and found.masters):  # the host's name becomes the name of a directory
             raise ConfigError("--join: the string names no host, or no masters")
         return found
 
@@ -119,7 +119,7 @@ class CertificateRequest(Struct, frozen=True):
 
 
 class CertificateAnswer(Struct, frozen=True):
-    """A host's new certificate, and the present authorities of the masters (PEM)."""
+    """A host's new certificate, and the present CAs of the masters (PEM)."""
 
     certificate: str
     authority: str
@@ -177,8 +177,8 @@ def hash_of(secret: str) -> str:
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
-def authority_hash(bundle: bytes) -> str:
-    """Returns the hash of the first certificate in a PEM file, the newest authority. Errors: ValueError."""
+def ca_hash(bundle: bytes) -> str:
+    """Returns the hash of the first certificate in a PEM file, the newest CA. Errors: ValueError."""
     found = _PEM.findall(bundle)
     if not found:
         raise ValueError("no certificate")
@@ -186,11 +186,11 @@ def authority_hash(bundle: bytes) -> str:
 
 
 def trusted_context(bundle: bytes, join_string: JoinString) -> ssl.SSLContext:
-    """Returns a TLS context that trusts only the join string's authority. Errors: UnprovenMaster if the bundle lacks
+    """Returns a TLS context that trusts only the join string's CA. Errors: UnauthenticatedMaster if the bundle lacks
     it."""
     for pem in _PEM.findall(bundle):
         try:
-            if authority_hash(pem) == join_string.authority:
+            if ca_hash(pem) == join_string.authority:
                 context = MastersOnly(ssl.PROTOCOL_TLS_CLIENT)
                 context.minimum_version = ssl.TLSVersion.TLSv1_3
                 context.check_hostname = False  # masters have ids, not DNS names (check_master)
@@ -198,12 +198,14 @@ def trusted_context(bundle: bytes, join_string: JoinString) -> ssl.SSLContext:
                 return context
         except (ValueError, ssl.SSLError):
             continue
-    raise UnprovenMaster("its authority is not the one that the join string names")
+    raise UnauthenticatedMaster("its CA is not the one that the join string names")
 
 
 def check_master(certificate: object, cluster: str) -> None:
-    """Returns if a verified certificate belongs to a master of the cluster. Errors: UnprovenMaster."""
+    """Returns if a verified certificate belongs to a master of the cluster. Errors: UnauthenticatedMaster."""
     names = certificate.get("subjectAltName", ()) if isinstance(certificate, dict) else ()
     uris = [value for kind, value in names if kind == "URI"]
     if len(uris) != 1 or member_of(uris[0], cluster) is None:
-        raise UnprovenMaster(f"its certificate is for {', '.join(uris) or 'nobody'}, not for a master of {cluster}")
+        raise UnauthenticatedMaster(
+            f"its certificate is for {', '.join(uris) or 'nobody'}, not for a master of {cluster}"
+        )

@@ -1,4 +1,4 @@
-"""Reads `ca.crt`, which people pass around by mail and save with any editor."""
+"""Reads `ca.crt`, which users pass around by mail and save with any editor."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A master's certificates for the years to come, so that it renews without the authority's key and without a majority.
+"""A master's certificates for the years to come, so that it renews without the CA's key and without a majority.
 
 They are comment lines of its `master-ID.pem`, which every reader of PEM skips: `# reserve BEGIN END BASE64`.
 """
@@ -9,7 +9,7 @@ import base64
 import re
 from datetime import UTC, datetime, timedelta
 
-from depalma.security.certificates import MEMBER_DAYS, Authority
+from depalma.security.certificates import MEMBER_DAYS, CertificateAuthority
 
 _LINE = re.compile(
     rb"^# reserve (\d{1,12}) (\d{1,12}) ((?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2}[A-Za-z0-9+/=]=)?)\n", re.M
@@ -18,12 +18,12 @@ _LINE = re.compile(
 _MARGIN_S = 30 * 86_400
 
 
-def issue(authority: Authority, cluster: str, master_id: str, address: str, now: datetime | None = None) -> bytes:
-    """Returns a master's file: a certificate with its key, and others, a year apart, for the authority's whole life."""
-    begin, last = now or datetime.now(UTC), authority.certificate.not_valid_after_utc
+def issue(ca: CertificateAuthority, cluster: str, master_id: str, address: str, now: datetime | None = None) -> bytes:
+    """Returns a master's file: a certificate with its key, and others, a year apart, for the CA's whole life."""
+    begin, last = now or datetime.now(UTC), ca.certificate.not_valid_after_utc
     parts: list[bytes] = []
     while True:
-        pem = authority.issue(cluster, master_id, address=address, now=begin)
+        pem = ca.issue(cluster, master_id, address=address, now=begin)
         end = min(last, begin + timedelta(days=MEMBER_DAYS))
         parts = parts or [pem]
         parts.append(b"# reserve %d %d %s\n" % (begin.timestamp(), end.timestamp(), base64.b64encode(pem)))

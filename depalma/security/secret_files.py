@@ -1,4 +1,4 @@
-"""Creates, renews and replaces the files in a cluster's folder of secrets: tokens, keys and certificates.
+"""Creates, renews and replaces the files in a cluster's directory of secrets: tokens, keys and certificates.
 
 Every file has mode 0600 and is written under a temporary name and then renamed, so that a running master never reads a
 partial one. Only the functions that renew or replace something overwrite existing files.
@@ -21,12 +21,12 @@ from depalma.errors import ConfigError
 from depalma.files.durable import replace_file, sync_to_disk, synced_temporary
 from depalma.security import certificates, cross_signing, preissued_certificates
 from depalma.security.certificates import (
-    AUTHORITY_FILE,
-    AUTHORITY_KEY_FILE,
-    AUTHORITY_WANTS_TLS,
+    CA_FILE,
+    CA_KEY_FILE,
+    CA_WANTS_TLS,
     HOSTS_FILE,
     HOSTS_KEY_FILE,
-    Authority,
+    CertificateAuthority,
     CertificateFiles,
     member_file,
 )
@@ -69,11 +69,11 @@ class NewSecrets(Struct, frozen=True):
 
 def files_of_master(master_id: str) -> tuple[str, ...]:
     """Returns the names of the secrets that a master has."""
-    return (*TOKEN_FILES, AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(master_id))
+    return (*TOKEN_FILES, CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(master_id))
 
 
 def prepare(
-    folder: Path,
+    directory: Path,
     cluster: str,
     master_ids: Iterable[str],
     *,
@@ -81,106 +81,106 @@ def prepare(
     addresses: Mapping[str, str] = _NO_ADDRESSES,
     api_tls: bool = False,
 ) -> list[FileChange]:
-    """Creates missing files: tokens, the authorities, and a certificate for each master, with its address.
+    """Creates missing files: tokens, the CAs, and a certificate for each master, with its address.
 
-    `api_tls`: marks a new authority to say that the API uses TLS.
+    `api_tls`: marks a new CA to say that the API uses TLS.
     `renew_within_days`: also renews certificates that expire within this time, or that masters would refuse.
-    Errors: ConfigError, if a certificate is needed and the authority's key is not here.
+    Errors: ConfigError, if a certificate is needed and the CA's key is not here.
     """
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if folder.stat().st_mode & 0o077:
-        raise ConfigError(f"{folder}: others may look into it; run: chmod 700 {folder}")
-    changes = [_prepare_token(folder / name) for name in TOKEN_FILES]
-    changes += _prepare_authority(folder, cluster, api_tls=api_tls)
-    changes += _prepare_hosts(folder, cluster)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if directory.stat().st_mode & 0o077:
+        raise ConfigError(f"{directory}: others may look into it; run: chmod 700 {directory}")
+    changes = [_prepare_token(directory / name) for name in TOKEN_FILES]
+    changes += _prepare_ca(directory, cluster, api_tls=api_tls)
+    changes += _prepare_hosts(directory, cluster)
     for master_id in master_ids:
-        changes.append(_prepare_member(folder, cluster, master_id, renew_within_days, addresses.get(master_id, "")))
+        changes.append(_prepare_member(directory, cluster, master_id, renew_within_days, addresses.get(master_id, "")))
     return changes
 
 
 def renew(
-    folder: Path, cluster: str, master_ids: Iterable[str], addresses: Mapping[str, str] = _NO_ADDRESSES
+    directory: Path, cluster: str, master_ids: Iterable[str], addresses: Mapping[str, str] = _NO_ADDRESSES
 ) -> list[FileChange]:
     """Issues every master a new certificate and key. Errors: ConfigError."""
-    authority = _authority(folder)
-    return [_issue(folder, authority, cluster, name, addresses.get(name, "")) for name in master_ids]
+    ca = _ca(directory)
+    return [_issue(directory, ca, cluster, name, addresses.get(name, "")) for name in master_ids]
 
 
 def keep_renewed(files: CertificateFiles, master_id: str) -> None:
     """Takes a master's next certificate from its reserve when it is due. A file without a reserve, as the first release
-    made them, gets one if the authority's key is here. Errors: ConfigError, OSError."""
-    folder, data = files.member.parent, files.member.read_bytes()
+    made them, gets one if the CA's key is here. Errors: ConfigError, OSError."""
+    directory, data = files.member.parent, files.member.read_bytes()
     if (due := preissued_certificates.advanced(data, time.time())) != data:
         if not _is_whole(due, files):
             raise ConfigError(f"{files.member}: its reserve is damaged; run: depalmactl cluster init -f FILE --renew")
         replace_file(files.member, due)
-    elif not preissued_certificates.lasts_until(data) and (folder / AUTHORITY_KEY_FILE).exists():
-        authority, (present, *_) = Authority.load(folder), certificates.load_certificates(files.member)
-        begin = present.not_valid_before_utc  # only age is mended: a wrong file is for a person to look at
-        if not certificates.problem_of(present, [authority.certificate], files.cluster, master_id, now=begin):
-            _issue(folder, authority, files.cluster, master_id, files.renew_for)
+    elif not preissued_certificates.lasts_until(data) and (directory / CA_KEY_FILE).exists():
+        ca, (present, *_) = CertificateAuthority.load(directory), certificates.load_certificates(files.member)
+        begin = present.not_valid_before_utc  # only age is mended: a wrong file is for a user to look at
+        if not certificates.problem_of(present, [ca.certificate], files.cluster, master_id, now=begin):
+            _issue(directory, ca, files.cluster, master_id, files.renew_for)
 
 
 def _is_whole(member: bytes, files: CertificateFiles) -> bool:
-    """Returns whether certificate, key and authority fit each other."""
+    """Returns whether certificate, key and CA fit each other."""
     try:
         master, signature = certificates.sign_as_master(member, b"")
-        authorities = cross_signing.authorities_in(files.authority_pem())
+        cas = cross_signing.cas_in(files.ca_pem())
     except ValueError:
         return False
-    return any(certificates.is_signed_by_master(b"", signature, master, each) for each in authorities)
+    return any(certificates.is_signed_by_master(b"", signature, master, each) for each in cas)
 
 
-def endorsed_bundle(folder: Path, authority: Authority) -> bytes:
-    """Returns the `ca.crt` of a new authority, for which the masters' present files in the folder vouch."""
-    new, members = authority.certificate_pem(), (file.read_bytes() for file in sorted(folder.glob(member_file("*"))))
-    lines = cross_signing.endorse(new.decode(), read_pem(folder / AUTHORITY_FILE), members)
-    return _comments(folder) + lines.encode() + new
+def cross_signed_bundle(directory: Path, ca: CertificateAuthority) -> bytes:
+    """Returns the `ca.crt` of a new CA, for which the masters' present files in the directory vouch."""
+    new, members = ca.certificate_pem(), (file.read_bytes() for file in sorted(directory.glob(member_file("*"))))
+    lines = cross_signing.cross_sign(new.decode(), read_pem(directory / CA_FILE), members)
+    return _comments(directory) + lines.encode() + new
 
 
 def new_shared_secrets(cluster: str) -> dict[str, bytes]:
     """Returns new contents for the secret files that all masters have."""
-    hosts = Authority.make(cluster)
+    hosts = CertificateAuthority.make(cluster)
     tokens = {name: _new_token() for name in TOKEN_FILES}
     return {HOSTS_KEY_FILE: hosts.key_pem(), HOSTS_FILE: hosts.certificate_pem(), **tokens}
 
 
-def add_new_authority(folder: Path, cluster: str, *, endorsed: bool = False) -> list[FileChange]:
-    """Creates another authority; certificates of the old one stay valid until `drop_old_authorities`.
+def add_new_ca(directory: Path, cluster: str, *, endorsed: bool = False) -> list[FileChange]:
+    """Creates another CA; certificates of the old one stay valid until `drop_old_cas`.
 
     `endorsed`: agents and clients of the old one follow by themselves.
-    Errors: ConfigError, if there is no authority yet, or there are two already.
+    Errors: ConfigError, if there is no CA yet, or there are two already.
     """
-    known = certificates.load_certificates(folder / AUTHORITY_FILE)
+    known = certificates.load_certificates(directory / CA_FILE)
     if len(known) > 1:
-        raise ConfigError(f"{folder / AUTHORITY_FILE}: holds two authorities already; first drop the old one")
-    authority = Authority.make(cluster)
+        raise ConfigError(f"{directory / CA_FILE}: holds two CAs already; first drop the old one")
+    ca = CertificateAuthority.make(cluster)
     # The key first: it is useless without its certificate, while a certificate without its key would stay for ever.
-    replace_file(folder / AUTHORITY_KEY_FILE, authority.key_pem())
-    new = endorsed_bundle(folder, authority) if endorsed else _comments(folder) + authority.certificate_pem()
+    replace_file(directory / CA_KEY_FILE, ca.key_pem())
+    new = cross_signed_bundle(directory, ca) if endorsed else _comments(directory) + ca.certificate_pem()
     bundle = new + certificates.certificate_pem(known[0])
-    replace_file(folder / AUTHORITY_FILE, bundle)
+    replace_file(directory / CA_FILE, bundle)
     return [
-        FileChange(file=AUTHORITY_KEY_FILE, action="replaced"),
-        FileChange(file=AUTHORITY_FILE, action="replaced", expires_at=_end(authority.certificate)),
+        FileChange(file=CA_KEY_FILE, action="replaced"),
+        FileChange(file=CA_FILE, action="replaced", expires_at=_end(ca.certificate)),
     ]
 
 
-def drop_old_authorities(folder: Path, cluster: str, master_ids: Iterable[str]) -> list[FileChange]:
-    """Removes all authorities but the one whose key is here. Errors: ConfigError, if a master still needs another."""
-    authority = _authority(folder)
+def drop_old_cas(directory: Path, cluster: str, master_ids: Iterable[str]) -> list[FileChange]:
+    """Removes all CAs but the one whose key is here. Errors: ConfigError, if a master still needs another."""
+    ca = _ca(directory)
     for master_id in master_ids:
-        file = folder / member_file(master_id)
+        file = directory / member_file(master_id)
         (certificate, *_) = certificates.load_certificates(file)
-        if problem := certificates.problem_of(certificate, [authority.certificate], cluster, master_id):
+        if problem := certificates.problem_of(certificate, [ca.certificate], cluster, master_id):
             raise ConfigError(f"{file}: {problem}; renew the certificates first")
-    replace_file(folder / AUTHORITY_FILE, _comments(folder) + authority.certificate_pem())
-    return [FileChange(file=AUTHORITY_FILE, action="replaced", expires_at=_end(authority.certificate))]
+    replace_file(directory / CA_FILE, _comments(directory) + ca.certificate_pem())
+    return [FileChange(file=CA_FILE, action="replaced", expires_at=_end(ca.certificate))]
 
 
-def sync(folder: Path) -> None:
-    """Writes everything in the folder to disk (fsync)."""
-    for path in [*folder.iterdir(), folder]:
+def sync(directory: Path) -> None:
+    """Writes everything in the directory to disk (fsync)."""
+    for path in [*directory.iterdir(), directory]:
         sync_to_disk(path)
 
 
@@ -195,83 +195,83 @@ def _new_token() -> bytes:
     return secrets.token_urlsafe(32).encode() + b"\n"
 
 
-def _comments(folder: Path) -> bytes:
-    """Returns the lines of the authority's file that a new one keeps: whether the API uses TLS, and endorsements."""
-    return cross_signing.comments_of(read_pem(folder / AUTHORITY_FILE)).encode()
+def _comments(directory: Path) -> bytes:
+    """Returns the lines of the CA's file that a new one keeps: whether the API uses TLS, and cross-signatures."""
+    return cross_signing.comments_of(read_pem(directory / CA_FILE)).encode()
 
 
-def _prepare_authority(folder: Path, cluster: str, *, api_tls: bool) -> list[FileChange]:
-    file, key_file = folder / AUTHORITY_FILE, folder / AUTHORITY_KEY_FILE
+def _prepare_ca(directory: Path, cluster: str, *, api_tls: bool) -> list[FileChange]:
+    file, key_file = directory / CA_FILE, directory / CA_KEY_FILE
     if not file.exists():
         if key_file.exists():
             raise ConfigError(
                 f"{file}: is missing, though its key {key_file} is there; bring it back, or remove the key"
             )
-        authority = Authority.make(cluster)
-        _create(key_file, authority.key_pem())
-        _create(file, (AUTHORITY_WANTS_TLS if api_tls else b"") + authority.certificate_pem())
+        ca = CertificateAuthority.make(cluster)
+        _create(key_file, ca.key_pem())
+        _create(file, (CA_WANTS_TLS if api_tls else b"") + ca.certificate_pem())
         action = "made"
     else:
         action = "kept"
     end = _end(certificates.load_certificates(file)[0])
-    changes = [FileChange(file=AUTHORITY_FILE, action=action, expires_at=end)]
-    return [*changes, FileChange(file=AUTHORITY_KEY_FILE, action=action)] if key_file.exists() else changes
+    changes = [FileChange(file=CA_FILE, action=action, expires_at=end)]
+    return [*changes, FileChange(file=CA_KEY_FILE, action=action)] if key_file.exists() else changes
 
 
-def _prepare_hosts(folder: Path, cluster: str) -> list[FileChange]:
-    """Creates the authority for hosts. Running masters issue certificates with it, so they need its key."""
-    file, key_file = folder / HOSTS_FILE, folder / HOSTS_KEY_FILE
+def _prepare_hosts(directory: Path, cluster: str) -> list[FileChange]:
+    """Creates the CA for hosts. Running masters issue certificates with it, so they need its key."""
+    file, key_file = directory / HOSTS_FILE, directory / HOSTS_KEY_FILE
     action = "kept" if file.exists() else "made"
     if action == "made":
-        authority = Authority.make(cluster)
-        replace_file(key_file, authority.key_pem())  # one without its certificate has issued nothing yet
-        _create(file, authority.certificate_pem())
+        ca = CertificateAuthority.make(cluster)
+        replace_file(key_file, ca.key_pem())  # one without its certificate has issued nothing yet
+        _create(file, ca.certificate_pem())
     end = _end(certificates.load_certificates(file)[0])
     changes = [FileChange(file=HOSTS_FILE, action=action, expires_at=end)]
     return [*changes, FileChange(file=HOSTS_KEY_FILE, action=action)] if key_file.exists() else changes
 
 
 def _prepare_member(
-    folder: Path, cluster: str, master_id: str, renew_within_days: float | None, address: str
+    directory: Path, cluster: str, master_id: str, renew_within_days: float | None, address: str
 ) -> FileChange:
-    file = folder / member_file(master_id)
+    file = directory / member_file(master_id)
     if not file.exists():
-        return _issue(folder, _authority(folder), cluster, master_id, address)
+        return _issue(directory, _ca(directory), cluster, master_id, address)
     (certificate, *_) = certificates.load_certificates(file)
-    authorities = certificates.load_certificates(folder / AUTHORITY_FILE)
-    problem = certificates.problem_of(certificate, authorities, cluster, master_id)
+    cas = certificates.load_certificates(directory / CA_FILE)
+    problem = certificates.problem_of(certificate, cas, cluster, master_id)
     if renew_within_days is not None:
         ends = certificate.not_valid_after_utc
         if problem or ends < datetime.now(UTC) + timedelta(days=renew_within_days):
-            return _issue(folder, _authority(folder), cluster, master_id, address)
+            return _issue(directory, _ca(directory), cluster, master_id, address)
     return FileChange(file=file.name, action="kept", expires_at=_end(certificate), problem=problem)
 
 
-def _issue(folder: Path, authority: Authority, cluster: str, master_id: str, address: str) -> FileChange:
-    file = folder / member_file(master_id)
+def _issue(directory: Path, ca: CertificateAuthority, cluster: str, master_id: str, address: str) -> FileChange:
+    file = directory / member_file(master_id)
     action = "renewed" if file.exists() else "made"
-    replace_file(file, preissued_certificates.issue(authority, cluster, master_id, address))
+    replace_file(file, preissued_certificates.issue(ca, cluster, master_id, address))
     return FileChange(file=file.name, action=action, expires_at=_end(certificates.load_certificates(file)[0]))
 
 
-def _authority(folder: Path) -> Authority:
-    if not (folder / AUTHORITY_KEY_FILE).exists():
+def _ca(directory: Path) -> CertificateAuthority:
+    if not (directory / CA_KEY_FILE).exists():
         raise ConfigError(
-            f"{folder / AUTHORITY_KEY_FILE}: is missing, and without it no certificate can be made; "
-            "if it is lost, replace the authority: depalmactl cluster rotate -f FILE"
+            f"{directory / CA_KEY_FILE}: is missing, and without it no certificate can be made; "
+            "if it is lost, replace the CA: depalmactl cluster rotate -f FILE"
         )
-    return Authority.load(folder)
+    return CertificateAuthority.load(directory)
 
 
 def _end(certificate: x509.Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
 
 
-def replace_files(folder: Path, files: Mapping[str, bytes]) -> None:
+def replace_files(directory: Path, files: Mapping[str, bytes]) -> None:
     """Replaces files one after the other; returns when all are on disk. Errors: OSError."""
     for name, data in files.items():
-        replace_file(folder / name, data)
-    sync_to_disk(folder)
+        replace_file(directory / name, data)
+    sync_to_disk(directory)
 
 
 def _create(file: Path, data: bytes) -> None:

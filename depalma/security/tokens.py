@@ -1,4 +1,4 @@
-"""The tokens of people, browsers and tasks: `KIND_WHAT_PROOF`, in letters, digits and `_`.
+"""The tokens of users, browsers and tasks: `KIND_WHAT_PROOF`, in letters, digits and `_`.
 
 The state has the SHA-256 of a personal token. The two others are stored nowhere: any master makes the same token again
 from the masters' secret, and compares.
@@ -29,7 +29,7 @@ def browser_token(secret: bytes, parent_id: str, parent_hash: str, expires_at: i
 
 
 def task_token(secret: bytes, job: int, submitted_at: float) -> str:
-    """Returns the token with which the tasks of a job act as its person. The time tells it from a job with the same id
+    """Returns the token with which the tasks of a job act as its user. The time tells it from a job with the same id
     in a cluster that began anew with the same secrets."""
     return f"{TASK}_{job}_{proof(secret, f'task {job} {submitted_at:.6f}')}"
 

@@ -1,4 +1,4 @@
-"""TLS contexts for clients of the API, which accept only certificates of masters from the cluster's own authority.
+"""TLS contexts for clients of the API, which accept only certificates of masters from the cluster's own CA.
 
 `context_from` needs the standard library only, as an agent's monitor uses it too.
 """
@@ -23,8 +23,8 @@ class NotAMaster(ssl.SSLCertVerificationError):
         return str(self.args[-1])
 
 
-class BadAuthority(Exception):
-    """The file with the authority's certificate cannot be used; the message names it."""
+class BadCA(Exception):
+    """The file with the CA's certificate cannot be used; the message names it."""
 
 
 def _check(certificate: Any) -> None:
@@ -53,7 +53,7 @@ class MastersOnly(ssl.SSLContext):
 
 
 def context_from(pem: str) -> ssl.SSLContext:
-    """Returns a context that trusts only these authorities. Errors: ssl.SSLError."""
+    """Returns a context that trusts only these CAs. Errors: ssl.SSLError."""
     context = MastersOnly(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # masters are identified by their id in the URI, not by their address
@@ -62,33 +62,33 @@ def context_from(pem: str) -> ssl.SSLContext:
     return context
 
 
-def context_of(authority: Path, *, own: Path | None = None) -> ssl.SSLContext:
-    """Returns a context that trusts only the authorities of a file, and sends our own certificate if there is one.
+def context_of(ca: Path, *, own: Path | None = None) -> ssl.SSLContext:
+    """Returns a context that trusts only the CAs of a file, and sends our own certificate if there is one.
 
-    Errors: BadAuthority.
+    Errors: BadCA.
     """
-    return _loaded(authority, own)[0]
+    return _loaded(ca, own)[0]
 
 
-def _loaded(authority: Path, own: Path | None, pem: str = "") -> tuple[ssl.SSLContext, str]:
+def _loaded(ca: Path, own: Path | None, pem: str = "") -> tuple[ssl.SSLContext, str]:
     from depalma.security.pem_files import read_pem
 
     try:
-        pem = pem or read_pem(authority)
+        pem = pem or read_pem(ca)
         context = context_from(pem)
         if own is not None:
             context.load_cert_chain(own)
     except OSError as error:  # ssl.SSLError is one
         what = error.strerror if not isinstance(error, ssl.SSLError) else (error.reason or "it holds no certificate")
-        raise BadAuthority(f"{authority}: the cluster's authority cannot be used: {what}") from error
+        raise BadCA(f"{ca}: the cluster's CA cannot be used: {what}") from error
     return context, pem
 
 
 class Trust:
-    """The TLS context of a client, reloaded when the authority's file or the own certificate changes. Thread-safe."""
+    """The TLS context of a client, reloaded when the CA's file or the own certificate changes. Thread-safe."""
 
-    def __init__(self, authority: str | os.PathLike[str], own: str | os.PathLike[str] = "") -> None:
-        self.authority = Path(authority).expanduser()
+    def __init__(self, ca: str | os.PathLike[str], own: str | os.PathLike[str] = "") -> None:
+        self.authority = Path(ca).expanduser()
         self.own = Path(own).expanduser() if own else None
         self.show_own = True  #: whether to send the own certificate; takes effect at the next `refresh`
         self._followed: tuple[object, str] = (None, "")  #: a fingerprint of the file, and what counts instead of it
@@ -102,11 +102,11 @@ class Trust:
             self._seen = seen
             try:
                 self.context, self.pem = self._read()
-            except BadAuthority as error:
+            except BadCA as error:
                 log.error("%s; the previous one stays in use", error)
 
     def follow(self, url: str) -> None:
-        """Trusts the authority of the master at a base URL if a master of ours has endorsed it, and updates the file if
+        """Trusts the CA of the master at a base URL if a master of ours has cross-signed it, and updates the file if
         it can (blocking)."""
         from depalma.files.durable import replace_file
         from depalma.security import cross_signing
@@ -116,9 +116,9 @@ class Trust:
         if pem := cross_signing.successor(self.pem, offered):
             self._followed = fingerprint(self.authority), pem
             self.context, self.pem = self._read()
-            log.info("the cluster's authority was replaced; following it")
-            # Not half way through a replacement: nothing would ever take the old authority out again.
-            if len(cross_signing.authorities_in(pem)) == 1:
+            log.info("the cluster's CA was replaced; following it")
+            # Not half way through a replacement: nothing would ever take the old CA out again.
+            if len(cross_signing.cas_in(pem)) == 1:
                 try:
                     file = self.authority.resolve()
                     replace_file(file, pem.encode(), file.stat().st_mode & 0o777)

@@ -1,5 +1,5 @@
 """Has a service started at boot, by all that the machine offers: systemd gives control groups, and cron does not need
-the home folder to be there in time."""
+the home directory to be there in time."""
 
 from __future__ import annotations
 

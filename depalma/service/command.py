@@ -1,4 +1,4 @@
-"""What the script `service` in a daemon's folder does."""
+"""What the script `service` in a daemon's directory does."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from depalma.service import control, status
-from depalma.service.directory import Definition, Ending, ServiceFolder
+from depalma.service.directory import Definition, Ending, ServiceDirectory
 from depalma.service.supervisor import Supervisor
 
 _VERBS = {
@@ -23,44 +23,44 @@ _VERBS = {
 
 
 def main() -> int:
-    """Arguments: the folder and a verb. Returns the exit code."""
+    """Arguments: the directory and a verb. Returns the exit code."""
     os.umask(0o077)
-    folder, verb = ServiceFolder(Path(sys.argv[1])), " ".join(sys.argv[2:])
+    directory, verb = ServiceDirectory(Path(sys.argv[1])), " ".join(sys.argv[2:])
     if verb not in _VERBS:
         sys.stderr.write("usage: service VERB\n" + "".join(f"  {name:8}{text}\n" for name, text in _VERBS.items()))
         return 2
-    definition = folder.definition()
+    definition = directory.definition()
     if definition is None or not definition.is_for_this_machine:
-        _say(folder, status.why_down(folder) or "was taken down")
+        _say(directory, status.why_down(directory) or "was taken down")
         return 0 if verb in ("unit", "boot") else 1
     if verb in ("run", "unit"):
-        Supervisor(folder, in_unit=verb == "unit").run()
+        Supervisor(directory, in_unit=verb == "unit").run()
     elif verb in ("status", "crash"):
-        return _look(folder, crash=verb == "crash")
+        return _look(directory, crash=verb == "crash")
     else:
-        with folder.locked():
-            _change(folder, definition, verb)
+        with directory.locked():
+            _change(directory, definition, verb)
     return 0
 
 
-def _change(folder: ServiceFolder, definition: Definition, verb: str) -> None:
+def _change(directory: ServiceDirectory, definition: Definition, verb: str) -> None:
     if verb == "stop":
-        control.stop(folder)
-        folder.note_ending(Ending(0, final=True))
-    elif verb == "start" or not ((ending := folder.ending()) and ending.final):
-        control.start(folder, definition)
+        control.stop(directory)
+        directory.note_ending(Ending(0, final=True))
+    elif verb == "start" or not ((ending := directory.ending()) and ending.final):
+        control.start(directory, definition)
 
 
-def _look(folder: ServiceFolder, *, crash: bool) -> int:
-    pid = folder.daemon_pid()
-    if not (pid and folder.supervisor_pid()):
-        _say(folder, "runs without its supervisor" if pid else status.why_down(folder))
+def _look(directory: ServiceDirectory, *, crash: bool) -> int:
+    pid = directory.daemon_pid()
+    if not (pid and directory.supervisor_pid()):
+        _say(directory, "runs without its supervisor" if pid else status.why_down(directory))
         return 1
     if crash:
         control.send(pid, signal.SIGKILL)
-    _say(folder, f"killed process {pid}" if crash else f"runs as process {pid}")
+    _say(directory, f"killed process {pid}" if crash else f"runs as process {pid}")
     return 0
 
 
-def _say(folder: ServiceFolder, text: str) -> None:
-    sys.stdout.write(f"{folder.path.name}: {text}\n")
+def _say(directory: ServiceDirectory, text: str) -> None:
+    sys.stdout.write(f"{directory.path.name}: {text}\n")

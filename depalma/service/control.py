@@ -1,4 +1,4 @@
-"""Starts and stops a supervisor. Callers hold the folder's lock."""
+"""Starts and stops a supervisor. Callers hold the directory's lock."""
 
 from __future__ import annotations
 
@@ -10,32 +10,32 @@ import time
 from collections.abc import Callable
 
 from depalma.service import autostart, log_file, systemd, tools
-from depalma.service.directory import Definition, Ending, ServiceFolder
+from depalma.service.directory import Definition, Ending, ServiceDirectory
 
 _START_S = 20.0
 #: A daemon gets no more from the session that starts it than it will get at boot.
 _OF_CRON = ("HOME", "LOGNAME", "USER", "SHELL", "PATH")
 
 
-def start(folder: ServiceFolder, definition: Definition, *, for_this_login: bool = False) -> None:
+def start(directory: ServiceDirectory, definition: Definition, *, for_this_login: bool = False) -> None:
     """Starts the supervisor unless it runs: in its unit where that outlives a logout, or else detached."""
-    if folder.supervisor_pid():
+    if directory.supervisor_pid():
         return
-    folder.ending_file.unlink(missing_ok=True)
+    directory.ending_file.unlink(missing_ok=True)
 
     def has_started() -> bool:
-        return bool(folder.supervisor_pid() or folder.ending())
+        return bool(directory.supervisor_pid() or directory.ending())
 
-    if _has_unit(folder, definition) and (for_this_login or systemd.lingers()):
+    if _has_unit(directory, definition) and (for_this_login or systemd.lingers()):
         try:
             systemd.start(definition.unit)
             if wait(has_started, _START_S):
                 return
         except tools.ToolFailed as error:
-            log_file.say(folder.log, "WARNING", f"starting without systemd: {error}")
-    with log_file.appending(folder.log) as log:
+            log_file.say(directory.log, "WARNING", f"starting without systemd: {error}")
+    with log_file.appending(directory.log) as log:
         process = subprocess.Popen(
-            ["/bin/sh", str(folder.script), "run"],
+            ["/bin/sh", str(directory.script), "run"],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
@@ -45,28 +45,28 @@ def start(folder: ServiceFolder, definition: Definition, *, for_this_login: bool
         )
     wait(lambda: has_started() or process.poll() is not None, _START_S)
     if process.returncode:
-        folder.note_ending(Ending(process.returncode, final=False))
+        directory.note_ending(Ending(process.returncode, final=False))
     process.returncode = 0  # it outlives this program, so nobody waits for it
 
 
-def stop(folder: ServiceFolder, patience_s: float = systemd.STOP_S) -> bool:
+def stop(directory: ServiceDirectory, patience_s: float = systemd.STOP_S) -> bool:
     """Stops supervisor and daemon, by force after the time; returns whether force was needed."""
 
     def have_ended() -> bool:
-        return not (folder.supervisor_pid() or folder.daemon_pid())
+        return not (directory.supervisor_pid() or directory.daemon_pid())
 
-    send(folder.supervisor_pid() or folder.daemon_pid(), signal.SIGTERM, signal.SIGCONT)
+    send(directory.supervisor_pid() or directory.daemon_pid(), signal.SIGTERM, signal.SIGCONT)
     forced = not wait(have_ended, patience_s)
-    for find in (folder.daemon_pid, folder.supervisor_pid):
+    for find in (directory.daemon_pid, directory.supervisor_pid):
         send(find(), signal.SIGKILL)
         wait(have_ended, 2.0)
-    if (definition := folder.definition()) and _has_unit(folder, definition):
+    if (definition := directory.definition()) and _has_unit(directory, definition):
         systemd.stop(definition.unit)  # while systemd takes it to run, it would ignore a start
     return forced
 
 
-def _has_unit(folder: ServiceFolder, definition: Definition) -> bool:
-    return autostart.is_account_home() and systemd.names(definition.unit, folder.script)
+def _has_unit(directory: ServiceDirectory, definition: Definition) -> bool:
+    return autostart.is_account_home() and systemd.names(definition.unit, directory.script)
 
 
 def send(pid: int | None, *numbers: int) -> None:

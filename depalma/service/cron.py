@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 
 from depalma.service import tools
-from depalma.service.directory import clusters_folder, machine_lock
+from depalma.service.directory import clusters_directory, machine_lock
 
 # All of it is inside `sh -c`, since a crontab may name another shell. Output would become mail.
 _QUIET = "exec >/dev/null 2>&1; "
@@ -16,8 +16,8 @@ _START = 'exec /bin/sh "$0" boot'
 
 
 def with_lines(table: str, script: Path) -> str:
-    """Returns the table with the service's lines. The second is for a home folder that comes very late, a cron that
-    runs nothing without the home folder, and a supervisor that was killed."""
+    """Returns the table with the service's lines. The second is for a home directory that comes very late, a cron that
+    runs nothing without the home directory, and a supervisor that was killed."""
     own = [f"@reboot /bin/sh -c '{_QUIET}{_AWAIT_HOME}", f"*/5 * * * * /bin/sh -c '{_QUIET}"]
     own = [line + _line_end(script) for line in own]
     if [line for line in table.split("\n") if line.endswith(_line_end(script))] == own:
@@ -45,7 +45,7 @@ def change(script: Path, *, wanted: bool) -> bool:
     """Adds or removes the lines; returns whether that was necessary. Errors: ToolFailed."""
     if set(str(script)) & set("\n\\"):
         raise tools.ToolFailed(f"a crontab cannot name {str(script)!r}")
-    with machine_lock(clusters_folder().with_name("crontab.lock")):
+    with machine_lock(clusters_directory().with_name("crontab.lock")):
         table = _read()
         changed = (with_lines if wanted else without_lines)(table, script)
         if changed != table:

@@ -17,7 +17,7 @@ from depalma.deploy import launch
 from depalma.files.durable import replace_file, sync_to_disk
 from depalma.service import machine_marks
 
-#: Environment variable of every daemon and its children, with the daemon's folder: finds children that outlived it.
+#: Environment variable of every daemon and its children, with the daemon's directory: finds children that outlived it.
 MARK = "DEPALMA_DEPLOYED"
 _FLOCK = struct.Struct("hhqqi4x")
 
@@ -31,7 +31,7 @@ class Definition:
     fingerprint: str = ""
     environment: dict[str, str] = dataclasses.field(default_factory=dict)  #: cron and systemd give next to none
     machine: machine_marks.Marks = dataclasses.field(default_factory=machine_marks.own)
-    state: str = ""  #: a folder without which the daemon must not start
+    state: str = ""  #: a directory without which the daemon must not start
     mount: str = ""  #: the mount point of its data
     autostart: bool = False  #: it should start at boot
     obstacle: str = ""  #: why it does not
@@ -45,7 +45,7 @@ class Definition:
         """Returns what has to be there before the daemon starts, or nothing."""
         if self.state and not os.path.isdir(self.state):
             return f"its data in {self.state}"
-        # Looking into the folder wakes an automounter.
+        # Looking into the directory wakes an automounter.
         if self.mount and not (os.path.exists(f"{self.mount}/.") and os.path.ismount(self.mount)):
             return f"the file system at {self.mount}"
         return ""
@@ -58,13 +58,14 @@ class Ending(NamedTuple):
     final: bool  #: it stays down until somebody starts it, or the machine boots
 
 
-def clusters_folder() -> Path:
-    """Returns the folder for all clusters of this user on this machine."""
+def clusters_directory() -> Path:
+    """Returns the directory for all clusters of this user on this machine."""
     return Path.home() / ".local" / "state" / "depalma" / "clusters"
 
 
-class ServiceFolder:
-    """The folder of one daemon. Machines may share it, so what concerns processes holds for one boot of one machine."""
+class ServiceDirectory:
+    """The directory of one daemon. Machines may share it, so what concerns processes holds for one boot of one
+    machine."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

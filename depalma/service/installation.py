@@ -1,4 +1,4 @@
-"""Makes a daemon's folder a service, and undoes that. Callers hold the folder's lock."""
+"""Makes a daemon's directory a service, and undoes that. Callers hold the directory's lock."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 from depalma.deploy import launch
 from depalma.files import durable
 from depalma.service import autostart, systemd
-from depalma.service.directory import Definition, ServiceFolder, write
+from depalma.service.directory import Definition, ServiceDirectory, write
 
 _SCRIPT = """\
 #!/bin/sh
@@ -27,35 +27,36 @@ exec "$python" -I -S "$folder/service.pyz" "$folder" "$@"
 _MAIN = "from depalma.service.command import main\n\nraise SystemExit(main())\n"
 
 
-def install(folder: ServiceFolder, definition: Definition) -> Definition:
+def install(directory: ServiceDirectory, definition: Definition) -> Definition:
     """Writes the service, and adds or removes its start at boot; starts nothing. Returns what was stored."""
-    before = folder.definition()
-    script = _SCRIPT.format(python=shlex.quote(definition.argv[0]), folder=shlex.quote(str(folder.path)))
-    write(folder.program, _program())
-    write(folder.launcher, Path(launch.__file__).read_bytes())
-    write(folder.script, os.fsencode(script), 0o700)
+    before = directory.definition()
+    script = _SCRIPT.format(python=shlex.quote(definition.argv[0]), folder=shlex.quote(str(directory.path)))
+    write(directory.program, _program())
+    write(directory.launcher, Path(launch.__file__).read_bytes())
+    write(directory.script, os.fsencode(script), 0o700)
     definition = dataclasses.replace(definition, unit=(before or definition).unit, obstacle="")
-    folder.define(definition)  # first, so that no unit or line is ever without it
+    directory.define(definition)  # first, so that no unit or line is ever without it
     if definition.autostart:
-        definition = dataclasses.replace(definition, obstacle=autostart.add(definition.unit, folder.script))
-        folder.define(definition)
+        definition = dataclasses.replace(definition, obstacle=autostart.add(definition.unit, directory.script))
+        directory.define(definition)
     elif before and before.autostart:
-        autostart.remove(before.unit, folder.script)
+        autostart.remove(before.unit, directory.script)
     return definition
 
 
-def uninstall(folder: ServiceFolder) -> bool:
+def uninstall(directory: ServiceDirectory) -> bool:
     """Sees to it that nothing starts the daemon on this machine again; returns whether something would have."""
-    definition = folder.definition()
-    if definition is None or not (definition.is_for_this_machine or folder.ran_since_boot()):
-        if folder.program.exists():  # the daemon may have moved from here to another machine with this home folder
-            autostart.remove("", folder.script)
+    definition = directory.definition()
+    if definition is None or not (definition.is_for_this_machine or directory.ran_since_boot()):
+        # the daemon may have moved from here to another machine with this home directory
+        if directory.program.exists():
+            autostart.remove("", directory.script)
         return False
     if definition.autostart:
-        autostart.remove(definition.unit, folder.script)
-    for file in (folder.definition_file, folder.script, folder.ending_file):
+        autostart.remove(definition.unit, directory.script)
+    for file in (directory.definition_file, directory.script, directory.ending_file):
         file.unlink(missing_ok=True)
-    durable.sync_to_disk(folder.path)
+    durable.sync_to_disk(directory.path)
     return True
 
 

@@ -1,4 +1,5 @@
-"""Tells the machine that a service was made for from others that mount the same home folder, or have a copy of it."""
+"""Tells the machine that a service was made for from others that mount the same home directory, or have a copy of
+it."""
 
 from __future__ import annotations
 

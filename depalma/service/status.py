@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 from depalma.service import log_file
-from depalma.service.directory import Ending, ServiceFolder
+from depalma.service.directory import Ending, ServiceDirectory
 from depalma.service.supervisor import describe
 
 
-def how_it_ended(folder: ServiceFolder, ending: Ending) -> str:
+def how_it_ended(directory: ServiceDirectory, ending: Ending) -> str:
     """Returns exit code and last error."""
     if ending.code == 0:
         return "was stopped"
-    error = log_file.last_error(folder.log) if ending.code > 0 else ""
+    error = log_file.last_error(directory.log) if ending.code > 0 else ""
     return describe(ending.code) + (f": {error}" if error else "")
 
 
-def why_down(folder: ServiceFolder) -> str:
+def why_down(directory: ServiceDirectory) -> str:
     """Returns the reason; nothing if the daemon was never started, or was taken down."""
-    definition, ending = folder.definition(), folder.ending()
+    definition, ending = directory.definition(), directory.ending()
     if definition and not definition.is_for_this_machine:
         return f"was set up for another machine, {' '.join(definition.machine['name'])}"
-    if definition and folder.supervisor_pid():
+    if definition and directory.supervisor_pid():
         if awaited := definition.awaited():
             return f"waits for {awaited}"
-        return f"will be started again; it {how_it_ended(folder, ending)}" if ending else "is starting"
+        return f"will be started again; it {how_it_ended(directory, ending)}" if ending else "is starting"
     if ending:
-        return f"not running any more: it {how_it_ended(folder, ending)}"
-    if folder.ran_since_boot():
-        return f"not running any more: {log_file.last_error(folder.log) or 'it ended without an error in its log'}"
-    return "not started since the machine booted" if definition or folder.record_file.exists() else ""
+        return f"not running any more: it {how_it_ended(directory, ending)}"
+    if directory.ran_since_boot():
+        return f"not running any more: {log_file.last_error(directory.log) or 'it ended without an error in its log'}"
+    return "not started since the machine booted" if definition or directory.record_file.exists() else ""

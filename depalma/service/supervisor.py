@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from depalma.service import log_file
-from depalma.service.directory import MARK, Definition, Ending, ServiceFolder
+from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory
 
 #: Told to stop; removed from the cluster. Even a wrong configuration may be a file or a name that comes late.
 FINAL_CODES = (0, 3)
@@ -32,10 +32,10 @@ def describe(code: int) -> str:
 
 
 class Supervisor:
-    """Supervises the daemon of one folder; takes over the signals of this process."""
+    """Supervises the daemon of one directory; takes over the signals of this process."""
 
-    def __init__(self, folder: ServiceFolder, *, in_unit: bool) -> None:
-        self._folder = folder
+    def __init__(self, directory: ServiceDirectory, *, in_unit: bool) -> None:
+        self._folder = directory
         self._in_unit = in_unit
         self._stopping = False
         self._woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -88,17 +88,17 @@ class Supervisor:
         return None
 
     def _run_once(self, definition: Definition) -> int:
-        folder = self._folder
+        directory = self._folder
         self._say("INFO", log_file.STARTING)
-        launcher = [definition.argv[0], "-I", "-S", str(folder.launcher), str(folder.record_file)]
-        with log_file.appending(folder.log) as log:
+        launcher = [definition.argv[0], "-I", "-S", str(directory.launcher), str(directory.record_file)]
+        with log_file.appending(directory.log) as log:
             daemon = subprocess.Popen(
                 [*launcher, definition.fingerprint, *definition.argv],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd=Path.home(),
-                env={**os.environ, **definition.environment, MARK: str(folder.path)},
+                env={**os.environ, **definition.environment, MARK: str(directory.path)},
                 start_new_session=True,
             )
         while daemon.poll() is None and not self._stopping:

@@ -14,7 +14,7 @@ from depalma.service.directory import write
 STOP_S = 60
 _MANAGER_START_S = 15.0
 _UNIT = """\
-# Written by Depalma. On other machines with this home folder it ends at once.
+# Written by Depalma. On other machines with this home directory it ends at once.
 [Unit]
 Description=Depalma {name}
 StartLimitIntervalSec=0
@@ -116,7 +116,7 @@ def stop(unit: str) -> None:
 
 
 def _await_manager() -> None:
-    """Has the user's systemd read its units, as the home folder may have come after it. It may still be starting."""
+    """Has the user's systemd read its units, as the home directory may have come after it. It may still be starting."""
     deadline = time.monotonic() + (_MANAGER_START_S if lingers() else 0)
     while True:
         try:

@@ -1,1 +1,1 @@
-"""What travels with a call of a function, and what comes back: own code, large data, results, exceptions."""
+"""What is sent with a call of a function, and what comes back: user code, large data, results, exceptions."""

@@ -1,4 +1,4 @@
-"""A bundle of own code as bytes: packed items, a path and its content in turn. Equal files give equal bytes."""
+"""A bundle of user code as bytes: packed items, a path and its content in turn. Equal files give equal bytes."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ def pack(files: Mapping[str, bytes]) -> bytes:
     return items.pack([part for path in sorted(files) for part in (os.fsencode(path), files[path])])
 
 
-def unpack(bundle: bytes, folder: str) -> None:
-    """Writes the files, read-only, into an empty folder. Errors: ValueError if it is no bundle, OSError."""
+def unpack(bundle: bytes, directory: str) -> None:
+    """Writes the files, read-only, into an empty directory. Errors: ValueError if it is no bundle, OSError."""
     for position in range(1, items.count(bundle), 2):
         path, content = os.fsdecode(items.read(bundle, position - 1)), items.read(bundle, position)
         if any(part in ("", ".", "..") for part in path.split("/")):
             raise ValueError(f"{path[:200]!r} is no path inside a bundle")
-        os.makedirs(os.path.dirname(f"{folder}/{path}"), exist_ok=True)
-        with open(f"{folder}/{path}", "xb") as file:
+        os.makedirs(os.path.dirname(f"{directory}/{path}"), exist_ok=True)
+        with open(f"{directory}/{path}", "xb") as file:
             file.write(content)
         os.chmod(file.name, 0o500 if content.startswith((b"#!", b"\x7fELF")) else 0o400)

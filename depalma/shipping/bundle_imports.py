@@ -11,22 +11,22 @@ from types import CodeType
 from depalma.shipping import bundle
 
 
-def install(folder: str, *, before_code_log: bool) -> list[str]:
+def install(directory: str, *, before_code_log: bool) -> list[str]:
     """Makes the modules of a bundle importable, but for those that the code log has. Returns their names.
 
-    `before_code_log`: those too. Or whoever adds `helpers.py` there would have it run as each person who has one.
+    `before_code_log`: those too. Or whoever adds `helpers.py` there would have it run as each user who has one.
     """
-    with open(f"{folder}/{bundle.MODULES}", encoding="utf-8") as file:
+    with open(f"{directory}/{bundle.MODULES}", encoding="utf-8") as file:
         names = [name for name in file.read().splitlines() if before_code_log or not _in_code_log(name)]
     prefixes = tuple(f"{name}." for name in names)
     for name in [name for name in sys.modules if f"{name}.".startswith(prefixes)]:
         del sys.modules[name]  # the host's own, from the fork server
     tops = {name.partition(".")[0] for name in names}
-    homes = {top: _same_on_host(top, folder) or folder for top in tops if not _in_code_log(top)}
+    homes = {top: _same_on_host(top, directory) or directory for top in tops if not _in_code_log(top)}
     if before_code_log:
-        homes |= {top: folder for top in tops if PathFinder.find_spec(top, sys.path[:1])}
-    sys.path.insert(1, folder)
-    sys.meta_path.insert(0, _Finder(folder, homes, frozenset(names if before_code_log else ())))
+        homes |= {top: directory for top in tops if PathFinder.find_spec(top, sys.path[:1])}
+    sys.path.insert(1, directory)
+    sys.meta_path.insert(0, _Finder(directory, homes, frozenset(names if before_code_log else ())))
     return names
 
 
@@ -36,8 +36,8 @@ def _in_code_log(name: str) -> bool:
     return spec is not None and spec.origin is not None
 
 
-def _same_on_host(name: str, folder: str) -> str:
-    """Returns the folder from which this host imports the very same sources by itself, if it does.
+def _same_on_host(name: str, directory: str) -> str:
+    """Returns the directory from which this host imports the very same sources by itself, if it does.
 
     That is a shared file system or an equal checkout, and its code may rely on files around it that were not sent.
     """
@@ -46,7 +46,7 @@ def _same_on_host(name: str, folder: str) -> str:
         return ""
     home = os.path.dirname(next(iter(spec.submodule_search_locations or ()), spec.origin or ""))
     try:
-        same = [_read(path) == _read(home + path[len(folder) :]) for path in _files_of(f"{folder}/{name}")]
+        same = [_read(path) == _read(home + path[len(directory) :]) for path in _files_of(f"{directory}/{name}")]
     except OSError:
         return ""
     return home if same and all(same) else ""
@@ -72,12 +72,12 @@ def _read(path: str) -> bytes:
 
 
 class _Finder:
-    """Finds the modules of a bundle. `homes`: by top-level name, the folder in which they appear to be. `first`:
+    """Finds the modules of a bundle. `homes`: by top-level name, the directory in which they appear to be. `first`:
     modules that are looked for nowhere else, even in a namespace package."""
 
-    def __init__(self, folder: str, homes: dict[str, str], first: frozenset[str]) -> None:
+    def __init__(self, directory: str, homes: dict[str, str], first: frozenset[str]) -> None:
         self._first = first
-        self._folder = folder
+        self._folder = directory
         self._homes = homes
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:

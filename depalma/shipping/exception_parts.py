@@ -1,8 +1,8 @@
 """Takes an exception apart in the worker, and puts it together in the client.
 
 Pickle calls an exception's class with its `args`, which fails or garbles the message if the class has an `__init__` of
-its own; it also drops causes, and one attribute that cannot travel takes the whole with it. So class, arguments and
-attributes are pickled one by one, for each exception of the chain.
+its own; it also drops causes, and one attribute that cannot be serialised takes the whole with it. So class, arguments
+and attributes are pickled one by one, for each exception of the chain.
 """
 
 from __future__ import annotations
@@ -113,13 +113,13 @@ def _text(show: Callable[[object], str], value: object) -> str:
 
 
 def _why_not_sent(error: BaseException) -> list[str]:
-    """Returns a note for a file that is missing beside own code."""
+    """Returns a note for a file that is missing beside user code."""
     if not isinstance(error, FileNotFoundError) or not isinstance(error.filename, str | os.PathLike):
         return []
-    for folder in loading.folders:
-        before, found, path = os.path.normpath(error.filename).partition(f"{folder}/")
+    for directory in loading.folders:
+        before, found, path = os.path.normpath(error.filename).partition(f"{directory}/")
         if found and not before:
-            with open(f"{folder}/{bundle.LEFT_OUT}", encoding="utf-8") as file:
+            with open(f"{directory}/{bundle.LEFT_OUT}", encoding="utf-8") as file:
                 lines = [line.partition("\t") for line in file.read().splitlines()]
             reasons = (reason for name, _, reason in lines if f"{path}/".startswith(f"{name}/"))
             reason = next(reasons, "no package carries it")
@@ -176,7 +176,7 @@ def _from_parts(record: dict[str, Any], members: list[BaseException], loads: Loa
     for name, part in record["attributes"].items():
         set_field(error, name, _value(part, loads))
     if message_of(error) != record["message"]:
-        str(error)  # fails if the message needs a part that could not travel
+        str(error)  # fails if the message needs a part that could not be serialised
     return error
 
 

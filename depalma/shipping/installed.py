@@ -1,4 +1,4 @@
-"""Tells own code from what is installed: the standard library, site-packages, Depalma itself, the code log."""
+"""Tells user code from what is installed: the standard library, site-packages, Depalma itself, the code log."""
 
 from __future__ import annotations
 
@@ -42,18 +42,18 @@ def is_installed(path: str) -> bool:
         return True
     if (code_log := os.environ.get("DEPALMA_CODE_DIR")) and real.startswith(os.path.realpath(code_log) + os.sep):
         return True
-    folder, name = os.path.split(path)
+    directory, name = os.path.split(path)
     if name.startswith("__init__."):
-        folder, name = os.path.split(folder)
-    return name in _recorded_in(folder)
+        directory, name = os.path.split(directory)
+    return name in _recorded_in(directory)
 
 
 @lru_cache(maxsize=256)
-def _recorded_in(folder: str) -> frozenset[str]:
-    """Returns the files and folders that an installer has put into a folder (`pip install --target`)."""
+def _recorded_in(directory: str) -> frozenset[str]:
+    """Returns the files and directories that an installer has put into a directory (`pip install --target`)."""
     names: set[str] = set()
     with suppress(OSError):
-        for record in [f"{folder}/{name}/RECORD" for name in os.listdir(folder) if name.endswith(".dist-info")]:
+        for record in [f"{directory}/{name}/RECORD" for name in os.listdir(directory) if name.endswith(".dist-info")]:
             with suppress(OSError), open(record, encoding="utf-8", errors="replace") as file:
                 names.update(line.partition(",")[0].partition("/")[0] for line in file)
     return frozenset(names)
@@ -85,5 +85,5 @@ def metadata_of(name: str) -> dict[str, bytes]:
         return {}
     texts = {file: found.read_text(file) for file in ("METADATA", "entry_points.txt")}
     texts["direct_url.json"] = '{"dir_info": {"editable": true}, "url": ""}'
-    folder = f"{found.name.replace('-', '_')}-{found.version}.dist-info"
-    return {f"{folder}/{file}": text.encode() for file, text in texts.items() if text}
+    directory = f"{found.name.replace('-', '_')}-{found.version}.dist-info"
+    return {f"{directory}/{file}": text.encode() for file, text in texts.items() if text}

@@ -11,15 +11,16 @@ from pathlib import Path
 
 
 def installed_among(names: Iterable[str], environments: Path | None = None) -> tuple[str, ...]:
-    """Returns those of these lower-case names that this Python has, or a virtual environment in a folder (blocks)."""
-    folders = sys.path[0 if sys.flags.safe_path else 1 :]  # the first is merely where the process was started
+    """Returns those of these lower-case names that this Python has, or a virtual environment in a directory
+    (blocks)."""
+    directories = sys.path[0 if sys.flags.safe_path else 1 :]  # the first is merely where the process was started
     if environments is not None:
-        folders += map(str, environments.glob("*/lib/python*/site-packages"))
+        directories += map(str, environments.glob("*/lib/python*/site-packages"))
     found: set[str] = set()
-    for folder in folders:
+    for directory in directories:
         with contextlib.suppress(OSError):
-            if os.path.basename(folder) in ("site-packages", "dist-packages"):  # with packages that have no __init__
-                found.update(name.partition(".")[0].lower() for name in os.listdir(folder))
+            if os.path.basename(directory) in ("site-packages", "dist-packages"):  # with packages that have no __init__
+                found.update(name.partition(".")[0].lower() for name in os.listdir(directory))
             else:
-                found.update(module.name.lower() for module in pkgutil.iter_modules([folder]))
+                found.update(module.name.lower() for module in pkgutil.iter_modules([directory]))
     return tuple(name for name in names if name in found)

@@ -1,4 +1,4 @@
-"""In a worker: makes the own code of its tasks importable, and opens pickles whose large parts are attachments.
+"""In a worker: makes the user code of its tasks importable, and opens pickles whose large parts are attachments.
 
 Every worker imports this, so the rest is imported when a task needs it. Stored jobs refer to `assemble` by name.
 """
@@ -19,22 +19,22 @@ folders: list[str] = []
 writable: list[memoryview] | None = None
 
 
-def enter(root: str, own_code: tuple[str, ...], *, of_person: bool) -> None:
-    """Prepares a worker in the agent's folder `root` for tasks with these bundles. Errors: OSError, ValueError."""
+def enter(root: str, user_code: tuple[str, ...], *, of_user: bool) -> None:
+    """Prepares a worker in the agent's directory `root` for tasks with these bundles. Errors: OSError, ValueError."""
     global _root, _entered
     _root = root
-    if own_code != _entered:
+    if user_code != _entered:
         from depalma.shipping import bundle_directories, bundle_imports
 
-        folders[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in own_code]
-        for folder in reversed(folders):
-            names = bundle_imports.install(folder, before_code_log=of_person)
+        folders[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in user_code]
+        for directory in reversed(folders):
+            names = bundle_imports.install(directory, before_code_log=of_user)
             _shipped.update(name.partition(".")[0] for name in names)
-        _entered = own_code
+        _entered = user_code
 
 
 def is_shipped(module: str) -> bool:
-    """Returns whether a module belongs to the own code of this worker's tasks."""
+    """Returns whether a module belongs to the user code of this worker's tasks."""
     return module.partition(".")[0] in _shipped
 
 

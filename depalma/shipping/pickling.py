@@ -25,9 +25,9 @@ class Packed(bytes):
     """A pickle that needs more than its bytes. One that does not is plain `bytes`."""
 
     blobs: tuple[Blob, ...] = ()  #: its large data
-    modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be own code
+    modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be user code
     has_bytecode = False
-    code: Version | None = None  #: the own code that it runs with, once that is chosen
+    code: Version | None = None  #: the user code that it runs with, once that is chosen
     parts: tuple[list[Piece], list[Blob | Packed]] | None = None  #: the pickle that it stands for, and its buffers
 
 

@@ -37,7 +37,7 @@ def dumps(function: object) -> bytes:
         if len(_kept) >= _MOST_FUNCTIONS:
             _kept.clear()
         known = _kept[code] = parts, key, data
-    copy = Packed(known[2])  # each call is given the own code of its moment
+    copy = Packed(known[2])  # each call is given the user code of its moment
     copy.modules, copy.has_bytecode = known[2].modules, known[2].has_bytecode
     return copy
 

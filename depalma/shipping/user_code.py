@@ -1,4 +1,4 @@
-"""Keeps the bundle of own code for some modules up to date, at a bounded cost for each call."""
+"""Keeps the bundle of user code for some modules up to date, at a bounded cost for each call."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ _AVERAGE_S = 0.25
 
 
 class Version:
-    """Own code as it was at a call, or, in a burst of calls, at the next look after it. Never as it was before."""
+    """User code as it was at a call, or, in a burst of calls, at the next look after it. Never as it was before."""
 
-    def __init__(self, code: OwnCode) -> None:
-        self._pending: OwnCode | None = code
+    def __init__(self, code: UserCode) -> None:
+        self._pending: UserCode | None = code
         self._bundle: Blob | None = None
 
     def bundle(self) -> Blob | None:
-        """Returns the bundle; None if there is no own code."""
+        """Returns the bundle; None if there is no user code."""
         if (code := self._pending) is not None:
             code.look()
         return self._bundle
@@ -36,8 +36,8 @@ class Version:
         self._pending = None
 
 
-class OwnCode:
-    """The own code that some modules need. Thread-safe."""
+class UserCode:
+    """The user code that some modules need. Thread-safe."""
 
     def __init__(self, modules: frozenset[str]) -> None:
         self.modules = modules
@@ -70,14 +70,14 @@ class OwnCode:
             pause_s = min(_AVERAGE_S, (time.perf_counter() - began_s) / _SHARE)
             self._due_s = min(max(self._due_s, time.perf_counter() - _AVERAGE_S), time.perf_counter()) + pause_s
 
-    def for_calls(self, pickles: Iterable[bytes]) -> OwnCode:
+    def for_calls(self, pickles: Iterable[bytes]) -> UserCode:
         """Returns itself, or, if it imports by computed names, the code with the modules that these pickles name."""
         if not (importable := self._files.importable):
             return self
         names = {name for data in pickles for name in import_scan.in_pickle(data)} - self.modules
         tops = {name: name.partition(".")[0] for name in names}
         named = {name for name, top in tops.items() if top in importable or _begins_one(top, importable)}
-        return own_code(self.modules | named) if named else self
+        return user_code(self.modules | named) if named else self
 
 
 def _begins_one(pattern: str, names: Iterable[str]) -> bool:
@@ -85,9 +85,9 @@ def _begins_one(pattern: str, names: Iterable[str]) -> bool:
 
 
 @lru_cache(maxsize=32)
-def own_code(modules: frozenset[str]) -> OwnCode:
-    """Returns the own code of these modules, the same object for all calls that name them."""
-    return OwnCode(modules)
+def user_code(modules: frozenset[str]) -> UserCode:
+    """Returns the user code of these modules, the same object for all calls that name them."""
+    return UserCode(modules)
 
 
 def _after_fork() -> None:

@@ -1,4 +1,5 @@
-"""Finds the files of own code: from some modules on, import by import. No folder is sent for being near a script."""
+"""Finds the files of user code: from some modules on, import by import. No directory is sent for being near a
+script."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ from depalma.shipping import bundle, import_scan, installed
 
 #: Of data files together; the largest are left out.
 DATA_BYTES = 64 << 20
-#: A folder in a package that is no package itself, and has more entries, is taken for a data set.
+#: A directory in a package that is no package itself, and has more entries, is taken for a data set.
 FOLDER_ENTRIES = 2000
 #: Left out of packages like hidden files, unless `.depalmaignore` takes them back.
 NOT_SENT = (
@@ -31,7 +32,7 @@ _CODE = (".py", ".so", ".pyd")
 
 
 class Stamp(NamedTuple):
-    """What changes when a file or folder does."""
+    """What changes when a file or directory does."""
 
     modified_ns: int
     changed_ns: int
@@ -56,12 +57,12 @@ def stamp_of(path: str) -> Stamp | None:
 
 
 class OwnFiles:
-    """The own code that some modules need, as it is on disk now."""
+    """The user code that some modules need, as it is on disk now."""
 
     def __init__(self, modules: Iterable[str]) -> None:
         self.files: dict[str, tuple[str, Stamp]] = {}  #: by path in the bundle
         self.left_out: dict[str, str] = {}  #: the reason, by path in the bundle
-        self.importable: frozenset[str] = frozenset()  #: top-level names in own folders, if the code computes names
+        self.importable: frozenset[str] = frozenset()  #: top-level names in own directories, if the code computes names
         self._units: dict[str, object] = {}  #: modules and whole packages, with their `__file__` if they are imported
         self._young: set[str] = set()
         self._watched: dict[str, Stamp | None] = {}
@@ -105,19 +106,19 @@ class OwnFiles:
     # ------------------------------------------------------------ from names to modules
 
     def _follow(self, name: str) -> None:
-        """Takes the outermost regular package of a module, or the module alone; a namespace may be any folder."""
+        """Takes the outermost regular package of a module, or the module alone; a namespace may be any directory."""
         if name == import_scan.COMPUTED:
-            self.importable = frozenset(self._names_in(self._own_folders()))
+            self.importable = frozenset(self._names_in(self._own_directories()))
             return
         if not installed.may_be_own(name):
             return
-        prefix, folders = "", None
+        prefix, directories = "", None
         for part in name.split("."):
             if part.endswith("*"):
-                near = self._names_in(self._own_folders() if folders is None else folders)
+                near = self._names_in(self._own_directories() if directories is None else directories)
                 self._wanted.update(prefix + one for one in near if one.startswith(part[:-1]))
                 return
-            file, folders = self._locate(prefix + part, folders)
+            file, directories = self._locate(prefix + part, directories)
             if file:
                 self._take(prefix + part, file)
                 return
@@ -127,19 +128,21 @@ class OwnFiles:
         if name not in self._located:
             file, _ = self._located[name] = _locate(name, within)
             if not file:  # it may be written later
-                for folder in self._own_folders() if within is None else within:
-                    self._watch(folder)
+                for directory in self._own_directories() if within is None else within:
+                    self._watch(directory)
         return self._located[name]
 
-    def _own_folders(self) -> list[str]:
-        return [folder for folder in self._search_path if folder and not installed.is_installed(f"{folder}/_")]
+    def _own_directories(self) -> list[str]:
+        return [
+            directory for directory in self._search_path if directory and not installed.is_installed(f"{directory}/_")
+        ]
 
-    def _names_in(self, folders: list[str]) -> set[str]:
+    def _names_in(self, directories: list[str]) -> set[str]:
         names: set[str] = set()
-        for folder in folders:
-            self._watch(folder)
+        for directory in directories:
+            self._watch(directory)
             with suppress(OSError):
-                names.update(name.removesuffix(".py") for name in os.listdir(folder))
+                names.update(name.removesuffix(".py") for name in os.listdir(directory))
         return {name for name in names if name.isidentifier() and not name.startswith("__")}
 
     def _watch(self, path: str) -> Stamp | None:
@@ -154,28 +157,30 @@ class OwnFiles:
     def _take(self, name: str, file: str) -> None:
         if name in self._units or installed.is_installed(file) or (stamp := self._watch(file)) is None:
             return
-        folder, base = os.path.split(file)
+        directory, base = os.path.split(file)
         target, is_package = name.replace(".", "/"), base.startswith("__init__.")
-        whole = folder if is_package else file
+        whole = directory if is_package else file
         if self._is_ignored(whole, is_package, [os.path.dirname(whole)]):
             return
         self._units[name] = installed.attributes_of(name).get("__file__")
         if is_package:
-            self._walk(folder, target, [os.path.dirname(folder), folder], (os.path.dirname(os.path.realpath(file)),))
+            self._walk(
+                directory, target, [os.path.dirname(directory), directory], (os.path.dirname(os.path.realpath(file)),)
+            )
             return
         target += base[base.index(".") :] if base.endswith((".so", ".pyd", ".pyc")) else ".py"
         for named in self._add(target, file, stamp).files:
-            path = os.path.join(folder, named)
+            path = os.path.join(directory, named)
             if (found := self._watch(path)) is not None and stat.S_ISREG(found.mode):
                 beside = target[: target.rfind("/") + 1] + named
-                if self._may_go(path, beside, [folder], os.path.realpath(folder)):
+                if self._may_go(path, beside, [directory], os.path.realpath(directory)):
                     self._add(beside, path, found)
 
-    def _walk(self, folder: str, target: str, ruled_by: list[str], above: tuple[str, ...]) -> None:
-        """`above`: the real paths of the folders from the package down to this one."""
-        self._watch(folder)
-        for name in _listing(folder):
-            path, inner = os.path.join(folder, name), f"{target}/{name}"
+    def _walk(self, directory: str, target: str, ruled_by: list[str], above: tuple[str, ...]) -> None:
+        """`above`: the real paths of the directories from the package down to this one."""
+        self._watch(directory)
+        for name in _listing(directory):
+            path, inner = os.path.join(directory, name), f"{target}/{name}"
             if name == "__pycache__" or not self._may_go(path, inner, ruled_by, above[0]):
                 continue
             if os.path.isdir(path):
@@ -193,17 +198,18 @@ class OwnFiles:
             self.left_out[target] = "it is a link that leads out of the package"
         return target not in self.left_out
 
-    def _is_ignored(self, path: str, is_folder: bool, ruled_by: list[str]) -> bool:
-        """`ruled_by`: folders whose `.depalmaignore` counts; the last one that differs from the defaults decides."""
-        is_package = is_folder and _is_code(path)
+    def _is_ignored(self, path: str, is_directory: bool, ruled_by: list[str]) -> bool:
+        """`ruled_by`: directories whose `.depalmaignore` counts; the last one that differs from the defaults
+        decides."""
+        is_package = is_directory and _is_code(path)
         relative = path[len(ruled_by[0]) + 1 :].replace(os.sep, "/")
-        ignored = _rules("", None, is_package).leaves_out(relative, is_folder=is_folder)
-        for folder in ruled_by:
-            file = os.path.join(folder, ".depalmaignore")
+        ignored = _rules("", None, is_package).leaves_out(relative, is_directory=is_directory)
+        for directory in ruled_by:
+            file = os.path.join(directory, ".depalmaignore")
             if (stamp := self._watch(file)) is not None:
-                relative = path[len(folder) + 1 :].replace(os.sep, "/")
-                ruled = _rules(file, stamp, is_package).leaves_out(relative, is_folder=is_folder)
-                if ruled != _rules("", None, is_package).leaves_out(relative, is_folder=is_folder):
+                relative = path[len(directory) + 1 :].replace(os.sep, "/")
+                ruled = _rules(file, stamp, is_package).leaves_out(relative, is_directory=is_directory)
+                if ruled != _rules("", None, is_package).leaves_out(relative, is_directory=is_directory):
                     ignored = ruled
         return ignored
 
@@ -262,7 +268,7 @@ def _rules(file: str, stamp: Stamp | None, for_package: bool) -> IgnoreRules:
 
 
 def _search_path() -> list[str]:
-    """Returns `sys.path`, and the working folder."""
+    """Returns `sys.path`, and the working directory."""
     try:
         return [*sys.path, os.getcwd()]
     except OSError:  # it was removed
@@ -270,7 +276,7 @@ def _search_path() -> list[str]:
 
 
 def _locate(name: str, within: list[str] | None) -> tuple[str, list[str]]:
-    """Returns the file of a module, or else the folders of a namespace package. Imports nothing."""
+    """Returns the file of a module, or else the directories of a namespace package. Imports nothing."""
     loaded: dict[str, Any] = installed.attributes_of(name)
     if loaded:
         file = loaded.get("__file__")
@@ -288,9 +294,9 @@ def _locate(name: str, within: list[str] | None) -> tuple[str, list[str]]:
     return "", list(spec.submodule_search_locations or ())
 
 
-def _listing(folder: str, most: int | None = None) -> list[str]:
+def _listing(directory: str, most: int | None = None) -> list[str]:
     try:
-        with os.scandir(folder) as entries:
+        with os.scandir(directory) as entries:
             return [entry.name for entry in islice(entries, most)]
     except OSError:
         return []
@@ -300,16 +306,17 @@ def _is_code(path: str) -> bool:
     return path.endswith(_CODE) or os.path.exists(os.path.join(path, "__init__.py"))
 
 
-def _why_no_code(folder: str) -> str:
-    """Returns why a folder in a package is not a part of it; empty if it is. Looks at a bounded number of entries."""
-    if _is_code(folder):
+def _why_no_code(directory: str) -> str:
+    """Returns why a directory in a package is not a part of it; empty if it is. Looks at a bounded number of
+    entries."""
+    if _is_code(directory):
         return ""
-    if any(os.path.exists(os.path.join(folder, name)) for name in ("pyvenv.cfg", "conda-meta")):
+    if any(os.path.exists(os.path.join(directory, name)) for name in ("pyvenv.cfg", "conda-meta")):
         return "it is in a Python environment"
-    paths = [folder]
+    paths = [directory]
     for path in paths:
         if not os.path.islink(path):
             paths += [os.path.join(path, name) for name in _listing(path, FOLDER_ENTRIES + 1)]
         if len(paths) > FOLDER_ENTRIES + 1:
-            return f"its folder has more than {FOLDER_ENTRIES} entries"
+            return f"its directory has more than {FOLDER_ENTRIES} entries"
     return ""

@@ -1,4 +1,4 @@
-"""The entry that a command makes in the audit record. [pure]
+"""The entry that a command makes in the audit log. [pure]
 
 The state keeps the latest entries, apart from the events, so that none is lost before each master has written it to its
 files (`audit/`).
@@ -19,7 +19,7 @@ KEEP_ENTRIES = 10_000
 _DETAIL_CHARACTERS = 2_000
 #: The first of these fields that a command has says what it is about.
 _TARGETS: Final = ("name", "host", "group", "user", "job")
-#: Only fields that are named here get into the record: command lines, environments and URLs may hold secrets.
+#: Only fields that are named here get into the audit log: command lines, environments and URLs may hold secrets.
 _DETAILS: Final = frozenset(
     {
         "age_s", "anew", "changes", "cron", "deadline_at", "digest", "drop_labels", "expires_at", "force", "from_id",

@@ -28,7 +28,7 @@ from depalma.state.queue.user_shares import FairShares, UserUsage
 from depalma.state.request_dedup import RequestDedup
 from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
-from depalma.state.users import People
+from depalma.state.users import Users
 
 #: A priority that has got nothing for so long gets a task.
 AGE_S = 3600.0
@@ -43,7 +43,7 @@ class Changes(Struct, gc=False):
     masters: bool = False
     webhooks: set[str] = field(default_factory=set)
     forgotten: list[Job] = field(default_factory=list)  #: to be freed by whoever drains, at the pace that suits it
-    audited: list[AuditEntry] = field(default_factory=list)  #: to be written to the files of the audit record
+    audited: list[AuditEntry] = field(default_factory=list)  #: to be written to the files of the audit log
     restored: bool = False  #: the state came from a snapshot
 
 
@@ -70,7 +70,7 @@ class ClusterState:
         self.code: list[CodeEntry] = []  #: entry n stands at n - 1
         self.dedup = RequestDedup()
         self.events = EventLog()
-        self.people = People()
+        self.people = Users()
         self.audit: deque[AuditEntry] = deque(maxlen=KEEP_ENTRIES)
         self.origin: Origin | None = None  #: of the command that is being applied
         self.webhooks = Webhooks()
@@ -103,7 +103,7 @@ class ClusterState:
         return self.code_index if spec.code_index < 0 else spec.code_index
 
     @property
-    def proven_person(self) -> str:
+    def authenticated_user(self) -> str:
         """Returns who sent the command that is being applied; empty unless a personal token proves it."""
         return self.origin.person if self.origin is not None and self.origin.proven else ""
 

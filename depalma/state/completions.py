@@ -19,7 +19,7 @@ from msgspec.structs import astuple
 
 from depalma.model import Payload, TaskState
 from depalma.model.output_tail import OutputTail
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 
 
 class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
@@ -36,11 +36,13 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     error_code: str = ""
     outputs: Payload | None = None
     alternative: int = 0
-    folder: FolderReport | None = None
+    folder: DirectoryReport | None = None
 
 
 #: The fields of a SharedOutcome, in order.
-OutcomeKey = tuple[int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, FolderReport | None]
+OutcomeKey = tuple[
+    int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None
+]
 
 
 class FinishedTask(Struct, frozen=True, gc=False):
@@ -62,7 +64,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     outputs: Payload | None = None
     tail: OutputTail | None = None
     alternative: int = 0
-    folder: FolderReport | None = None
+    folder: DirectoryReport | None = None
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -126,7 +128,7 @@ class Completions(Sequence[int]):
         self.bulk_first = 0
         self.bulk_count = 0
         self.bulk_time = 0.0
-        self.has_folders = False  #: some outcome says something about its folder
+        self.has_folders = False  #: some outcome says something about its directory
 
     def __len__(self) -> int:
         return len(self._tasks) + self.bulk_count

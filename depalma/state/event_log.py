@@ -109,12 +109,12 @@ class EventLog:
         while len(records) > 1 and records[1].first <= bound:
             records.popleft()
 
-    def sign(self, first: int, person: str, *, claimed: bool) -> None:
+    def sign(self, first: int, user: str, *, claimed: bool) -> None:
         """Says who asked for the events from number `first` on; what only followed from it stays without a name."""
         for record in reversed(self.records):
             if record.first < first:
                 return
             detail = record.detail or {}
-            if person and record.kind not in _CONSEQUENCES and detail.get("by") != "":
-                signed = {"by": person, **detail, "claimed": True} if claimed else {"by": person, **detail}
+            if user and record.kind not in _CONSEQUENCES and detail.get("by") != "":
+                signed = {"by": user, **detail, "claimed": True} if claimed else {"by": user, **detail}
                 force_setattr(record, "detail", signed)  # in place: `fresh` has the same record, and nobody else yet

@@ -1,4 +1,4 @@
-"""Keeps the arguments of `exec` and the paths of webhooks out of events, from the first person on. [pure]
+"""Keeps the arguments of `exec` and the paths of webhooks out of events, from the first user on. [pure]
 
 Until then all who read events are administrators, and events must be those that masters of the first release make.
 """
@@ -35,7 +35,7 @@ _CUTS: Final = {
 
 
 def cut_earlier_events(events: EventLog) -> None:
-    """Cuts what was recorded before there were people."""
+    """Cuts what was recorded before there were users."""
     events.records = deque(_cut(record) if record.kind in _CUTS else record for record in events.records)
 
 

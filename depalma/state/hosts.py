@@ -69,7 +69,7 @@ class Host:
     """A host. Only commands change it.
 
     `state` is what is known of its agent; what was asked for (`drain`, `removing`) stands beside it, because it holds
-    over restarts and losses of the agent. `shown_state` is the one word for people.
+    over restarts and losses of the agent. `shown_state` is the one word for humans.
 
     `attempts` holds exactly the attempts that live there, so "is this report's attempt the live one, here, in this
     incarnation" is one look-up.
@@ -152,7 +152,7 @@ class Host:
 
     @property
     def shown_state(self) -> HostState:
-        """Returns the word for people: what is wrong with the agent comes before what was asked for."""
+        """Returns the word for humans: what is wrong with the agent comes before what was asked for."""
         if self.state == "up" and (self.drain is not None or self.removing):
             return "drained" if self.drain is not None and self.drain.done_at is not None else "draining"
         if self.state == "up" and self.presence is not None:

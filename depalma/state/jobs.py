@@ -84,7 +84,7 @@ class Job:
         self.spec = spec
         self.code_index = code_index  #: what its tasks run with, fixed at submission
         self.submitted_at = submitted_at
-        self.submitted_by = ""  #: the person whose token submitted it; empty = its user is only claimed
+        self.submitted_by = ""  #: the user whose token submitted it; empty = its user is unauthenticated
         self.started_at: float | None = None  #: when its first task started, as far as reported
         self.finished_at: float | None = None
         self.open = spec.open

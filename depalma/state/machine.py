@@ -44,7 +44,7 @@ from depalma.state.handlers import (
     users,
     webhooks,
 )
-from depalma.state.handlers.validation import bad_common
+from depalma.state.handlers.validation import common_problem
 from depalma.state.outbox import collect
 from depalma.state.request_dedup import ForgottenAnswer
 from depalma.state.snapshot import codec, new_cluster
@@ -104,18 +104,18 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.InviteHost: joining.invite_host,
     commands.JoinHost: joining.join_host,
     commands.RevokeHost: revoking.revoke_host,
-    commands.AddPerson: users.add_person,
-    commands.SetPerson: users.set_person,
-    commands.RemovePerson: users.remove_person,
+    commands.AddUser: users.add_user,
+    commands.SetUser: users.set_person,
+    commands.RemoveUser: users.remove_user,
     commands.AddToken: users.add_token,
     commands.RevokeTokens: users.revoke_tokens,
     commands.NoteTokenUses: users.note_token_uses,
-    commands.SetHostPerson: users.set_host_person,
+    commands.SetHostUser: users.set_host_user,
     commands.PauseHost: users.pause_host,
     commands.UnpauseHost: users.unpause_host,
     commands.SetLimit: scheduling_policy.set_limit,
     commands.SetShare: scheduling_policy.set_share,
-    commands.SetOrder: scheduling_policy.set_order,
+    commands.SetSchedulingPolicy: scheduling_policy.set_order,
     commands.SetQuota: scheduling_policy.set_quota,
     commands.AssignGang: assigning.assign_gang,
     commands.AssignNested: assigning.assign_nested,
@@ -161,7 +161,9 @@ def apply(
     state.dedup.now = state.version = state.version + 1
     outcome: Applied | CommandRejected
     try:
-        outcome = bad_common(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](state, command)
+        outcome = common_problem(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](
+            state, command
+        )
     except ForgottenAnswer as refusal:
         outcome = CommandRejected(refusal.code, str(refusal))
     if origin is not None and isinstance(outcome, Applied) and state.dedup.repeated != state.version:

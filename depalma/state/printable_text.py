@@ -1,4 +1,4 @@
-"""Judges and shows what people write, alike under every version of Python. [pure]
+"""Judges and shows what users write, alike under every version of Python. [pure]
 
 `str.isprintable`, `repr` and `float` go by the Unicode of the interpreter: an emoji that came with Python 3.12 is not
 printable in Python 3.11. Replicas must agree, also while their Python is upgraded one by one.

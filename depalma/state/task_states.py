@@ -1,4 +1,4 @@
-"""States of a task: one byte each in the job, one word each for people, and the table of legal moves. [pure]
+"""States of a task: one byte each in the job, one word each for humans, and the table of legal moves. [pure]
 
 `held` is no byte of its own: it is what `queued` is called while its job is held, so holding a job of a million
 tasks changes one flag. `suspended` is what everything that has not ended is called while its job is suspended.

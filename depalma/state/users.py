@@ -1,4 +1,4 @@
-"""The people of a cluster, and the hashes of their tokens. [pure]"""
+"""The users of a cluster, and the hashes of their tokens. [pure]"""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ class Token(Struct, array_like=True, gc=False):
     used_at: float | None = None
 
 
-class Person(Struct, array_like=True, gc=False):
-    """A person, or a program."""
+class User(Struct, array_like=True, gc=False):
+    """A user, or a program."""
 
     name: str
     role: str
@@ -25,19 +25,19 @@ class Person(Struct, array_like=True, gc=False):
     tokens: dict[str, Token]  #: by id
 
 
-class People:
-    """The people by name, and by the ids of their tokens (derived)."""
+class Users:
+    """The users by name, and by the ids of their tokens (derived)."""
 
     __slots__ = ("by_name", "by_token")
 
     def __init__(self) -> None:
-        self.by_name: dict[str, Person] = {}
-        self.by_token: dict[str, Person] = {}
+        self.by_name: dict[str, User] = {}
+        self.by_token: dict[str, User] = {}
 
-    def put(self, person: Person) -> None:
-        """Adds a person, or the tokens that one has got."""
-        self.by_name[person.name] = person
-        self.by_token.update(dict.fromkeys(person.tokens, person))
+    def put(self, user: User) -> None:
+        """Adds a user, or the tokens that one has got."""
+        self.by_name[user.name] = user
+        self.by_token.update(dict.fromkeys(user.tokens, user))
 
     def revoke(self, token_id: str) -> None:
         """Forgets a token. Errors: KeyError."""

@@ -152,7 +152,7 @@ class SimDisk:
         return sorted(self._files)
 
     def path(self, name: str) -> str:
-        """The path to show to people."""
+        """The path to show to users."""
         return f"{self._name}/{name}"
 
     def read(self, name: str) -> bytes:

@@ -79,7 +79,7 @@ class Watch:
     def key(self) -> Hashable:
         """Equal for watches that get the same answer."""
         caller = self.caller
-        # `last` is each person's own last job, and a job's specification shows more to its owner.
+        # `last` is each user's own last job, and a job's specification shows more to its owner.
         personal = any(part.startswith("last") for part in self.request.match_info.values())
         if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
             return self.path, caller
@@ -142,7 +142,7 @@ class _Feed:
     async def _refresh(self) -> None:
         api, watch = self._api, self._first
         try:
-            api.access.authorise(watch.caller, watch.route.right, watch.request)
+            api.access.authorise(watch.caller, watch.route.permission, watch.request)
             response = await watch.route.handler(api, watch.request)
             assert isinstance(response, web.Response)
             assert isinstance(response.body, bytes)

@@ -1,4 +1,4 @@
-"""/ui: the files of the page, compressed, under a content policy that lets nothing else run."""
+"""/ui: the files of the web UI, compressed, under a content policy that lets nothing else run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.web.origins import master_origins
 
 STATIC = Path(__file__).with_name("static")
@@ -43,14 +43,14 @@ _files: dict[Path, _File] = {}
 
 
 async def page(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a file below /ui/static; for every other address the page, which picks its view from it."""
+    """Returns a file below /ui/static; for every other address the web UI, which picks its view from it."""
     path = request.match_info["page"]
     name = path.removeprefix("static/") if path.startswith("static/") else "index.html"
     # Not in a thread: beside a busy loop, each of its system calls would wait milliseconds for the interpreter.
     file = _read(STATIC / name) if _NAME.fullmatch(name) else None
     if file is None:
-        raise Problem("not_found", f"the page has no file {shown(name)}")
-    # When its own master dies, the page goes on with another.
+        raise Problem("not_found", f"the web UI has no file {shown(name)}")
+    # When its own master dies, the web UI goes on with another.
     others = "".join(f" {origin} ws{origin.removeprefix('http')}" for origin in master_origins(api))
     headers = {
         "Cache-Control": "no-cache",
@@ -81,13 +81,13 @@ def _read(path: Path) -> _File | None:
 
 
 async def to_page(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends a browser to the page."""
+    """Sends a browser to the web UI."""
     return web.Response(status=302, headers={"Location": "/ui/"})
 
 
 ROUTES = (
-    Route("GET", "/", Right.ANYBODY, to_page, Mode.LOCAL, "Go to the web page", status=302),
-    Route("GET", "/ui", Right.ANYBODY, to_page, Mode.LOCAL, "Go to the web page", status=302),
-    Route("GET", "/ui/{page}", Right.ANYBODY, page, Mode.LOCAL, "The web page and its files", media="text/html",
+    Route("GET", "/", Permission.ANYBODY, to_page, Mode.LOCAL, "Go to the web UI", status=302),
+    Route("GET", "/ui", Permission.ANYBODY, to_page, Mode.LOCAL, "Go to the web UI", status=302),
+    Route("GET", "/ui/{page}", Permission.ANYBODY, page, Mode.LOCAL, "The web UI and its files", media="text/html",
           catch_all=True),
 )  # fmt: skip

@@ -42,7 +42,7 @@ def is_due(waited_s: float, pause_s: float, *, beat: bool) -> bool:
 def pauses_s(views: Sequence[tuple[float, int]], budget: float = BUDGET) -> list[float]:
     """Returns the pause between two computations of each view, given as its cost in seconds and its watchers.
 
-    Every watcher has an equal part of the budget; what cheap views leave goes to the dear ones.
+    Every watcher has an equal part of the budget; what cheap views leave goes to the expensive ones.
     """
     pauses = [TICK_S] * len(views)
     watchers = sum(count for _, count in views)

@@ -1,4 +1,5 @@
-"""A follower's connection to the leader for one watcher, whose token it passes on: the leader decides on the rights."""
+"""A follower's connection to the leader for one watcher, whose token it passes on: the leader decides on the
+permissions."""
 
 from __future__ import annotations
 
@@ -51,7 +52,7 @@ class Relay:
         while True:
             try:
                 await self._connect()
-            except* (aiohttp.ClientError, OSError) as errors:  # also a leader of a release without the page
+            except* (aiohttp.ClientError, OSError) as errors:  # also a leader of a release without the web UI
                 log.debug("relaying views: %r", errors.exceptions)
             if (task := asyncio.current_task()) and task.cancelling():
                 return  # an error at the same moment took the place of the cancellation

@@ -1,4 +1,4 @@
-"""What the page adds to a master's HTTP interface."""
+"""What the web UI adds to a master's HTTP interface."""
 
 from __future__ import annotations
 

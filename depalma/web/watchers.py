@@ -15,7 +15,7 @@ from depalma.api.connection import abort
 from depalma.api.context import Api
 from depalma.api.forwarding import FORWARDED
 from depalma.api.problems import Problem
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.consensus import ConsensusError
 from depalma.web.feeds import Feeds, Watch, problem_message, watch_of
 from depalma.web.pacing import BEAT_S, TICK_S
@@ -265,7 +265,7 @@ async def watch(api: Api, request: web.Request) -> web.StreamResponse:
     try:
         token = await _token(socket)
         caller = await api.access.identify(token)
-        api.access.authorise(caller, Right.VIEW, request)
+        api.access.authorise(caller, Permission.VIEW, request)
         problem = await _Watcher(request, socket, token, caller).serve()
     except Problem as refusal:
         problem = refusal
@@ -282,6 +282,6 @@ async def watch(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", PATH, Right.ANYBODY, watch, Mode.LOCAL, "Watch views (WebSocket; its first message is the token)",
+    Route("GET", PATH, Permission.ANYBODY, watch, Mode.LOCAL, "Watch views (WebSocket; its first message is the token)",
           status=101),
 )  # fmt: skip

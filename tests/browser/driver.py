@@ -17,7 +17,7 @@ from playwright.sync_api import Browser, Page, sync_playwright
 
 #: Matches once a view has all its data.
 READY = "main:has(h1):not(:has([aria-busy]))"
-#: Matches once the page needs no more files.
+#: Matches once the web UI needs no more files.
 COMPLETE = "html[data-complete]"
 #: They keep the browser off the network.
 FLAGS = (
@@ -71,6 +71,6 @@ def sign_in(page: Page, master: str, token: str, view: str = "/") -> None:
 
 
 def visit(page: Page, view: str) -> None:
-    """Goes to a view without loading the page again, as a click on a link does."""
+    """Goes to a view without loading the web UI again, as a click on a link does."""
     page.evaluate("async (url) => (await import('/ui/static/core/router.js')).navigate(url)", f"/ui{view}")
     page.locator(READY).wait_for()

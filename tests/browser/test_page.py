@@ -1,4 +1,4 @@
-"""The web page in a real Chromium, on a real cluster. One file, since its tests share both."""
+"""The web UI in a real Chromium, on a real cluster. One file, since its tests share both."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def sticks_out(page: Page) -> list[str]:
 
 
 def each(page: Page, module: str, function: str, calls: list[list[Any]]) -> list[Any]:
-    """Returns what a function of the page gives for each list of arguments."""
+    """Returns what a function of the web UI gives for each list of arguments."""
     script = (
         "async ([file, name, calls]) => { const all = await import(file); return calls.map((c) => all[name](...c)) }"
     )
@@ -360,7 +360,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     expect(page.locator(".output .good")).to_have_text("+SAMPLES = 64")
     act(page, button(page, "Roll back to this"))
     visit(page, "/people")
-    token = act(page, button(page, "Add a person"), name="cleo")
+    token = act(page, button(page, "Add a user"), name="cleo")
     act(page, button(row(page, "cleo"), "Change role"), role="viewer")
     assert call(lab.url("m1"), token, "GET", "/v1/whoami")["role"] == "viewer"
     for verb in ("New token", "Revoke", "Remove"):
@@ -425,7 +425,7 @@ def test_the_strip_is_dragged_and_its_moment_has_an_address(page: Page, lab: Lab
 # ---------------------------------------------------------------- safe
 
 
-def test_what_people_wrote_stays_text(page: Page, lab: Lab) -> None:
+def test_what_users_wrote_stays_text(page: Page, lab: Lab) -> None:
     script = 'echo "$0"; echo "$0" >&2; : > "$0"; head -c 1000000 /dev/zero | tr "\\0" W >&2; exit 1'
     job = lab.submit(HOSTILE, "sh", "-c", script, HOSTILE, "W" * 100_000, user=HOSTILE, tags=[HOSTILE], outputs=["*"])
     lab.call("GET", f"/v1/jobs/{job}?until=final&wait=80s")
@@ -486,8 +486,8 @@ def test_a_million_characters_in_any_field_of_a_form_get_a_short_refusal(page: P
 
 
 def test_a_shell_takes_the_words_of_a_copied_command_literally(page: Page) -> None:
-    chance = random.Random(1)
-    words = ["".join(chance.choices("a1 '\"\\$`!*~=#;\n\t\r\x1b\u202eé😀", k=chance.randrange(7))) for _ in range(300)]
+    rng = random.Random(1)
+    words = ["".join(rng.choices("a1 '\"\\$`!*~=#;\n\t\r\x1b\u202eé😀", k=rng.randrange(7))) for _ in range(300)]
 
     [line] = each(page, "core/text", "ctl", [words])
 
@@ -497,9 +497,9 @@ def test_a_shell_takes_the_words_of_a_copied_command_literally(page: Page) -> No
 
 
 def test_colour_codes_vanish_from_any_text_and_colour_it(page: Page) -> None:
-    chance = random.Random(2)
+    rng = random.Random(2)
     codes = ["\033[1;31m", "\033[m", "\033[38;5;208m", "\033[48;2;1m", "\033[38m", "\033[2K", "\033]0;title\007"]
-    lines = [chance.choices([*codes, *"am[;1<é"], k=12) for _ in range(200)]
+    lines = [rng.choices([*codes, *"am[;1<é"], k=12) for _ in range(200)]
 
     parsed = each(page, "core/ansi", "parseLine", [["".join(line)] for line in lines])
     [bar] = each(page, "core/ansi", "parseLine", [["10%\r\033[1;38;2;0;200;0m99%\033[22m!\r"]])
@@ -537,11 +537,11 @@ def test_signing_in_keeps_neither_a_cookie_nor_the_pasted_token_and_ends_with_it
     expect(page.locator("h1")).to_have_text("Sign in to Depalma")
 
 
-def test_people_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> None:
+def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> None:
     page = own_page
     offers = page.locator("main button[title]:not([aria-label]), main tbody input, main button.large")
     sign_in(page, lab.url("m3"), lab.tokens["vera"])
-    expect(page.get_by_role("link", name="People")).to_have_count(0)
+    expect(page.get_by_role("link", name="Users")).to_have_count(0)
     for view in ("/jobs", "/jobs/1", "/tasks/2.0", "/queue", "/schedules", "/code/2", "/hosts/h1", "/masters"):
         visit(page, view)
         assert offers.all_text_contents() + page.get_by_role("alert").all_text_contents() == [], view
@@ -626,7 +626,7 @@ def test_a_view_whose_file_did_not_arrive_stops_no_other_and_offers_a_way_on(own
     own_page.locator(COMPLETE).wait_for()  # some browsers try a failed import again: that must fail too
     own_page.unroute_all()
 
-    own_page.get_by_role("link", name="Load the page again").click()
+    own_page.get_by_role("link", name="Load the web UI again").click()
 
     expect(own_page.locator("h1")).to_have_text("Queue")
 
@@ -667,7 +667,7 @@ def test_the_page_outlives_the_leader_that_served_it_and_keeps_what_is_typed(own
     page.keyboard.type("new ")
     page.locator(COMPLETE).wait_for()
 
-    lab.cluster.pause(follower)  # no majority: the page stays marked until we have seen it
+    lab.cluster.pause(follower)  # no majority: the web UI stays marked until we have seen it
     try:
         lab.cluster.kill(leader)
         expect(page.locator(".messages")).to_contain_text("What you see is as of")

@@ -1,4 +1,4 @@
-"""Daemons come back without a person, on machines that boot with a real systemd or cron, as an account without root."""
+"""Daemons come back without a user, on machines that boot with a real systemd or cron, as an account without root."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def daemons(machine: Workstation) -> dict[str, str]:
 
 
 def boot_entries(machine: Workstation) -> str:
-    """Returns its crontab, and names and text of the units in its home folder."""
+    """Returns its crontab, and names and text of the units in its home directory."""
     units = f"find {HOME}/.config -name '*.service' -print -exec cat {{}} +"
     return machine.as_root(f"crontab -u {USER} -l || true; {units} || true")
 
@@ -55,7 +55,7 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
     with booting_lab(tmp_path, {"a": "systemd", "b": "cron", "c": "no-linger"}) as lab:
         a, b, c = lab.machines.values()
         lab.configure("a b c", "a b c", slots=340)
-        b.as_root("sed -i '1i mount -t tmpfs late /home' /etc/init")  # hides the home folder at the next boot
+        b.as_root("sed -i '1i mount -t tmpfs late /home' /etc/init")  # hides the home directory at the next boot
         lab.ssh("b", "crontab", "-", text=OWN_CRONTAB)
         for name, way in (("a", "systemd"), ("b", "cron"), ("c", "cron")):
             assert start(lab, name) == {f"m{name}": way, f"h{name}": way}
@@ -83,7 +83,7 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
 
             lab.cut_power()
 
-            # One after the other: c without its address, b without its home folder, a last.
+            # One after the other: c without its address, b without its home directory, a last.
             address = ["ip", "-n", lab.network.namespace("c"), "address"]
             run(*address, "flush", "dev", "eth0")
             for machine in (c, b):
@@ -110,7 +110,7 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
         assert (boot_entries(a), daemons(a), boot_entries(b), daemons(b)) == ("", {}, OWN_CRONTAB, {})
 
 
-def test_clones_with_one_home_folder_each_start_their_own(needs: Callable[..., None], tmp_path: Path) -> None:
+def test_clones_with_one_home_directory_each_start_their_own(needs: Callable[..., None], tmp_path: Path) -> None:
     needs(*NEEDS)
     with booting_lab(tmp_path, {"a": "both", "b": "both"}, shared_home=True) as lab:
         a, b = lab.machines.values()
@@ -121,7 +121,7 @@ def test_clones_with_one_home_folder_each_start_their_own(needs: Callable[..., N
         said = lab.ssh("b", *agent, "install", "--join", "-", text=lab.ctl("host", "invite", "joined"))
         assert "it starts at boot, by systemd and cron" in said
 
-        # The user's systemd finds no units, since the home folder is late; a has a new name.
+        # The user's systemd finds no units, since the home directory is late; a has a new name.
         a.as_root("echo renamed >/etc/hostname; sync /etc/hostname")
         lab.cut_power()
         (tmp_path / "homes/ada").rename(tmp_path / "homes/late")
@@ -133,7 +133,7 @@ def test_clones_with_one_home_folder_each_start_their_own(needs: Callable[..., N
         with lab.client() as client:
             assert client.command(["true"]).wait(240).state == "succeeded"
 
-        # As at a boot with the home folder in time: each starts all units.
+        # As at a boot with the home directory in time: each starts all units.
         lab.ssh("b", "systemctl", "--user", "start", "--wait", "depalma-lab-master-ma.service")
         assert (set(daemons(a)), set(daemons(b))) == ({"ma"}, {"joined"})
 

@@ -143,15 +143,15 @@ def test_a_run_that_is_told_to_stop_leaves_nothing(needs: Callable[..., None], t
     assert not list(Path("/run/netns").glob(f"{its_mark}*"))
 
 
-def processes_of(folder: Path) -> list[str]:
-    """The command lines that name the folder."""
+def processes_of(directory: Path) -> list[str]:
+    """The command lines that name the directory."""
     found = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             words = path.read_bytes().replace(b"\0", b" ").decode(errors="replace")
         except OSError:
             continue  # it has ended
-        if str(folder) in words:
+        if str(directory) in words:
             found.append(words)
     return found
 
@@ -244,7 +244,7 @@ def test_a_lost_write_is_found(needs: Callable[..., None], tmp_path: Path) -> No
         trial.begin()
         trial.cluster.kill(*trial.cluster.masters)
         for name in trial.cluster.masters:
-            run("rm", "-r", str(trial.cluster.raft_folder(name)))
+            run("rm", "-r", str(trial.cluster.raft_directory(name)))
         trial.cluster.start(*trial.cluster.masters)
         trial.cluster.leader(within_s=60.0)
 
@@ -295,25 +295,25 @@ def test_a_slow_wire_is_as_late_as_asked_and_loses_packets(needs: Callable[..., 
 
 def test_a_power_cut_keeps_what_was_synced_and_nothing_else(needs: Callable[..., None], tmp_path: Path) -> None:
     needs("mount", "losetup", "mkfs.ext4")
-    folder, image, cut = tmp_path / "disk", tmp_path / "image", tmp_path / "cut"
+    directory, image, cut = tmp_path / "disk", tmp_path / "image", tmp_path / "cut"
     mounts = MountedFileSystems(tmp_path)
     try:
-        mounts.disk(folder, image, size_mib=16)
+        mounts.disk(directory, image, size_mib=16)
         for name, synced in (("synced", True), ("not-synced", False)):
-            descriptor = os.open(folder / name, os.O_CREAT | os.O_WRONLY)
+            descriptor = os.open(directory / name, os.O_CREAT | os.O_WRONLY)
             os.write(descriptor, b"x" * 10_000)
             if synced:
                 os.fsync(descriptor)
             os.close(descriptor)
-        with (folder / "synced").open("ab") as file:
+        with (directory / "synced").open("ab") as file:
             file.write(b"y" * 10_000)
 
         power_cut(image, cut)
-        mounts.unmount(folder)
-        mounts.disk(folder, cut)
+        mounts.unmount(directory)
+        mounts.disk(directory, cut)
 
-        assert (folder / "synced").read_bytes() == b"x" * 10_000
-        assert not (folder / "not-synced").exists()
+        assert (directory / "synced").read_bytes() == b"x" * 10_000
+        assert not (directory / "not-synced").exists()
     finally:
         mounts.close()
     assert mounted_below(tmp_path) == []

@@ -67,7 +67,7 @@ class Lab:
         self.file.write_bytes(msgspec.yaml.encode(config))
 
     def ctl(self, *words: str, code: int = 0) -> tuple[Any, str]:
-        """Returns what `depalmactl cluster …` printed: data, and what it said to people."""
+        """Returns what `depalmactl cluster …` printed: data, and what it said to users."""
         own = ["-F", str(self.ssh.config)] if words[0] != "init" else []
         argv = [self.python, "-P", "-m", "depalma.ctl", "cluster", *words, *own, "-f", str(self.file), "-o", "json"]
         done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=300, env=self.environ)

@@ -14,7 +14,7 @@ import pytest
 
 from chaos.shell import run
 from chaos.waiting import wait_until
-from depalma.backup.directory import BackupFolder
+from depalma.backup.directory import BackupDirectory
 from tests.chaos.test_cluster_over_ssh import Lab, lab
 
 pytestmark = pytest.mark.timeout(900)
@@ -43,14 +43,14 @@ def kill(made: Lab, machine: str) -> None:
 def lose(made: Lab, *machines: str) -> None:
     for machine in machines:
         kill(made, machine)
-        for folder in ("state", ".local/state/depalma/clusters"):
-            shutil.rmtree(made.ssh.home(machine) / folder)
+        for directory in ("state", ".local/state/depalma/clusters"):
+            shutil.rmtree(made.ssh.home(machine) / directory)
 
 
 def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., None], tmp_path: Path) -> None:
     needs("sshd", "ssh", "ssh-keygen")
-    for folder in (nas := tmp_path / "nas", environments := tmp_path / "environments"):
-        folder.mkdir()
+    for directory in (nas := tmp_path / "nas", environments := tmp_path / "environments"):
+        directory.mkdir()
     settings = {"backup_dir": str(nas), "backup_every_s": 30, "lease_s": 15, "election_s": [1, 2]}
     with lab("a b c d e", tmp_path, environments) as made:
         made.write({"m1": "a", "m2": "b", "m3": "c"}, {"h1": "e"}, **settings)
@@ -79,7 +79,7 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
         lose(made, "a")
         with made.client() as client:
             assert list(client.job(ended.job_id).results(120)) == [data]
-        copy = BackupFolder(nas / "lab-m4")
+        copy = BackupDirectory(nas / "lab-m4")
         wait_until(lambda: copy.root.exists() and any(m.blobs for m in copy.manifests()), within_s=200, what="a copy")
         assert "lose nothing" in ctl(made, "cluster", "restore", str(nas), code=5)
 

@@ -26,12 +26,12 @@ if any(os.path.exists(os.path.expanduser(f"~/break-{word}")) for word in sys.ori
 """
 
 
-def breakable_release(folder: Path) -> Path:
+def breakable_release(directory: Path) -> Path:
     """Returns today's source, whose module X does not start where there is a file ~/break-X."""
-    shutil.copytree(ROOT / "depalma", folder / "depalma")
-    with (folder / "depalma/__init__.py").open("a") as file:
+    shutil.copytree(ROOT / "depalma", directory / "depalma")
+    with (directory / "depalma/__init__.py").open("a") as file:
         file.write(FAULT)
-    return folder
+    return directory
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""`cluster up` to stock distributions that share a home folder and reach no index. It runs only when it is named:
+"""`cluster up` to stock distributions that share a home directory and reach no index. It runs only when it is named:
 
     debootstrap --variant=minbase --include=python3,openssh-server,tcsh,fish bookworm /var/tmp/bookworm
     USERLANDS=/var/tmp/bookworm:/var/tmp/trixie SENDER=/usr/bin/python3 bin/test tests/chaos/userlands.py
@@ -32,13 +32,13 @@ with Deployment(pathlib.Path(sys.argv[1]), Options(ssh=("-F", sys.argv[2])), pri
 """
 
 
-def sender(folder: Path, hub: Path) -> str:
+def sender(directory: Path, hub: Path) -> str:
     """Installs as the README says. Returns its Python, which is on this machine's network; its ssh is in the hub."""
-    subprocess.run([os.environ.get("SENDER", sys.executable), "-m", "venv", folder], check=True)
-    subprocess.run([folder / "bin/pip", "install", "--quiet", "--no-cache-dir", "--no-compile", ROOT], check=True)
-    (folder / "bin/ssh").write_text(f'#!/bin/sh\nexec nsenter --net={hub} /usr/bin/ssh "$@"\n')
-    (folder / "bin/ssh").chmod(0o755)
-    return str(folder / "bin/python")
+    subprocess.run([os.environ.get("SENDER", sys.executable), "-m", "venv", directory], check=True)
+    subprocess.run([directory / "bin/pip", "install", "--quiet", "--no-cache-dir", "--no-compile", ROOT], check=True)
+    (directory / "bin/ssh").write_text(f'#!/bin/sh\nexec nsenter --net={hub} /usr/bin/ssh "$@"\n')
+    (directory / "bin/ssh").chmod(0o755)
+    return str(directory / "bin/python")
 
 
 def a_requirement(home: Path) -> str:
@@ -52,7 +52,7 @@ def a_requirement(home: Path) -> str:
 
 
 def test_from_a_stock_system_to_stock_systems(tmp_path: Path) -> None:
-    userlands = {f"ws{n}": Path(folder) for n, folder in enumerate(os.environ["USERLANDS"].split(":"))}
+    userlands = {f"ws{n}": Path(directory) for n, directory in enumerate(os.environ["USERLANDS"].split(":"))}
     shells = dict(zip(userlands, itertools.cycle(("tcsh", "fish", "bash"))))
     network = Network(userlands)
     python = sender(tmp_path / "sender", network.path("hub"))

@@ -33,9 +33,9 @@ def command_surface() -> Owners:
     return owners
 
 
-def script_surface(folder: Path) -> Owners:
+def script_surface(directory: Path) -> Owners:
     """Returns the keys of files that `depalmactl submit` reads, as it tells them to who uses another."""
-    graph, script = folder / "graph.yaml", folder / "script.sh"
+    graph, script = directory / "graph.yaml", directory / "script.sh"
     graph.write_text("jobs: {one: {command: ['true'], nosuch: 1}}\n")
     script.write_text("#!/bin/sh\n#SBATCH --nosuch=1\ntrue\n")
     keys = {"jobs", "command", *_told(["submit", "-f", str(graph)], "allowed: ")}

@@ -21,12 +21,12 @@ env
 """
 
 
-def live_surface(folder: Path) -> Surface:
+def live_surface(directory: Path) -> Surface:
     """Returns what a cluster of one master and one agent offers."""
-    with LocalCluster(masters=1, agents=1, directory=folder / "cluster") as cluster, cluster.client() as client:
+    with LocalCluster(masters=1, agents=1, directory=directory / "cluster") as cluster, cluster.client() as client:
         # It is for an event that does not happen here, so nothing is sent.
         client.add_webhook("silent", cluster.masters[0], kinds=["cluster.restored"])
-        variables = _variables(folder, cluster, client)
+        variables = _variables(directory, cluster, client)
         request = urllib.request.Request(f"{cluster.masters[0]}/metrics", headers=_token(cluster))
         with urllib.request.urlopen(request, timeout=10) as answer:
             headers, metrics = list(answer.headers), answer.read().decode()
@@ -36,7 +36,7 @@ def live_surface(folder: Path) -> Surface:
             "http": http,
             "metrics": _metrics(metrics),
             "environment": {"a task": {name: {} for name in variables}},
-            "exit codes": {"depalmactl": {name: {"is": code} for name, code in _exit_codes(folder, cluster)}},
+            "exit codes": {"depalmactl": {name: {"is": code} for name, code in _exit_codes(directory, cluster)}},
         }
 
 
@@ -44,8 +44,8 @@ def _token(cluster: LocalCluster) -> dict[str, str]:
     return {"Authorization": f"Bearer {Path(cluster.token_file).read_text().strip()}"}
 
 
-def _variables(folder: Path, cluster: LocalCluster, client: Client) -> list[str]:
-    script = folder / "variables.sh"
+def _variables(directory: Path, cluster: LocalCluster, client: Client) -> list[str]:
+    script = directory / "variables.sh"
     script.write_text(_SCRIPT)
     code, said = run([*_to(cluster), "submit", "--wait", str(script)])
     assert code == 0, said
@@ -68,8 +68,8 @@ class _Interrupted(io.StringIO):
         raise KeyboardInterrupt
 
 
-def _exit_codes(folder: Path, cluster: LocalCluster) -> Iterator[tuple[str, int]]:
-    wrong = folder / "wrong"
+def _exit_codes(directory: Path, cluster: LocalCluster) -> Iterator[tuple[str, int]]:
+    wrong = directory / "wrong"
     wrong.write_text("wrong")
     wrong.chmod(0o600)
     to = _to(cluster)

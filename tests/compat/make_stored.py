@@ -51,12 +51,12 @@ PICKY = {
     "labels": ["disk=ssd"], "prefer": ["os=debian"], "resources": {"licence": 1}, "limits": {"db": 4},
     "alternatives": [{"cpus": 0.5}], "memory_bytes": 1 << 24,
 }  # fmt: skip
-#: Defined as if in a program of ada's, so that it travels by value and names no file of this machine.
+#: Defined as if in a program of ada's, so that it is sent by value and names no file of this machine.
 BY_VALUE = "def squared(number):\n    return {'square': number**2}\n"
 
 
-def write_cluster_file(folder: Path, **settings: object) -> None:
-    """Writes it with relative folders; JSON is YAML."""
+def write_cluster_file(directory: Path, **settings: object) -> None:
+    """Writes it with relative directories; JSON is YAML."""
     masters = [{"id": name, "host": host, "port": PORT, "raft_port": RAFT_PORT, "dir": name}
                for name, host in MASTERS.items()]  # fmt: skip
     hosts = [
@@ -64,7 +64,7 @@ def write_cluster_file(folder: Path, **settings: object) -> None:
         {"name": "h2", "slots": 4, "dir": "h2", "groups": ["render"], "priority": 1},
     ]
     config = {"cluster": "stored", "masters": masters, "hosts": hosts, "settings": {**KEPT, **settings}}
-    (folder / CLUSTER_FILE).write_text(json.dumps(config, indent=1) + "\n")
+    (directory / CLUSTER_FILE).write_text(json.dumps(config, indent=1) + "\n")
 
 
 class Maker:
@@ -210,7 +210,7 @@ class Maker:
         self.client.map("words:count", [text], name="stored-value", user="ada", hold=True)
 
     def people(self) -> None:
-        """Roles, tokens that hold and one that was revoked, a person's job and workstation."""
+        """Roles, tokens that hold and one that was revoked, a user's job and workstation."""
         century = {"valid_s": 100 * 365 * 86_400}
         self.post("/v1/users", name="ada", role="admin", **century)
         bob = self.post("/v1/users", name="bob", **century)["token"]
@@ -276,18 +276,20 @@ def agree(cluster: StoredCluster) -> bool:
     return len(hashes) == 1 and "" not in hashes
 
 
-def make(folder: Path) -> dict[str, Any]:
-    """Runs the cluster; its folder then has the masters' `raft` in three conditions. Returns what is expected."""
-    write_cluster_file(folder, history_jobs=0)
-    subprocess.run([sys.executable, "-m", "depalma.ctl", "cluster", "init", "-f", CLUSTER_FILE], cwd=folder, check=True)
-    with StoredCluster(folder) as cluster:
+def make(directory: Path) -> dict[str, Any]:
+    """Runs the cluster; its directory then has the masters' `raft` in three conditions. Returns what is expected."""
+    write_cluster_file(directory, history_jobs=0)
+    subprocess.run(
+        [sys.executable, "-m", "depalma.ctl", "cluster", "init", "-f", CLUSTER_FILE], cwd=directory, check=True
+    )
+    with StoredCluster(directory) as cluster:
         cluster.start(*MASTERS, "h1", "h2")
         maker = Maker(cluster)
         maker.early_jobs()
         maker.many_entries()
         maker.client.close()
-    write_cluster_file(folder)
-    with StoredCluster(folder) as cluster:
+    write_cluster_file(directory)
+    with StoredCluster(directory) as cluster:
         cluster.start(*MASTERS, "h1", "h2")
         wait_until(lambda: [host["state"] for host in cluster.get("/v1/hosts")["hosts"]] == ["up", "up"])
         maker = Maker(cluster)
@@ -307,20 +309,20 @@ def make(folder: Path) -> dict[str, Any]:
         maker.client.close()
         cluster.end(*MASTERS, by=signal.SIGKILL)
         GO.touch()
-        wait_until(lambda: any("went" in file.read_text(errors="replace") for file in (folder / "h1").rglob("*")
+        wait_until(lambda: any("went" in file.read_text(errors="replace") for file in (directory / "h1").rglob("*")
                                if file.is_file()))  # fmt: skip
         cluster.end("h1")
-    shutil.copytree(folder / "m1" / "raft", SCRATCH / "raft" / "snapshot-and-journal")
-    shutil.copytree(folder / "m2" / "raft", SCRATCH / "raft" / "journal")
-    with StoredCluster(folder) as cluster:
+    shutil.copytree(directory / "m1" / "raft", SCRATCH / "raft" / "snapshot-and-journal")
+    shutil.copytree(directory / "m2" / "raft", SCRATCH / "raft" / "journal")
+    with StoredCluster(directory) as cluster:
         cluster.start("m1", "m2")
         cluster.get("/v1/order")
         leads(cluster, "m1")
         cluster.send("GET", "/v1/snapshot")
-        shutil.rmtree(folder / "m3" / "raft")
+        shutil.rmtree(directory / "m3" / "raft")
         cluster.start("m3")  # it is given a snapshot, as the beginning of the log is not in memory any more
         wait_until(lambda: agree(cluster))
-    shutil.copytree(folder / "m3" / "raft", SCRATCH / "raft" / "snapshot")
+    shutil.copytree(directory / "m3" / "raft", SCRATCH / "raft" / "snapshot")
     return expected
 
 
@@ -334,7 +336,7 @@ def a_line_each(expected: dict[str, dict[str, Any]]) -> str:
 
 
 def main(name: str) -> None:
-    """Makes the folder of this name."""
+    """Makes the directory of this name."""
     os.environ |= {"USER": "ada", "LOGNAME": "ada", "TZ": "UTC"}
     shutil.rmtree(SCRATCH, ignore_errors=True)
     (SCRATCH / "cluster").mkdir(parents=True)

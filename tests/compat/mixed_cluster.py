@@ -26,7 +26,7 @@ wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
 
 
 class MixedCluster:
-    """Masters and agents on loopback; their folders and logs are below `directory`."""
+    """Masters and agents on loopback; their directories and logs are below `directory`."""
 
     def __init__(self, directory: Path, release: Release, *, masters: int = 3, agents: int = 3) -> None:
         self.directory = directory
@@ -66,13 +66,13 @@ class MixedCluster:
         """Starts these processes, or all, as that release; returns when they work."""
         release.check(self.directory)
         for name in names or (*self.masters, *self.agents):
-            folder = self.directory / name
-            folder.mkdir(mode=0o700, exist_ok=True)
+            directory = self.directory / name
+            directory.mkdir(mode=0o700, exist_ok=True)
             module, option = ("depalma.master", "--id") if name in MASTERS else ("depalma.remote", "--name")
             with self._log(name).open("ab") as log:
                 self._processes[name] = subprocess.Popen(
                     [sys.executable, "-m", module, "--config", str(self.file), option, name],
-                    env=release.environment(), cwd=folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                    env=release.environment(), cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                     start_new_session=True,
                 )  # fmt: skip
             self.releases[name] = release

@@ -1,4 +1,4 @@
-"""What is kept of a stopped cluster's folder, as one small archive, and the folder that is made of it again."""
+"""What is kept of a stopped cluster's directory, as one small archive, and the directory that is made of it again."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS
 
 ARCHIVE = "cluster.tar.xz"
-#: A master's own log of commands; three conditions of it are kept. All else in its folder is the same everywhere.
+#: A master's own log of commands; three conditions of it are kept. All else in its directory is the same everywhere.
 RAFT = "raft"
 AGENTS = ("h1", "h2")
 
@@ -26,16 +26,16 @@ def _identities() -> dict[bytes, bytes]:
 
 
 def _lock(agent: Path) -> dict[bytes, bytes]:
-    """Returns the same for the lock of an agent's folder: with another one, the folder is taken for a clone's."""
+    """Returns the same for the lock of an agent's directory: with another one, the directory is taken for a clone's."""
     held = (agent / "lock").stat()
     return {b"THIS-LOCK": f"{held.st_dev}/{held.st_ino}".encode()}
 
 
-def pack(folder: Path, conditions: Path, target: Path, private: Iterable[str]) -> None:
+def pack(directory: Path, conditions: Path, target: Path, private: Iterable[str]) -> None:
     """Writes the archive; refuses to if anything in it names what is private. The same files make the same archive."""
-    wanted = {Path(CLUSTER_FILE): folder / CLUSTER_FILE}
-    for part, source in [("secrets", folder / "secrets"), ("master", folder / "m1"), (RAFT, conditions),
-                         *((agent, folder / agent) for agent in AGENTS)]:  # fmt: skip
+    wanted = {Path(CLUSTER_FILE): directory / CLUSTER_FILE}
+    for part, source in [("secrets", directory / "secrets"), ("master", directory / "m1"), (RAFT, conditions),
+                         *((agent, directory / agent) for agent in AGENTS)]:  # fmt: skip
         wanted |= {Path(part, file.relative_to(source)): file for file in _files(source)}
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w", format=tarfile.USTAR_FORMAT) as archive:
@@ -44,7 +44,7 @@ def pack(folder: Path, conditions: Path, target: Path, private: Iterable[str]) -
                 continue
             content = file.read_bytes()
             if name.parts[0] in AGENTS:
-                for token, value in (_identities() | _lock(folder / name.parts[0])).items():
+                for token, value in (_identities() | _lock(directory / name.parts[0])).items():
                     content = content.replace(value, token)
             found = [
                 each for each in (*private, *map(bytes.decode, _identities().values())) if each.encode() in content
@@ -56,33 +56,33 @@ def pack(folder: Path, conditions: Path, target: Path, private: Iterable[str]) -
     (target / ARCHIVE).write_bytes(lzma.compress(data.getvalue(), preset=9 | lzma.PRESET_EXTREME))
 
 
-def _files(folder: Path) -> Iterator[Path]:
+def _files(directory: Path) -> Iterator[Path]:
     """Yields all files but those of Python environments, which agents make again."""
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         if path.is_file():
             yield path
         elif path.is_dir() and not (path / "pyvenv.cfg").exists():
             yield from _files(path)
 
 
-def unpack(stored: Path, condition: str, folder: Path) -> None:
-    """Makes the folder of the cluster, in which each master has its log in this condition."""
+def unpack(stored: Path, condition: str, directory: Path) -> None:
+    """Makes the directory of the cluster, in which each master has its log in this condition."""
     with tarfile.open(stored / ARCHIVE) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
-        archive.extractall(folder)
+        archive.extractall(directory)
     for agent in AGENTS:
-        (folder / agent / "lock").touch()
-        identities = _identities() | _lock(folder / agent)
-        for file in filter(Path.is_file, (folder / agent).rglob("*")):
+        (directory / agent / "lock").touch()
+        identities = _identities() | _lock(directory / agent)
+        for file in filter(Path.is_file, (directory / agent).rglob("*")):
             content = file.read_bytes()
             for token, value in identities.items():
                 content = content.replace(token, value)
             file.write_bytes(content)
     for master in MASTERS:
-        shutil.copytree(folder / "master", folder / master)
-        shutil.copytree(folder / RAFT / condition, folder / master / RAFT)
-        identity = folder / master / RAFT / "identity"  # whose log it is: all that differs between masters
+        shutil.copytree(directory / "master", directory / master)
+        shutil.copytree(directory / RAFT / condition, directory / master / RAFT)
+        identity = directory / master / RAFT / "identity"  # whose log it is: all that differs between masters
         identity.write_text(json.dumps(json.loads(identity.read_text()) | {"member": master}))
-    for folder_of in (folder, *folder.rglob("*")):
-        if folder_of.is_dir():
-            folder_of.chmod(0o700)
+    for directory_of in (directory, *directory.rglob("*")):
+        if directory_of.is_dir():
+            directory_of.chmod(0o700)

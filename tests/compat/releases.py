@@ -1,4 +1,4 @@
-"""Released versions of Depalma beside today's, each as a folder that goes into PYTHONPATH.
+"""Released versions of Depalma beside today's, each as a directory that goes into PYTHONPATH.
 
 The dependencies are those of the environment that runs the tests, so a release is its source and nothing else.
 """
@@ -43,7 +43,7 @@ class Release:
     def run(
         self, *arguments: str | Path, folder: Path, code: int | None = 0, timeout_s: float = 100, **more: str
     ) -> subprocess.CompletedProcess[str]:
-        """Runs Python with these arguments in a folder; fails unless it ends with `code` (None: any)."""
+        """Runs Python with these arguments in a directory; fails unless it ends with `code` (None: any)."""
         done = subprocess.run(
             [sys.executable, *arguments], env=self.environment(**more), cwd=folder, stdin=subprocess.DEVNULL,
             capture_output=True, text=True, timeout=timeout_s, check=False,
@@ -52,9 +52,9 @@ class Release:
         assert code in (None, done.returncode), f"{self.name}: {' '.join(map(str, arguments))}: {said}"
         return done
 
-    def check(self, folder: Path) -> None:
-        """Fails unless processes that work in this folder import this release."""
-        found = Path(self.run("-c", "import depalma; print(depalma.__file__)", folder=folder).stdout.strip())
+    def check(self, directory: Path) -> None:
+        """Fails unless processes that work in this directory import this release."""
+        found = Path(self.run("-c", "import depalma; print(depalma.__file__)", folder=directory).stdout.strip())
         assert found == self.source / "depalma" / "__init__.py", f"{self.name} would run {found}"
 
 
@@ -68,15 +68,15 @@ def released(commit: str, temporary: pytest.TempPathFactory) -> Release:
 
     Skips the test if it is not there; under CI that is a failure, as nothing would be tested.
     """
-    run_folder = temporary.getbasetemp()
+    run_directory = temporary.getbasetemp()
     if "PYTEST_XDIST_WORKER" in os.environ:
-        run_folder = run_folder.parent  # that of all workers
-    source = run_folder / f"released-{commit}"
+        run_directory = run_directory.parent  # that of all workers
+    source = run_directory / f"released-{commit}"
     release = Release(commit, source)
     if not source.exists():
         _unpack(_archive(commit), source)
         # Compiles them once; else each process of a cluster that starts would.
-        release.run("-c", "import depalma.master, depalma.remote", folder=run_folder)
+        release.run("-c", "import depalma.master, depalma.remote", folder=run_directory)
     return release
 
 

@@ -1,8 +1,8 @@
-"""A cluster of real processes whose folder can be packed, moved and opened again.
+"""A cluster of real processes whose directory can be packed, moved and opened again.
 
 The masters are three machines in miniature: each has a loopback address of its own, on which nothing else listens, so
-that their addresses, which are part of what is stored, hold wherever the folder is opened. One such cluster runs at a
-time on a machine. Only documented programs, files and routes are used: other releases have them too.
+that their addresses, which are part of what is stored, hold wherever the directory is opened. One such cluster runs at
+a time on a machine. Only documented programs, files and routes are used: other releases have them too.
 """
 
 from __future__ import annotations
@@ -60,11 +60,11 @@ def alone() -> Iterator[None]:
 
 
 class StoredCluster:
-    """The daemons of a folder; leaving the context ends them all."""
+    """The daemons of a directory; leaving the context ends them all."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.token = (folder / "secrets" / "token").read_text().strip()
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
+        self.token = (directory / "secrets" / "token").read_text().strip()
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, *names: str) -> None:

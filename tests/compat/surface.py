@@ -38,9 +38,9 @@ SURFACES = Path(__file__).parent / "surfaces"
 
 def surface() -> Surface:
     """Returns section → owner → member → facts, as `comparison.py` describes them."""
-    with tempfile.TemporaryDirectory(prefix="depalma-surface-") as folder:
-        found = live_surface(Path(folder))
-        found["files"] = {**_cluster_file(), **script_surface(Path(folder))}
+    with tempfile.TemporaryDirectory(prefix="depalma-surface-") as directory:
+        found = live_surface(Path(directory))
+        found["files"] = {**_cluster_file(), **script_surface(Path(directory))}
     found["python"] = python_surface()
     found["commands"] = command_surface()
     found["events"] = {"kinds": {kind: {} for kind in EVENT_KINDS}}

@@ -152,14 +152,14 @@ def exchange(old: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     Then one master and one agent go back: so the new leader leads both of the old.
     """
     _need_agents_of(old)
-    folder = tmp_path_factory.mktemp("exchange")
+    directory = tmp_path_factory.mktemp("exchange")
     with contextlib.ExitStack() as running:
         receiver = Receiver()
         running.callback(receiver.stop)
-        cluster = running.enter_context(MixedCluster(folder, old))
+        cluster = running.enter_context(MixedCluster(directory, old))
         cluster.start(old)
         assert cluster.strangers() == []
-        it = Exchange(old, cluster, folder / "marks", receiver)
+        it = Exchange(old, cluster, directory / "marks", receiver)
         _prepare(it)
         loads = {release.name: running.enter_context(_load(it, release)) for release in (old, today())}
         _exchange_all(it)
@@ -271,7 +271,7 @@ def test_events_have_no_hole(exchange: Exchange) -> None:
     assert indices == list(range(1, len(indices) + 1))
 
 
-def test_the_record_is_kept_and_people_wait_for_the_old_master(exchange: Exchange) -> None:
+def test_the_record_is_kept_and_users_wait_for_the_old_master(exchange: Exchange) -> None:
     with exchange.cluster.client() as client:
         client.transfer(next(name for name in MASTERS if exchange.cluster.releases[name] != exchange.old))
         job = client.command(["true"], user="ann").wait(60)
@@ -342,11 +342,11 @@ def test_a_day_at_the_command_line(client_and_cluster: tuple[Release, Release], 
         _work_at_the_command_line(mine, cluster, tmp_path)
 
 
-def _work_at_the_command_line(release: Release, cluster: MixedCluster, folder: Path) -> None:
+def _work_at_the_command_line(release: Release, cluster: MixedCluster, directory: Path) -> None:
     where = {"DEPALMA_MASTERS": ",".join(cluster.urls), "DEPALMA_TOKEN_FILE": str(cluster.token_file)}
 
     def ctl(*arguments: str, code: int = 0) -> str:
-        return release.run("-m", "depalma.ctl", *arguments, folder=folder, code=code, **where).stdout
+        return release.run("-m", "depalma.ctl", *arguments, folder=directory, code=code, **where).stdout
 
     def value(*arguments: str) -> Any:
         return json.loads(ctl("-o", "json", *arguments))
@@ -356,7 +356,7 @@ def _work_at_the_command_line(release: Release, cluster: MixedCluster, folder: P
     assert ctl("logs", "last") == "11\n22\n33\n"
     assert ctl("submit", "--output", "*.txt", "--wait", "--", "sh", "-c", "echo kept >a.txt") == "3\n"
     ctl("result", "3", "--output", "files")
-    assert (folder / "files" / "a.txt").read_text() == "kept\n"
+    assert (directory / "files" / "a.txt").read_text() == "kept\n"
     slow = value("submit", "--name", "slow", "--array", "0-1", "--", "sleep", "60")
     assert slow == {"id": 4, "tasks": 2}
     assert ctl("cancel", "4") == "4\n"
@@ -366,10 +366,10 @@ def _work_at_the_command_line(release: Release, cluster: MixedCluster, folder: P
         (4, "cancelled"), (3, "succeeded"), (2, "succeeded"), (1, "failed"),
     ]  # fmt: skip
 
-    (folder / "tools.py").write_text("def twice(number): return 2 * number\n")
+    (directory / "tools.py").write_text("def twice(number): return 2 * number\n")
     assert ctl("code", "add", "tools.py") == "1\n"
     call = "from depalma import Client\nwith Client() as client: print(client.submit('tools:twice', 21).result())"
-    assert release.run("-c", call, folder=folder, **where).stdout == "42\n"
+    assert release.run("-c", call, folder=directory, **where).stdout == "42\n"
     assert ctl("result", "last") == "42\n"
 
     assert value("host", "drain", "h1", "--wait")["state"] == "drained"

@@ -79,7 +79,7 @@ def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
 
 
 def _has_expired(path: str, before: dict[str, Any]) -> bool:
-    """The audit record is kept for a year, and no setting changes that."""
+    """The audit log is kept for a year, and no setting changes that."""
     return path.startswith("/v1/audit") and before["body"]["entries"][0]["at"] < time.time() - 365 * 86_400
 
 

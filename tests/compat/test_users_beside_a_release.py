@@ -1,4 +1,4 @@
-"""The audit record is kept by default, and a master of the first release neither stops at it nor goes another way."""
+"""The audit log is kept by default, and a master of the first release neither stops at it nor goes another way."""
 
 from __future__ import annotations
 

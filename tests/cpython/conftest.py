@@ -1,4 +1,4 @@
-"""Many builds of Python come without their tests. `.ci/run` runs this folder on each one that has them."""
+"""Many builds of Python come without their tests. `.ci/run` runs this directory on each one that has them."""
 
 from __future__ import annotations
 

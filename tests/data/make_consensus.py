@@ -5,7 +5,7 @@
 
 Run it when a release changes how the log or the state is stored, before the change; later releases must read the
 result (tests/unit/consensus/test_formats.py). Three replicas of the real state run in this process; one is cut off
-while it leads, so that its journal holds voided entries too. Its folder is kept, with `expected.json` beside it.
+while it leads, so that its journal holds voided entries too. Its directory is kept, with `expected.json` beside it.
 """
 
 from __future__ import annotations
@@ -147,7 +147,7 @@ async def history(cluster: Cluster, at: float) -> None:
 
 
 async def make(cluster: Cluster) -> None:
-    """Writes the three folders; that of KEPT has a snapshot, voided entries, and a journal that goes on."""
+    """Writes the three directories; that of KEPT has a snapshot, voided entries, and a journal that goes on."""
     await cluster.start("m1", "m2", "m3")
     first = await cluster.leader(KEPT)
     await history(cluster, 1000.0)
@@ -167,7 +167,7 @@ async def make(cluster: Cluster) -> None:
 
 
 def expected(cluster: Cluster) -> dict[str, object]:
-    """Returns what a later release must find in the kept folder."""
+    """Returns what a later release must find in the kept directory."""
     machine, replica = cluster.machines[KEPT], cluster.replicas[KEPT]
     return {
         "applied_index": replica.applied_index,
@@ -183,13 +183,13 @@ def expected(cluster: Cluster) -> dict[str, object]:
 
 
 async def run(target: Path) -> None:
-    """Makes the data in a temporary folder and keeps what is wanted."""
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = Cluster(Path(folder))
+    """Makes the data in a temporary directory and keeps what is wanted."""
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(Path(directory))
         await make(cluster)
         found = expected(cluster)
         await cluster.stop(*cluster.replicas)
-        shutil.copytree(Path(folder) / KEPT, target / KEPT, ignore=shutil.ignore_patterns("lock"))
+        shutil.copytree(Path(directory) / KEPT, target / KEPT, ignore=shutil.ignore_patterns("lock"))
     (target / "expected.json").write_text(json.dumps(found, indent=2) + "\n")
     for file in sorted((target / KEPT).iterdir()):
         print(file.name, file.stat().st_size)  # noqa: T201

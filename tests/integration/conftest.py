@@ -10,16 +10,16 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from depalma.agent.files.agent_directory import empty_folder
+from depalma.agent.files.agent_directory import empty_directory
 from depalma.local.forked_daemons import DaemonForkServer
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 @asynccontextmanager
 async def running(
-    leader: FakeLeader, folder: Path, settings: dict[str, Any], fork_server: DaemonForkServer | None = None
+    leader: FakeLeader, directory: Path, settings: dict[str, Any], fork_server: DaemonForkServer | None = None
 ) -> AsyncIterator[AgentProcess]:
-    process = AgentProcess(folder, [leader.url], **settings)
+    process = AgentProcess(directory, [leader.url], **settings)
     process.start(fork_server)
     try:
         await wait_until(lambda: leader.connected, "connection")
@@ -45,7 +45,8 @@ async def leader() -> AsyncIterator[FakeLeader]:
 async def agent(
     leader: FakeLeader, tmp_path: Path, agent_settings: dict[str, Any], fork_server: DaemonForkServer
 ) -> AsyncIterator[AgentProcess]:
-    """An agent process that is connected to the leader, forked as those of a local cluster. Its folder: `tmp_path`."""
+    """An agent process that is connected to the leader, forked as those of a local cluster. Its directory:
+    `tmp_path`."""
     async with running(leader, tmp_path, agent_settings, fork_server) as process:
         yield process
 
@@ -66,5 +67,5 @@ async def renewed(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
     await leader.renew()
     leader.exec_frames.clear()
     for name in ("output", "staged"):
-        empty_folder(process.root / name)
+        empty_directory(process.root / name)
     return leader

@@ -215,7 +215,7 @@ async def test_a_job_may_ask_to_keep_its_state(slot: Slot) -> None:
     assert await slot.run(counts) == [1]
 
 
-async def test_people_and_environments_have_their_own_workers(slot: Slot) -> None:
+async def test_users_and_environments_have_their_own_workers(slot: Slot) -> None:
     slot.module("mode", "import os\nMODE = os.environ['MODE']")
     looks = "import mode; it = mode.MODE, os.getpid()"
     jobs = [("ann", "a"), ("bob", "a"), ("ann", "b"), ("ann", "a")]  # by the last, the first worker has made room

@@ -1,4 +1,4 @@
-"""What the code log may hold beside modules and folders, on a real agent; and what happens to it there."""
+"""What the code log may hold beside modules and directories, on a real agent; and what happens to it there."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def command(index: int, *argv: str, timeout_s: float = 0.0) -> CodeEntry:
     )  # fmt: skip
 
 
-def module(folder: Path, name: str, text: str) -> Path:
-    path = folder / f"{name}.py"
+def module(directory: Path, name: str, text: str) -> Path:
+    path = directory / f"{name}.py"
     path.write_text(text)
     return path
 
 
-def wheel(folder: Path, name: str, version: str, files: dict[str, str]) -> Path:
+def wheel(directory: Path, name: str, version: str, files: dict[str, str]) -> Path:
     """Makes a wheel that pip takes."""
     info = f"{name}-{version}.dist-info"
     everything = {
@@ -55,7 +55,7 @@ def wheel(folder: Path, name: str, version: str, files: dict[str, str]) -> Path:
         f"{info}/WHEEL": "Wheel-Version: 1.0\nGenerator: test\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
     }
     everything[f"{info}/RECORD"] = "".join(f"{path},,\n" for path in [*everything, f"{info}/RECORD"])
-    path = folder / f"{name}-{version}-py3-none-any.whl"
+    path = directory / f"{name}-{version}-py3-none-any.whl"
     with zipfile.ZipFile(path, "w") as archive:
         for member, text in everything.items():
             archive.writestr(member, text)
@@ -304,7 +304,7 @@ async def test_files_that_somebody_changed_are_put_right(
     stored.write_text("def f(): return 9\n")
     await wait_until(lambda: text_of(stored) == "def f(): return 1\n", "the right file")
     (stored.parent / "more.py").write_text("")
-    await wait_until(lambda: not (stored.parent / "more.py").exists(), "the right folder")
+    await wait_until(lambda: not (stored.parent / "more.py").exists(), "the right directory")
     (linked.parent / "evil.py").write_text("")
     await wait_until(lambda: not (linked.parent / "evil.py").exists(), "the right tree")
     (tmp_path / "astray").symlink_to("/tmp")
@@ -313,11 +313,11 @@ async def test_files_that_somebody_changed_are_put_right(
 
     assert await value_of(leader, 2, "pkg:f", 1) == 1
     stored.parent.rename(tmp_path / "gone")
-    await wait_until(stored.exists, "the folder")  # a worker that starts before that has nothing to import
+    await wait_until(stored.exists, "the directory")  # a worker that starts before that has nothing to import
     assert await value_of(leader, 3, "pkg:f", 1) == 1
 
 
-async def test_the_folder_of_another_log_is_thrown_away(
+async def test_the_directory_of_another_log_is_thrown_away(
     leader: FakeLeader, agent: AgentProcess, tmp_path: Path
 ) -> None:
     """The leader sends its whole log when a tree is not its own; the agent sees where they part."""

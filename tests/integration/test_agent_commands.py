@@ -128,7 +128,7 @@ async def test_names_that_are_not_unicode_are_shown_escaped(leader: FakeLeader, 
     await leader.kill([(2, 0, 1)])
 
 
-async def test_a_missing_working_folder_is_named(leader: FakeLeader, agent: AgentProcess) -> None:
+async def test_a_missing_working_directory_is_named(leader: FakeLeader, agent: AgentProcess) -> None:
     report = await leader.run(command("true", cwd="/no/such/folder"))
 
     assert report.outcome == "failed"
@@ -162,7 +162,7 @@ async def test_the_environment_is_that_of_the_contract(leader: FakeLeader, agent
     assert Path(values["DEPALMA_CODE_DIR"]).is_dir()
 
 
-async def test_the_scratch_folder_is_empty_for_every_task(leader: FakeLeader, agent: AgentProcess) -> None:
+async def test_the_scratch_directory_is_empty_for_every_task(leader: FakeLeader, agent: AgentProcess) -> None:
     spec = command("sh", "-c", "ls -A; mkdir -p deep/er; touch deep/er/file left")
     leader.job(1, spec)
     await leader.assign(*[Assignment(1, index, 1, 1) for index in range(6)])
@@ -396,7 +396,7 @@ async def test_a_task_runs_as_the_alternative_that_it_was_given(leader: FakeLead
 async def test_tasks_that_need_half_a_cpu_run_two_on_a_slot(
     leader: FakeLeader, agent: AgentProcess, tmp_path: Path
 ) -> None:
-    """All at once, each in a scratch folder of its own; a fifth one waits until there is room."""
+    """All at once, each in a scratch directory of its own; a fifth one waits until there is room."""
     script = 'pwd >"$0/$DEPALMA_TASK_INDEX"; while ! test -e "$0/release"; do sleep 0.02; done'
     leader.job(1, command("sh", "-c", script, str(tmp_path), cpus=0.5))
     await leader.assign(*[Assignment(1, task, 1, 1) for task in range(5)])

@@ -237,13 +237,13 @@ async def test_it_ends_with_the_connection(leader: FakeLeader, pair: tuple[FakeL
     assert user.last is None
 
 
-def visited(folder: str) -> list[str]:
+def visited(directory: str) -> list[str]:
     import os
     import time
     from pathlib import Path
 
-    Path(folder, f"ready.{os.environ['DEPALMA_TASK_INDEX']}").touch()
-    while not Path(folder, f"end.{os.environ['DEPALMA_TASK_INDEX']}").exists():
+    Path(directory, f"ready.{os.environ['DEPALMA_TASK_INDEX']}").touch()
+    while not Path(directory, f"end.{os.environ['DEPALMA_TASK_INDEX']}").exists():
         time.sleep(0.01)
     return [os.getcwd(), *os.listdir("."), os.environ["COLOUR"], os.environ["DEPALMA_FENCE"]]
 
@@ -252,7 +252,7 @@ def visited(folder: str) -> list[str]:
 async def test_of_a_function(
     leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess], tmp_path: Path, limits: dict[str, Any]
 ) -> None:
-    """And the next task of the same worker begins without the visitor, in an empty folder."""
+    """And the next task of the same worker begins without the visitor, in an empty directory."""
     cloudpickle.register_pickle_by_value(__import__(__name__, fromlist=["x"]))
     pickled = Payload(inline=cloudpickle.dumps(visited))
     leader.job(1, JobSpec(kind="function", function_pickle=pickled, env={"COLOUR": "red"}, **limits))
@@ -272,12 +272,12 @@ async def test_of_a_function(
     reports = [await leader.report((1, task, 1)) for task in range(2)]
     assert all(report.result for report in reports), reports
     results = [cloudpickle.loads(report.result.inline) for report in reports]  # type: ignore[union-attr]
-    folder, colour, files = user.output[1].decode().splitlines()
-    assert results[0][0] == folder
+    directory, colour, files = user.output[1].decode().splitlines()
+    assert results[0][0] == directory
     assert set(results[0][1:]) == {"x", "y", "red", "8"}
     assert colour == "red 8"
     assert (files == "99") == bool(limits)
-    assert results[1] == [folder, "red", "9"]
+    assert results[1] == [directory, "red", "9"]
 
 
 async def test_refusals(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess]) -> None:

@@ -300,13 +300,13 @@ async def test_a_new_agent_waits_for_the_old_ones_end(leader: FakeLeader, agent:
     assert not sleeping()
 
 
-async def test_two_agents_of_one_folder_are_one_too_many(
+async def test_two_agents_of_one_directory_are_one_too_many(
     leader: FakeLeader, agent: AgentProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     import depalma.agent.files.agent_directory as store
 
-    with pytest.raises(store.FolderInUse, match=f"in use by agent process {agent.pid}"):
-        await asyncio.to_thread(store.lock_folder, agent.root, 0.2)
+    with pytest.raises(store.DirectoryInUse, match=f"in use by agent process {agent.pid}"):
+        await asyncio.to_thread(store.lock_directory, agent.root, 0.2)
 
 
 async def test_sigterm_stops_in_order(leader: FakeLeader, agent: AgentProcess) -> None:

@@ -329,7 +329,7 @@ async def test_large_values_go_beside_the_log(leader: FakeLeader, agent: AgentPr
         result = (await leader.report((1, index, 1))).result
         assert result is not None
         assert len(pickle.loads(leader.blobs[result.digest])) == length + 1
-    await wait_until(lambda: not list((agent.root / "blobs/out").iterdir()), "empty folder of results")
+    await wait_until(lambda: not list((agent.root / "blobs/out").iterdir()), "empty directory of results")
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ import msgspec
 import pytest
 
 from depalma.agent.files.agent_directory import ReportJournal
-from depalma.agent.files.disk_space import Reserve
+from depalma.agent.files.disk_space import PreissuedCertificates
 from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.host.check_program import CheckProgram
-from depalma.agent.host.health_checks import folder_check
+from depalma.agent.host.health_checks import directory_check
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
@@ -27,11 +27,11 @@ from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 def disk(tmp_path: Path) -> Iterator[Path]:
     if os.geteuid() != 0:
         pytest.skip("mounting needs root")
-    folder = tmp_path / "agent"
-    folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", folder], check=True)
-    yield folder
-    subprocess.run(["umount", "-l", folder], check=True)
+    directory = tmp_path / "agent"
+    directory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", directory], check=True)
+    yield directory
+    subprocess.run(["umount", "-l", directory], check=True)
 
 
 def fill(disk: Path) -> None:
@@ -41,7 +41,7 @@ def fill(disk: Path) -> None:
 
 def test_reports_take_the_reserve_then_wait_in_the_monitor_for_space(disk: Path) -> None:
     first, second = (Report(1, task, 1, "failed", error="x" * 9000) for task in (0, 1))
-    reserve, told = Reserve(disk), list[int]()
+    reserve, told = PreissuedCertificates(disk), list[int]()
     reserve.fill()
     with contextlib.closing(ReportJournal(disk / "reports")) as journal:
         keeper = ReportKeeper(journal, reserve, lambda records: told.append(len(records)))
@@ -77,7 +77,7 @@ async def test_a_report_outlives_its_agent_without_any_space(
         ("exit 3", "exit code 3"),
         ("kill -9 $$", "signal 9"),
         ("seq 50000; printf '\\033bad \\377\\n' >&2; false", "bad \ufffd"),
-        (folder_check("/"), ""),
+        (directory_check("/"), ""),
     ],
 )
 async def test_what_a_check_says(command: str, said: str) -> None:
@@ -85,7 +85,7 @@ async def test_what_a_check_says(command: str, said: str) -> None:
 
 
 async def test_checks_of_a_mount_that_hangs_do_not_pile_up(hanging: Path) -> None:
-    program = CheckProgram(folder_check(str(hanging)), os.environ, 0.2)
+    program = CheckProgram(directory_check(str(hanging)), os.environ, 0.2)
     waiting = hanging.with_name("hanging.waiting")
     answers = []
     while len(answers) < 3 or not waiting.read_text():

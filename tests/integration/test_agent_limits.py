@@ -189,7 +189,7 @@ async def test_no_limit_leaves_a_process_or_a_group_behind(
         assert (await leader.report((1, index, 1))).error_code == "cpu_time_limit"
 
     assert not [line for line in pair[1].below() if "os.fork" in line]
-    # The folders go with the next task that has limits: a dying process holds them for a moment.
+    # The directories go with the next task that has limits: a dying process holds them for a moment.
     await leader.run(script("pass", memory_bytes=100 * MIB, max_processes=50, cpu_time_s=5), job=2)
     monitor = pair[1].monitor_pid()
 

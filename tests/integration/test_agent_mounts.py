@@ -50,7 +50,7 @@ async def test_tasks_that_hang_cost_their_host_nothing_else(
     report = await leader.report((1, 0, 1))
     assert report.outcome == "cancelled"
     assert report.error == (
-        f"asked to; killed, but process {first} hangs in the kernel (entering the working folder {hanging}/folder)"
+        f"asked to; killed, but process {first} hangs in the kernel (entering the working directory {hanging}/folder)"
     )
     assert process_tree.is_stuck(first)
     assert agent.monitor_pid() == monitor

@@ -27,8 +27,8 @@ FUNCTION = "import time\ndef wait(folder):\n    open(folder + '/began', 'w').clo
 GONE = (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
 
 
-def words(folder: Path) -> list[str]:
-    file = folder / "witness"
+def words(directory: Path) -> list[str]:
+    file = directory / "witness"
     return file.read_text().split() if file.exists() else []
 
 
@@ -73,11 +73,11 @@ def nices(agent: AgentProcess) -> set[int]:
     return found
 
 
-async def started(leader: FakeLeader, folder: Path, **spec: object) -> None:
-    fields = {"cwd": str(folder), "grace_s": 20.0, **spec}
+async def started(leader: FakeLeader, directory: Path, **spec: object) -> None:
+    fields = {"cwd": str(directory), "grace_s": 20.0, **spec}
     leader.job(1, JobSpec(kind="command", argv=("sh", "-c", TREE), **fields))  # type: ignore[arg-type]
     await leader.assign(Assignment(1, 0, 1, 1))
-    await wait_until(lambda: words(folder) == ["began"], "start")
+    await wait_until(lambda: words(directory) == ["began"], "start")
 
 
 def pause(agent: AgentProcess, for_s: float | None = None) -> None:

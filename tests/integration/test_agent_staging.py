@@ -38,20 +38,22 @@ def agent(pair: tuple[FakeLeader, AgentProcess]) -> AgentProcess:
     return pair[1]
 
 
-def inputs(leader: FakeLeader, folder: Path, **files: str) -> Payload:
-    folder.mkdir(parents=True, exist_ok=True)
+def inputs(leader: FakeLeader, directory: Path, **files: str) -> Payload:
+    directory.mkdir(parents=True, exist_ok=True)
     for name, text in files.items():
-        (folder / name).write_text(text)
+        (directory / name).write_text(text)
     target = io.BytesIO()
-    _, size_bytes = task_files.pack(task_files.input_members([folder / name for name in files]), target, 1 << 30)
+    _, size_bytes = task_files.pack(task_files.input_members([directory / name for name in files]), target, 1 << 30)
     return Payload(digest=leader.put(target.getvalue()), size_bytes=size_bytes)
 
 
-def outputs(leader: FakeLeader, report: Report, folder: Path) -> dict[str, str]:
+def outputs(leader: FakeLeader, report: Report, directory: Path) -> dict[str, str]:
     """Returns what a task left, by name."""
     assert report.outputs is not None, report
-    task_files.unpack(leader.blobs[report.outputs.digest], folder)
-    return {str(path.relative_to(folder)): path.read_text() for path in sorted(folder.rglob("*")) if path.is_file()}
+    task_files.unpack(leader.blobs[report.outputs.digest], directory)
+    return {
+        str(path.relative_to(directory)): path.read_text() for path in sorted(directory.rglob("*")) if path.is_file()
+    }
 
 
 def sh(text: str, **fields: object) -> JobSpec:
@@ -67,7 +69,7 @@ async def test_inputs_are_there_and_outputs_come_back(leader: FakeLeader, agent:
 
     assert (report.outcome, report.error) == ("succeeded", "")
     assert outputs(leader, report, tmp_path / "out") == {"joined": "alphabeta", "sub/deep/one.csv": "x\n"}
-    await wait_until(lambda: not list((agent.root / "staged").iterdir()), "empty folder of staged files")
+    await wait_until(lambda: not list((agent.root / "staged").iterdir()), "empty directory of staged files")
 
 
 async def test_functions_have_them_too(leader: FakeLeader, tmp_path: Path) -> None:
@@ -93,7 +95,9 @@ async def test_functions_have_them_too(leader: FakeLeader, tmp_path: Path) -> No
             assert outputs(leader, report, tmp_path / f"{job}-{index}") == {"b": "alphaalpha"}
 
 
-async def test_each_attempt_has_a_fresh_folder_and_nothing_of_a_failed_one(leader: FakeLeader, tmp_path: Path) -> None:
+async def test_each_attempt_has_a_fresh_directory_and_nothing_of_a_failed_one(
+    leader: FakeLeader, tmp_path: Path
+) -> None:
     given = inputs(leader, tmp_path / "in", a="alpha")
     text = 'n=$DEPALMA_ATTEMPT; cat a; echo "$n" >>a; echo "$n" >"made$n"; [ "$n" -gt 1 ]'
     leader.job(1, sh(text, inputs=given, outputs=("*",)))
@@ -123,11 +127,11 @@ async def test_the_next_task_of_a_slot_sees_none_of_them(leader: FakeLeader, tmp
 @pytest.mark.parametrize(
     ("text", "globs", "words"),
     [
-        ("true", ("result.txt",), "there is no 'result.txt' in the scratch folder"),
-        ("ln -s /etc/passwd stolen", ("stolen",), "'stolen': neither a file nor a folder"),
-        ("ln -s /etc folder", ("*",), "'folder': neither a file nor a folder"),
-        ("mkdir d; ln -s /etc/passwd d/x", ("d",), "'d/x': neither a file nor a folder"),
-        ("mkfifo pipe", ("*",), "'pipe': neither a file nor a folder"),
+        ("true", ("result.txt",), "there is no 'result.txt' in the scratch directory"),
+        ("ln -s /etc/passwd stolen", ("stolen",), "'stolen': neither a file nor a directory"),
+        ("ln -s /etc directory", ("*",), "'folder': neither a file nor a directory"),
+        ("mkdir d; ln -s /etc/passwd d/x", ("d",), "'d/x': neither a file nor a directory"),
+        ("mkfifo pipe", ("*",), "'pipe': neither a file nor a directory"),
         ("head -c 3000000 /dev/urandom >large", ("large",), "packed, the files have more than 2000000 bytes"),
         ("touch \"$(printf 'a\\nb')\"", ("*",), "a name with a control character"),
         ("touch \"$(printf 'a\\377')\"", ("*",), "bytes that are not UTF-8"),

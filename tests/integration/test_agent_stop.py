@@ -50,7 +50,7 @@ async def test_what_comes_while_the_agent_stops_goes_back_unstarted(leader: Fake
     assert await agent.exit_code() == 0
 
 
-async def test_sigterm_stops_in_order_also_while_the_agent_waits_for_its_folder(tmp_path: Path) -> None:
+async def test_sigterm_stops_in_order_also_while_the_agent_waits_for_its_directory(tmp_path: Path) -> None:
     agent = AgentProcess(tmp_path, ["http://127.0.0.1:9"])
     agent.root.mkdir(parents=True, exist_ok=True)
     lock = os.open(agent.root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC)

@@ -16,11 +16,11 @@ from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 WHY = "its job is suspended"
 
 
-async def begin(leader: FakeLeader, folder: Path, **spec: object) -> None:
-    fields = {"cwd": str(folder), "grace_s": 20.0, **spec}
+async def begin(leader: FakeLeader, directory: Path, **spec: object) -> None:
+    fields = {"cwd": str(directory), "grace_s": 20.0, **spec}
     leader.job(1, JobSpec(kind="command", argv=("sh", "-c", TREE), **fields))  # type: ignore[arg-type]
     await leader.assign(Assignment(1, 0, 1, 1))
-    await wait_until(lambda: words(folder) == ["began"], "start")
+    await wait_until(lambda: words(directory) == ["began"], "start")
 
 
 def moves(agent: AgentProcess) -> bool:

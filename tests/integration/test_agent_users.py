@@ -1,4 +1,4 @@
-"""Tasks of different people are apart, in each kind of sandbox, with an agent that is not root."""
+"""Tasks of different users are apart, in each kind of sandbox, with an agent that is not root."""
 
 from __future__ import annotations
 
@@ -44,11 +44,12 @@ _numbers = itertools.count(1)
 
 
 class Host:
-    """An agent whose home folder has its secrets and its own folder, and a folder `common` that all may write."""
+    """An agent whose home directory has its secrets and its own directory, and a directory `common` that all may
+    write."""
 
-    def __init__(self, kind: str, folder: Path, leader: FakeLeader) -> None:
-        self.kind, self.folder, self.leader = kind, folder, leader
-        self.home, self.common = folder / "agent", folder / "common"
+    def __init__(self, kind: str, directory: Path, leader: FakeLeader) -> None:
+        self.kind, self.folder, self.leader = kind, directory, leader
+        self.home, self.common = directory / "agent", directory / "common"
         run_as = "person" if kind == "accounts" else "agent"
         self.agent = AgentProcess(self.home, [leader.url], run_as=run_as, shared_folders=["~/data"])
         for name, text in HOME.items():
@@ -58,34 +59,34 @@ class Host:
             os.chown(path, AGENT, AGENT)
         self.common.mkdir()
         self.common.chmod(0o777)
-        folder.chmod(0o755)
+        directory.chmod(0o755)
 
     async def start(self) -> None:
         self.agent.start(wrapper=[sys.executable, WORKSTATION, self.kind, str(self.folder)])
         await wait_until(lambda: self.leader.connected, "connection")
 
-    def define(self, person: str, spec: JobSpec) -> int:
+    def define(self, user: str, spec: JobSpec) -> int:
         job = next(_numbers)
-        self.leader._specs[job] = wire.JobTemplate(job, spec, 0, "", person=person)
+        self.leader._specs[job] = wire.JobTemplate(job, spec, 0, "", person=user)
         return job
 
-    async def submit(self, person: str, spec: JobSpec, argument: bytes | None = None) -> AttemptRef:
-        job = self.define(person, spec)
+    async def submit(self, user: str, spec: JobSpec, argument: bytes | None = None) -> AttemptRef:
+        job = self.define(user, spec)
         await self.leader.assign(wire.Assignment(job, 0, 1, 1, argument))
         return job, 0, 1
 
-    async def run(self, person: str, spec: JobSpec, argument: bytes | None = None) -> Report:
-        return await self.leader.report(await self.submit(person, spec, argument))
+    async def run(self, user: str, spec: JobSpec, argument: bytes | None = None) -> Report:
+        return await self.leader.report(await self.submit(user, spec, argument))
 
-    async def output(self, person: str, spec: JobSpec, argument: bytes | None = None) -> str:
-        report = await self.run(person, spec, argument)
+    async def output(self, user: str, spec: JobSpec, argument: bytes | None = None) -> str:
+        report = await self.run(user, spec, argument)
         assert report.outcome == "succeeded", report
         return (await self.leader.ask_output((report.job, 0, 1))).data.decode(errors="replace")
 
-    async def sleeper(self, person: str, first: str = ":", **fields: Any) -> tuple[AttemptRef, psutil.Process]:
+    async def sleeper(self, user: str, first: str = ":", **fields: Any) -> tuple[AttemptRef, psutil.Process]:
         """Starts a task that does something and then sleeps. Returns it and its process."""
         words = ["sleep", str(5000 + next(_numbers))]
-        ref = await self.submit(person, shell(f"{first}; exec {' '.join(words)}", **fields))
+        ref = await self.submit(user, shell(f"{first}; exec {' '.join(words)}", **fields))
         return ref, await wait_until(lambda: self.process_with("\0".join(words)), "sleeping task")
 
     def process_with(self, text: str) -> psutil.Process | None:
@@ -123,9 +124,9 @@ def is_dead(process: psutil.Process) -> bool:
 
 
 @asynccontextmanager
-async def started(kind: str, folder: Path) -> AsyncIterator[Host]:
+async def started(kind: str, directory: Path) -> AsyncIterator[Host]:
     async with FakeLeader() as leader:
-        made = Host(kind, folder, leader)
+        made = Host(kind, directory, leader)
         try:
             await made.start()
             yield made
@@ -202,7 +203,7 @@ async def test_the_agent_follows_no_link_of_a_task(host: Host) -> None:
     report = await host.run("ann", shell(swap, outputs=("agent.token",)))
     assert (report.error_code, report.outputs) == ("bad_outputs", None)
     await host.leader.renew()
-    await wait_until(lambda: not (host.agent.root / "people/ann/work").exists(), "removal of her folder")
+    await wait_until(lambda: not (host.agent.root / "people/ann/work").exists(), "removal of her directory")
     assert (secrets / "agent.token").read_text() == TOKEN
 
 
@@ -242,10 +243,10 @@ async def test_files_large_values_and_limits_work_as_outside(host: Host) -> None
     assert (await host.run("ann", shell("seq 999; sleep 999", max_output_bytes=100))).error_code == "output_limit"
 
 
-async def test_commands_of_two_people_take_turns_on_a_slot(host: Host) -> None:
+async def test_commands_of_two_users_take_turns_on_a_slot(host: Host) -> None:
     blocker, _ = await host.sleeper("ann")
     script = f"cd {host.common} && mkdir turn && rmdir turn"
-    jobs = [host.define(person, shell(script)) for person in ("ann", "bob")]
+    jobs = [host.define(user, shell(script)) for user in ("ann", "bob")]
     tasks = [wire.Assignment(job, task, 1, 1) for task in range(15) for job in jobs]
     await host.leader.assign(*tasks)
     assert {(await host.leader.report((task.job, task.task, 1))).outcome for task in tasks} == {"succeeded"}
@@ -279,7 +280,7 @@ async def test_a_sandbox_that_is_killed_from_outside_ends_the_incarnation(host: 
 
 
 @only("accounts")
-async def test_a_task_has_its_persons_account_and_no_more(host: Host) -> None:
+async def test_a_task_has_its_users_account_and_no_more(host: Host) -> None:
     script = "id -u; id -G; stat -c %u .; umask; echo $HOME; awk '/CapEff|NoNewPrivs/ {print $2+0}' /proc/self/status"
     wanted = f"61001\n61001 {LAB}\n61001\n0077\n{host.folder}/ann\n0\n1\n"
     assert await host.output("ann", shell(script)) == wanted
@@ -291,10 +292,10 @@ async def test_nothing_runs_for_who_has_no_account_of_her_own(host: Host) -> Non
     script = f"touch {host.common}/ran"
     refusals = {"eve": "eve is not in /etc/depalma/accounts", "": "personal token", "ghost": "no account ghost"}
     refusals |= dict.fromkeys(("rooty", "daemon", "agent"), "an account of the system or of the agent")
-    for person, words in refusals.items():
-        assert words in (await host.run(person, shell(script))).error
-    for person in ("eve", ""):
-        assert refusals[person] in (await host.run(person, *call("os:system", script))).error
+    for user, words in refusals.items():
+        assert words in (await host.run(user, shell(script))).error
+    for user in ("eve", ""):
+        assert refusals[user] in (await host.run(user, *call("os:system", script))).error
     listing = host.folder / "etc/depalma/accounts"
     listing.chmod(0o666)
     assert "writable by nobody else" in (await host.run("ghost", shell(script))).error

@@ -26,7 +26,7 @@ def watchdogs(agent: AgentProcess) -> list[psutil.Process]:
     found = []
     for child in psutil.Process(agent.pid).children():
         try:
-            if child.name() == "task-warden" and child.status() != psutil.STATUS_ZOMBIE:
+            if child.name() == "task-watchdog" and child.status() != psutil.STATUS_ZOMBIE:
                 found.append(child)
         except psutil.NoSuchProcess:
             continue
@@ -36,21 +36,21 @@ def watchdogs(agent: AgentProcess) -> list[psutil.Process]:
 class Task:
     """A task that has written down its processes, on an agent with its monitor and its watchdog."""
 
-    def __init__(self, agent: AgentProcess, folder: Path) -> None:
+    def __init__(self, agent: AgentProcess, directory: Path) -> None:
         self.agent = agent
-        self.pids = folder / "pids"
+        self.pids = directory / "pids"
         (self.watchdog,) = watchdogs(agent)
         self.monitor = psutil.Process(agent.monitor_pid())
 
     @classmethod
-    async def begin(cls, leader: FakeLeader, agent: AgentProcess, folder: Path, script: str) -> Task:
-        leader.job(1, JobSpec(kind="command", argv=("sh", "-c", script), cwd=str(folder)))
+    async def begin(cls, leader: FakeLeader, agent: AgentProcess, directory: Path, script: str) -> Task:
+        leader.job(1, JobSpec(kind="command", argv=("sh", "-c", script), cwd=str(directory)))
         await leader.assign(Assignment(1, 0, 1, 1))
         wanted = script.count("echo")
-        pids = folder / "pids"
+        pids = directory / "pids"
         await wait_until(lambda: pids.exists() and pids.read_text().count("\n") == wanted, "all of the task")
         await wait_until(lambda: watchdogs(agent), "watchdog")
-        return cls(agent, folder)
+        return cls(agent, directory)
 
     def alive(self) -> list[int]:
         """Returns which of its processes live."""

@@ -83,8 +83,10 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
             for n in range(3)
         )
     )
-    folder = throwaway_secrets(tmp_path / "secrets", [master.id for master in config.masters], cluster=config.cluster)
-    secrets = load_secrets(folder, config.masters[0].id)
+    directory = throwaway_secrets(
+        tmp_path / "secrets", [master.id for master in config.masters], cluster=config.cluster
+    )
+    secrets = load_secrets(directory, config.masters[0].id)
     masters = {master.id: Master(config, secrets, master.id) for master in config.masters}
     async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {secrets.token}"}) as http:
         for master in masters.values():

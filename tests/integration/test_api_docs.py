@@ -41,7 +41,7 @@ def commands() -> Iterator[tuple[str, str]]:
 class Shell:
     """One shell, so that variables and files of one command are there for the next."""
 
-    def __init__(self, folder: Path, path: str) -> None:
+    def __init__(self, directory: Path, path: str) -> None:
         environment = {**os.environ, "PATH": path}
         self._process = subprocess.Popen(
             ["bash"],
@@ -49,7 +49,7 @@ class Shell:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            cwd=folder,
+            cwd=directory,
             env=environment,
         )
 

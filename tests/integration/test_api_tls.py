@@ -31,16 +31,16 @@ from depalma.errors import ConfigError, NoLeader, Rejected
 from depalma.security import secret_files
 from depalma.security.certificate_names import role_of
 from depalma.security.certificates import (
-    AUTHORITY_FILE,
+    CA_FILE,
     HOSTS_FILE,
     HOSTS_KEY_FILE,
-    Authority,
+    CertificateAuthority,
     CertificateFiles,
     host_request,
     host_uri,
     member_file,
 )
-from depalma.security.joining import JoinString, authority_hash
+from depalma.security.joining import JoinString, ca_hash
 from depalma.security.trust import Trust, verifying
 from tests.support.certificates import CLUSTER, throwaway_secrets
 from tests.support.fake_leader import wait_until
@@ -54,7 +54,7 @@ class Api:
 
     def __init__(self, secrets: Path, *, plain: bool, tls: bool = True) -> None:
         self.secrets = secrets
-        self.trust = Trust(secrets / AUTHORITY_FILE)
+        self.trust = Trust(secrets / CA_FILE)
         files = CertificateFiles.of(secrets, CLUSTER, "m1")
         app = web.Application(client_max_size=10_000_000)
         app.router.add_route("*", "/{path:.*}", self._answer)
@@ -120,7 +120,7 @@ async def test_other_programs_check_the_address(api: Api, tmp_path: Path) -> Non
     """curl and Prometheus go by the address in the certificate: `cluster init` puts it there."""
     secret_files.renew(api.secrets, CLUSTER, ["m1"], {"m1": "127.0.0.1"})
     await asyncio.to_thread(api.keys.reload)
-    strict = ssl.create_default_context(cafile=api.secrets / AUTHORITY_FILE)
+    strict = ssl.create_default_context(cafile=api.secrets / CA_FILE)
     async with aiohttp.ClientSession() as http, http.get(f"{api.url()}/metrics", ssl=strict) as answer:
         assert answer.status == 200
 
@@ -150,15 +150,15 @@ async def test_plain_text_is_refused_with_words(api: Api) -> None:
     assert await api.refused() == {"plain_text": 1}
 
 
-def hosts_of(api: Api) -> Authority:
-    return Authority.load(api.secrets, HOSTS_FILE, HOSTS_KEY_FILE)
+def hosts_of(api: Api) -> CertificateAuthority:
+    return CertificateAuthority.load(api.secrets, HOSTS_FILE, HOSTS_KEY_FILE)
 
 
 async def test_the_certificate_of_a_host_is_seen(api: Api, tmp_path: Path) -> None:
     own = tmp_path / "agent.pem"
     key, asked = host_request("h9")
     own.write_bytes(hosts_of(api).sign_host(CLUSTER, "h9", asked) + key)
-    assert b'"role": "host"' in await asyncio.to_thread(ask, api.url(), Trust(api.secrets / AUTHORITY_FILE, own))
+    assert b'"role": "host"' in await asyncio.to_thread(ask, api.url(), Trust(api.secrets / CA_FILE, own))
     changed = bytearray(ssl.PEM_cert_to_DER_cert(asked.decode().replace("CERTIFICATE REQUEST", "CERTIFICATE")))
     changed[-1] ^= 1
     forged = ssl.DER_cert_to_PEM_cert(bytes(changed)).replace("CERTIFICATE", "CERTIFICATE REQUEST").encode()
@@ -167,10 +167,10 @@ async def test_the_certificate_of_a_host_is_seen(api: Api, tmp_path: Path) -> No
 
 
 def by_certificate(make: Callable[[Api], bytes]) -> Callable[[Api, Path], ssl.SSLContext]:
-    def context_of(api: Api, folder: Path) -> ssl.SSLContext:
+    def context_of(api: Api, directory: Path) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        file = folder / "other.pem"
+        file = directory / "other.pem"
         file.write_bytes(make(api))
         context.load_cert_chain(file)
         return context
@@ -178,7 +178,7 @@ def by_certificate(make: Callable[[Api], bytes]) -> Callable[[Api, Path], ssl.SS
     return context_of
 
 
-def old_tls(api: Api, folder: Path) -> ssl.SSLContext:
+def old_tls(api: Api, directory: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -188,9 +188,9 @@ def old_tls(api: Api, folder: Path) -> ssl.SSLContext:
 @pytest.mark.parametrize(
     ("make", "reason"),
     [
-        (by_certificate(lambda api: Authority.make(CLUSTER).issue(CLUSTER, "m1")), "wrong_ca"),
+        (by_certificate(lambda api: CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m1")), "wrong_ca"),
         (by_certificate(lambda api: hosts_of(api).sign_host(CLUSTER, "h1", now=LONG_AGO, days=9)), "expired"),
-        (by_certificate(lambda api: Authority.load(api.secrets).issue(CLUSTER, "m1")), "wrong_ca"),
+        (by_certificate(lambda api: CertificateAuthority.load(api.secrets).issue(CLUSTER, "m1")), "wrong_ca"),
         (old_tls, "protocol"),
     ],
     ids=["another CA", "expired", "a master's", "TLS 1.2"],
@@ -235,11 +235,11 @@ async def test_garbage_and_silence_cost_nothing(api: Api, monkeypatch: pytest.Mo
 class FalseMaster:
     """Something that calls itself a master, and notes what it is told after the handshake."""
 
-    def __init__(self, pem: bytes, folder: Path) -> None:
+    def __init__(self, pem: bytes, directory: Path) -> None:
         self.told = b""
         self._context = None
         if pem:
-            file = folder / "false.pem"
+            file = directory / "false.pem"
             file.write_bytes(pem)
             self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             self._context.load_cert_chain(file)
@@ -286,11 +286,11 @@ def false_master(tmp_path: Path) -> Iterator[Callable[[bytes], FalseMaster]]:
         one.close()
 
 
-def server(authority: Authority, name: str) -> bytes:
-    """A certificate of the true authority for something that is no master, good for servers."""
+def server(ca: CertificateAuthority, name: str) -> bytes:
+    """A certificate of the true CA for something that is no master, good for servers."""
     key = ec.generate_private_key(ec.SECP256R1())
     usage = [ExtendedKeyUsageOID.SERVER_AUTH]
-    made = authority._certify(key.public_key(), "x", CLUSTER, name, [], usage, None, 9)
+    made = ca._certify(key.public_key(), "x", CLUSTER, name, [], usage, None, 9)
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return made.public_bytes(Encoding.PEM) + pem
 
@@ -298,7 +298,7 @@ def server(authority: Authority, name: str) -> bytes:
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (lambda authority: Authority.make(CLUSTER).issue(CLUSTER, "m1"), "not to be trusted: .*certificate"),
+        (lambda authority: CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m1"), "not to be trusted: .*certificate"),
         (lambda authority: authority.issue(CLUSTER, "m1", now=LONG_AGO, days=9), "not to be trusted: .*expired"),
         (lambda authority: authority.sign_host(CLUSTER, "h1"), "not to be trusted: .*purpose"),
         (
@@ -313,32 +313,32 @@ def server(authority: Authority, name: str) -> bytes:
 async def test_a_false_master_is_found_out_before_the_token_is_said(
     tmp_path: Path,
     false_master: Callable[[bytes], FalseMaster],
-    make: Callable[[Authority], bytes],
+    make: Callable[[CertificateAuthority], bytes],
     words: str,
 ) -> None:
     secrets = throwaway_secrets(tmp_path / "secrets", ["m1"])
-    there = false_master(make(Authority.load(secrets)))
+    there = false_master(make(CertificateAuthority.load(secrets)))
 
     def submit() -> None:
-        with Client(there.url, token=TOKEN, ca=secrets / AUTHORITY_FILE, deadline_s=2.0) as client:
+        with Client(there.url, token=TOKEN, ca=secrets / CA_FILE, deadline_s=2.0) as client:
             client.jobs()
 
     with pytest.raises(NoLeader, match=words):
         await asyncio.to_thread(submit)
     async with aiohttp.ClientSession(headers={"Authorization": TOKEN}) as http:
         with pytest.raises((aiohttp.ClientError, OSError)):
-            await http.get(there.url, ssl=verifying(Trust(secrets / AUTHORITY_FILE)))
+            await http.get(there.url, ssl=verifying(Trust(secrets / CA_FILE)))
     assert there.told == b""
 
 
-def test_https_without_an_authority_is_refused_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_https_without_an_ca_is_refused_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("DEPALMA_CA", raising=False)
     with pytest.raises(ConfigError, match=r"https://a:1 \(argument\): https needs the certificate of the cluster's"):
         Client("https://a:1", token=TOKEN)
-    with pytest.raises(ConfigError, match=r"nothing.crt: the cluster's authority cannot be used: No such file"):
+    with pytest.raises(ConfigError, match=r"nothing.crt: the cluster's CA cannot be used: No such file"):
         Client("https://a:1", token=TOKEN, ca=tmp_path / "nothing.crt")
     (tmp_path / "empty.crt").write_text("")
-    with pytest.raises(ConfigError, match=r"empty.crt: the cluster's authority cannot be used"):
+    with pytest.raises(ConfigError, match=r"empty.crt: the cluster's CA cannot be used"):
         Client("https://a:1", token=TOKEN, ca=tmp_path / "empty.crt")
     with pytest.raises(ConfigError, match="http and https in one list"):
         Client("https://a:1,http://b:1", token=TOKEN, ca=tmp_path / "empty.crt")
@@ -348,21 +348,21 @@ def test_https_without_an_authority_is_refused_by_name(tmp_path: Path, monkeypat
 
 
 async def test_everything_is_replaced_while_it_runs(api: Api) -> None:
-    """A new authority in the three steps of docs/operations/certificates.md: at no moment is a true client refused."""
+    """A new CA in the three steps of docs/operations/certificates.md: at no moment is a true client refused."""
 
     async def works(trust: Trust) -> None:
         trust.refresh()
         await asyncio.to_thread(api.keys.reload)
         assert b"https" in await asyncio.to_thread(ask, api.url(), trust)
 
-    client = Trust(api.secrets / AUTHORITY_FILE)
+    client = Trust(api.secrets / CA_FILE)
     first = (api.secrets / member_file("m1")).read_bytes()
-    before = Trust(_copy(api.secrets / AUTHORITY_FILE))
-    secret_files.add_new_authority(api.secrets, CLUSTER)
+    before = Trust(_copy(api.secrets / CA_FILE))
+    secret_files.add_new_ca(api.secrets, CLUSTER)
     await works(client)
     secret_files.renew(api.secrets, CLUSTER, ["m1"])
     await works(client)
-    secret_files.drop_old_authorities(api.secrets, CLUSTER, ["m1"])
+    secret_files.drop_old_cas(api.secrets, CLUSTER, ["m1"])
     await works(client)
     assert (api.secrets / member_file("m1")).read_bytes() != first
     with pytest.raises(ssl.SSLCertVerificationError):
@@ -387,17 +387,17 @@ def _copy(file: Path) -> Path:
     [
         (
             "its own",
-            lambda secrets: Authority.make(CLUSTER).issue(CLUSTER, "m1"),
-            "its authority is not the one that the join string names",
+            lambda secrets: CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m1"),
+            "its CA is not the one that the join string names",
         ),
         (
             "the true one",
-            lambda secrets: Authority.make(CLUSTER).issue(CLUSTER, "m1"),
+            lambda secrets: CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m1"),
             "could not prove to be a master",
         ),
         (
             "the true one",
-            lambda secrets: Authority.load(secrets, HOSTS_FILE, HOSTS_KEY_FILE).sign_host(CLUSTER, "h1"),
+            lambda secrets: CertificateAuthority.load(secrets, HOSTS_FILE, HOSTS_KEY_FILE).sign_host(CLUSTER, "h1"),
             "could not prove to be a master",
         ),
     ],
@@ -406,9 +406,9 @@ def _copy(file: Path) -> Path:
 async def test_a_man_in_the_middle_does_not_get_the_secret_of_an_invitation(
     tmp_path: Path, authority_shown: str, pem: Callable[[Path], bytes], words: str
 ) -> None:
-    """The string's hash finds him out, or that he is no master of the authority that he shows."""
+    """The string's hash finds him out, or that he is no master of the CA that he shows."""
     secrets = throwaway_secrets(tmp_path / "secrets", ["m1"])
-    true = (secrets / AUTHORITY_FILE).read_bytes()
+    true = (secrets / CA_FILE).read_bytes()
     own = tmp_path / "own.pem"
     own.write_bytes(pem(secrets))
     told: list[bytes] = []
@@ -426,7 +426,7 @@ async def test_a_man_in_the_middle_does_not_get_the_secret_of_an_invitation(
     site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context)
     await site.start()
     url = f"https://127.0.0.1:{runner.addresses[0][1]}"
-    invitation = JoinString(CLUSTER, "h9", (url,), authority_hash(true), "S" * 43)
+    invitation = JoinString(CLUSTER, "h9", (url,), ca_hash(true), "S" * 43)
     try:
         with pytest.raises(JoinFailed, match=words) as refused:
             await join(invitation, tmp_path / "joined", patience_s=0.1)

@@ -22,7 +22,7 @@ from depalma.audit.log import AuditQuery
 from depalma.backup import on_machine, schedule, worker_process
 from depalma.backup.choice import choose
 from depalma.backup.copying import mount_point
-from depalma.backup.directory import BackupFolder, read_manifest
+from depalma.backup.directory import BackupDirectory, read_manifest
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest, kept
 from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
@@ -33,7 +33,7 @@ from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.errors import DepalmaError
 from depalma.master import Master
 from depalma.model import Payload
-from depalma.state.commands import AddPerson, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
+from depalma.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
 from depalma.state.commands.origin import Origin
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
@@ -43,10 +43,10 @@ DAY_S = 86_400
 class Lab:
     """A master whose backups the test makes, in this process."""
 
-    def __init__(self, master: Master, folder: Path) -> None:
+    def __init__(self, master: Master, directory: Path) -> None:
         self.master, self.config = master, master.config
-        self.own, self.place = BackupFolder(folder / "m1/backups"), folder / "nas"
-        self.second = BackupFolder(self.place / "depalma-m1")
+        self.own, self.place = BackupDirectory(directory / "m1/backups"), directory / "nas"
+        self.second = BackupDirectory(self.place / "depalma-m1")
         self.name = self.mount = ""
 
     async def job_with_blob(self, size_bytes: int = 5000) -> tuple[int, str]:
@@ -85,21 +85,21 @@ async def lab(tmp_path: Path) -> AsyncIterator[Lab]:
 
 
 @asynccontextmanager
-async def restored(source: Path, folder: Path, master_id: str = "m1") -> AsyncIterator[tuple[Master, str]]:
+async def restored(source: Path, directory: Path, master_id: str = "m1") -> AsyncIterator[tuple[Master, str]]:
     """Yields a master that is made of nothing but a copy, and what was said meanwhile."""
     said: list[str] = []
-    choice, file = choose(source, "", said.append), folder / "lab.yaml"
-    folder.mkdir()
+    choice, file = choose(source, "", said.append), directory / "lab.yaml"
+    directory.mkdir()
     restore_cluster_file(choice, file, said.append)
     text = file.read_text().replace("id: m1", f"id: {master_id}").replace("127.0.0.1", "127.0.0.2")
-    file.write_text(text.replace(str(folder.parent / "m1"), str(folder / "state")))
+    file.write_text(text.replace(str(directory.parent / "m1"), str(directory / "state")))
     restore_secrets(choice, file, said.append)
     config, stream = cluster_file.load(file), io.BytesIO()
     on_machine.send(on_machine.Order("restore", config, master_id), choice, stream)
     assert "broke off" in on_machine.carry_out(io.BytesIO(stream.getvalue()[:-1])).problem
     report = await asyncio.to_thread(on_machine.carry_out, io.BytesIO(stream.getvalue()))
     assert (report.problem, report.warnings, report.had_state) == ("", [], False)
-    master = Master(config, cluster_file.load_secrets(folder / "secrets", master_id), master_id)
+    master = Master(config, cluster_file.load_secrets(directory / "secrets", master_id), master_id)
     await master.start()
     try:
         await eventually(lambda: master.leading)
@@ -110,14 +110,14 @@ async def restored(source: Path, folder: Path, master_id: str = "m1") -> AsyncIt
 
 
 @contextmanager
-def mounted(folder: Path, size: str) -> Iterator[None]:
+def mounted(directory: Path, size: str) -> Iterator[None]:
     if os.geteuid():
         pytest.skip("only root can mount")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(folder)], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)], check=True)
     try:
         yield
     finally:
-        subprocess.run(["umount", "-l", str(folder)], check=True)
+        subprocess.run(["umount", "-l", str(directory)], check=True)
 
 
 def damage(path: Path) -> None:
@@ -127,7 +127,7 @@ def damage(path: Path) -> None:
 
 
 async def add_ada(master: Master) -> None:
-    await master.execute(AddPerson("", "ada", "admin", (), "0123456789ab", "a" * 64, time.time() + DAY_S, time.time()))
+    await master.execute(AddUser("", "ada", "admin", (), "0123456789ab", "a" * 64, time.time() + DAY_S, time.time()))
 
 
 async def test_a_copy_alone_brings_back_jobs_blobs_records_and_secrets(lab: Lab, tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ async def test_a_copy_alone_brings_back_jobs_blobs_records_and_secrets(lab: Lab,
     assert not (tmp_path / "new/secrets/ca.key").exists()
     assert not [path for path in lab.place.rglob("*") if path.stat().st_mode & 0o077]
     async with restored(lab.own.root.parent, tmp_path / "renamed", "n1") as (master, said):
-        assert "a new authority" in said
+        assert "a new CA" in said
         url, old = f"https://127.0.0.2:{master.config.masters[0].port}", lab.master.secrets
         with Client([url], token=old.token, ca=old.folder / "ca.crt") as client:
             assert [each.id for each in await asyncio.to_thread(client.masters)] == ["n1"]
@@ -207,11 +207,11 @@ async def test_damage_is_never_saved_and_is_mended_in_the_copy(lab: Lab) -> None
 
 
 async def test_a_changed_manifest_is_refused_or_means_the_same(lab: Lab) -> None:
-    path, chance = await lab.back_up(), random.Random(1)
+    path, rng = await lab.back_up(), random.Random(1)
     sound, data = read_manifest(path), path.read_bytes()
     for _ in range(300):
-        at = chance.randrange(len(data))
-        path.write_bytes(data[:at] + chance.choice([b"", chance.randbytes(1) + data[at + 1 :]]))
+        at = rng.randrange(len(data))
+        path.write_bytes(data[:at] + rng.choice([b"", rng.randbytes(1) + data[at + 1 :]]))
         assert lab.second.manifests() in ([], [sound])
     lab.second.commit(replace(sound, secrets={"../token": sound.snapshot}))
     with pytest.raises(Damaged):
@@ -230,7 +230,7 @@ async def test_a_second_place_that_is_full_or_not_mounted_is_told_and_loses_noth
         assert choose(lab.place, "", pytest.fail).path == newest
     assert f"nothing is mounted at {lab.place}" in lab.copy()
     lab.place.rmdir()
-    assert "no such folder" in lab.copy()
+    assert "no such directory" in lab.copy()
     assert not lab.place.exists()
 
 
@@ -307,7 +307,7 @@ async def test_a_revocation_is_saved_at_once_while_the_second_place_hangs(
     monkeypatch.setattr(schedule, "FIRST_S", 0.1)
     monkeypatch.setattr(schedule, "LOOK_S", 0.1)
     monkeypatch.setattr(worker_process, "STALLED_S", 0.5)
-    own, waiting = BackupFolder(tmp_path / "m1/backups"), hanging.with_name("hanging.waiting")
+    own, waiting = BackupDirectory(tmp_path / "m1/backups"), hanging.with_name("hanging.waiting")
     async with running_master(tmp_path, backup_dir=f"{hanging}/lab") as master:
         await add_ada(master)
         await eventually(lambda: bool(waiting.read_text()) and "hangs" in master.backup_view().copy_problem, 100)

@@ -1,4 +1,4 @@
-"""The second place of backups has the cluster's secrets: the tasks of people must not read it, nor hang with it."""
+"""The second place of backups has the cluster's secrets: the tasks of users must not read it, nor hang with it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-async def test_a_person_cannot_look_into_it(
+async def test_a_user_cannot_look_into_it(
     leader: FakeLeader, tmp_path: Path, hanging: Path, tmp_path_factory: pytest.TempPathFactory, hangs: bool
 ) -> None:
     (tmp_path / "token").touch()

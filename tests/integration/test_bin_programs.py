@@ -125,7 +125,7 @@ def test_a_wrong_call_does_nothing(start: Start, tmp_path: Path, arguments: list
     assert process.poll() is None
 
 
-def test_a_folder_without_a_cluster_is_named(tmp_path: Path) -> None:
+def test_a_directory_without_a_cluster_is_named(tmp_path: Path) -> None:
     done = kill_cluster(tmp_path)
 
     assert done.returncode == 3
@@ -133,7 +133,7 @@ def test_a_folder_without_a_cluster_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("program", "words"), [("master", "--id"), ("agent", "--name"), ("ctl", "Run work")])
-def test_run_starts_each_program_from_any_folder(program: str, words: str, tmp_path: Path) -> None:
+def test_run_starts_each_program_from_any_directory(program: str, words: str, tmp_path: Path) -> None:
     argv = [sys.executable, str(BIN / "run.py"), program, "--help"]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=60, cwd=tmp_path)
 

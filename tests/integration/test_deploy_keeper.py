@@ -1,4 +1,5 @@
-"""The keeper, which `cluster up` runs on each machine, with a real master and agent in their own home folder."""
+"""The remote helper, which `cluster up` runs on each machine, with a real master and agent in their own home
+directory."""
 
 from __future__ import annotations
 
@@ -14,14 +15,14 @@ import pytest
 
 from depalma import config as cluster_file
 from depalma.deploy import launch, plan
-from depalma.deploy.messages import Action, DaemonReport, DaemonSpec, KeeperReply, KeeperRequest, decode_reply, encode
+from depalma.deploy.messages import Action, DaemonReport, DaemonSpec, HelperReply, HelperRequest, decode_reply, encode
 from depalma.local.directory import free_ports
 from depalma.local.processes import alive, identify
 from tests.support.certificates import throwaway_secrets
 
 
 class Machine:
-    """One home folder, a cluster of one master and one agent."""
+    """One home directory, a cluster of one master and one agent."""
 
     def __init__(self, home: Path) -> None:
         self.folder = home / ".local/state/depalma/clusters/lab"
@@ -39,8 +40,8 @@ class Machine:
         (machine,) = plan.machines(config, self.secrets, "r1")
         return machine.daemons
 
-    def ask(self, action: Action, patience_s: float = 20.0) -> KeeperReply:
-        order = KeeperRequest(action=action, cluster="lab", daemons=self.orders(), patience_s=patience_s)
+    def ask(self, action: Action, patience_s: float = 20.0) -> HelperReply:
+        order = HelperRequest(action=action, cluster="lab", daemons=self.orders(), patience_s=patience_s)
         argv = [sys.executable, "-P", "-m", "depalma.deploy.keeper"]
         done = subprocess.run(argv, input=encode(order), stdout=subprocess.PIPE, check=True, timeout=60)
         answer = decode_reply(done.stdout)
@@ -101,27 +102,27 @@ def test_a_pid_that_was_used_again_is_left_alone(machine: Machine) -> None:
     try:
         who = identify(other.pid)
         assert who is not None
-        folder = machine.folder / "agent-h1"
-        folder.mkdir(parents=True)
+        directory = machine.folder / "agent-h1"
+        directory.mkdir(parents=True)
         record = {"pid": other.pid, "started": who.started - 1, "boot": launch.boot_id(), "fingerprint": "", "argv": []}
-        (folder / "process.json").write_bytes(msgspec.json.encode(record))
+        (directory / "process.json").write_bytes(msgspec.json.encode(record))
 
         reports = machine.reports("kill", 1.0)
 
         assert [report.did for report in reports.values()] == ["", ""]
         assert alive(who)
-        assert not (folder / "process.json").exists()
+        assert not (directory / "process.json").exists()
     finally:
         other.kill()
         other.wait()
 
 
 def test_what_outlived_a_daemon_is_killed_although_its_environment_is_gone(machine: Machine) -> None:
-    folder = machine.folder / "agent-h1"
-    folder.mkdir(parents=True)
+    directory = machine.folder / "agent-h1"
+    directory.mkdir(parents=True)
     daemon = ["/bin/sh", "-c", "env -i setsid sleep 60 >/dev/null & echo $!"]
     left = identify(
-        int(subprocess.check_output([sys.executable, launch.__file__, folder / "process.json", "", *daemon]))
+        int(subprocess.check_output([sys.executable, launch.__file__, directory / "process.json", "", *daemon]))
     )
     assert left is not None
     assert machine.reports("kill", 1.0)["h1"].did == "killed"
@@ -129,27 +130,27 @@ def test_what_outlived_a_daemon_is_killed_although_its_environment_is_gone(machi
 
 
 def test_the_record_of_another_machine_stays(machine: Machine) -> None:
-    """Two machines may share a home folder."""
-    folder = machine.folder / "agent-h1"
-    folder.mkdir(parents=True)
+    """Two machines may share a home directory."""
+    directory = machine.folder / "agent-h1"
+    directory.mkdir(parents=True)
     record = {"pid": os.getpid(), "started": launch.started(os.getpid()), "boot": "x", "fingerprint": "", "argv": []}
-    (folder / "process.json").write_bytes(msgspec.json.encode(record))
+    (directory / "process.json").write_bytes(msgspec.json.encode(record))
 
     assert not machine.reports("look")["h1"].running
     machine.ask("stop", 1.0)
 
-    assert (folder / "process.json").exists()
+    assert (directory / "process.json").exists()
 
 
 def test_a_secret_that_is_no_longer_needed_goes(machine: Machine) -> None:
-    folder = machine.folder / "agent-h1/secrets"
-    folder.mkdir(parents=True)
-    (folder / "ca.key").write_text("of an earlier release")
-    (folder / "agent.token").write_text("old")
-    (folder / "agent.token").chmod(0o644)
+    directory = machine.folder / "agent-h1/secrets"
+    directory.mkdir(parents=True)
+    (directory / "ca.key").write_text("of an earlier release")
+    (directory / "agent.token").write_text("old")
+    (directory / "agent.token").chmod(0o644)
 
     machine.reports("start")
 
-    assert sorted(path.name for path in folder.iterdir()) == ["agent.token", "ca.crt"]
-    assert (folder / "agent.token").read_bytes() == (machine.secrets / "agent.token").read_bytes()
-    assert (folder / "agent.token").stat().st_mode & 0o777 == 0o600
+    assert sorted(path.name for path in directory.iterdir()) == ["agent.token", "ca.crt"]
+    assert (directory / "agent.token").read_bytes() == (machine.secrets / "agent.token").read_bytes()
+    assert (directory / "agent.token").stat().st_mode & 0o777 == 0o600

@@ -15,7 +15,7 @@ import pytest
 
 from depalma.leader import agent_sessions
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.master import Master, _unhandled
 from depalma.model import Load, Report
 from depalma.model.code_tree import sign, tree_digest
@@ -409,10 +409,10 @@ async def test_a_host_that_says_nothing_lags_and_is_kicked_out(tmp_path: Path) -
 async def test_losing_leadership_sends_the_agents_away(tmp_path: Path) -> None:
     async with running_master(tmp_path) as master, agent(master) as one:
         await one.next(Welcome)
-        duties: LeaderDuties = master._leader_duties
+        leader_services: LeaderServices = master._leader_services
         master._leadership(False, master.term)
         assert await one.closed()
-        assert not duties.sessions.by_host
+        assert not leader_services.sessions.by_host
         master._leadership(True, master.term)
 
 
@@ -420,7 +420,7 @@ async def test_losing_leadership_sends_the_agents_away(tmp_path: Path) -> None:
 async def test_an_agent_that_connected_in_an_earlier_leadership_gets_no_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, during: str
 ) -> None:
-    """Its heartbeats would be answered, and not be counted by the duties that move the tasks of silent hosts."""
+    """Its heartbeats would be answered, and not be counted by the services that move the tasks of silent hosts."""
     async with running_master(tmp_path) as master:
         admission = master.sessions._admission
         owner, name = (agent_sessions, "receive_hello") if during == "hello" else (admission, "admit")

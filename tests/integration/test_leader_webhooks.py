@@ -155,7 +155,7 @@ async def test_a_receiver_that_is_down_gets_everything_later_across_reigns(tmp_p
 async def test_a_reign_that_ends_before_the_cursor_is_recorded_repeats(tmp_path: Path) -> None:
     """Rather twice than never."""
     async with running_master(tmp_path) as master, receiving() as receiver:
-        master._leader_duties._webhook_deliveries._note = lambda note: None  # type: ignore[method-assign]
+        master._leader_services._webhook_deliveries._note = lambda note: None  # type: ignore[method-assign]
         await add(master, receiver.url)
         for _ in range(3):
             await submit(master)

@@ -55,7 +55,7 @@ Processes = dict[str, "subprocess.Popen[bytes]"]
 
 
 class Cluster:
-    """Three replica processes in one folder."""
+    """Three replica processes in one directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -150,10 +150,10 @@ def test_nothing_acknowledged_is_lost_when_leaders_are_killed(tmp_path: Path) ->
 
 def test_nothing_acknowledged_is_lost_when_all_are_killed_at_once(tmp_path: Path) -> None:
     """Again and again, at random moments, so that some kills hit a snapshot that is being written."""
-    chance = random.Random(1)
+    rng = random.Random(1)
     with running(tmp_path) as cluster:
         for _ in range(5):
-            last = cluster.wait_for_acks_after(time.monotonic(), count=chance.randrange(20, 120))
+            last = cluster.wait_for_acks_after(time.monotonic(), count=rng.randrange(20, 120))
             for name in list(cluster.processes):
                 cluster.processes[name].kill()
             for name in list(cluster.processes):

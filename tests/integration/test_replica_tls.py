@@ -15,7 +15,7 @@ import trustme
 from depalma.consensus import ConsensusError, Replica, ReplicaSettings, tls
 from depalma.errors import ConfigError
 from depalma.security import secret_files
-from depalma.security.certificates import AUTHORITY_FILE, Authority, load_certificates, member_file
+from depalma.security.certificates import CA_FILE, CertificateAuthority, load_certificates, member_file
 from depalma.testing.ledger import Ledger
 from tests.support.certificates import CLUSTER
 from tests.support.replicas import Replicas, wait_until
@@ -47,10 +47,10 @@ def term(cluster: Replicas) -> int:
 
 
 def context_of(cluster: Replicas, pem: bytes | None = None) -> ssl.SSLContext:
-    """How a client would speak to the Raft port that believes the cluster's authority and shows the certificate."""
+    """How a client would speak to the Raft port that believes the cluster's CA and shows the certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.load_verify_locations(cluster.secrets / AUTHORITY_FILE)
+    context.load_verify_locations(cluster.secrets / CA_FILE)
     context.set_alpn_protocols([tls.ALPN])
     if pem is not None:
         file = cluster.secrets.parent / "stranger.pem"
@@ -59,8 +59,8 @@ def context_of(cluster: Replicas, pem: bytes | None = None) -> ssl.SSLContext:
     return context
 
 
-def other_authority(cluster: Replicas) -> ssl.SSLContext:
-    return context_of(cluster, Authority.make(CLUSTER).issue(CLUSTER, "m1"))
+def other_ca(cluster: Replicas) -> ssl.SSLContext:
+    return context_of(cluster, CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m1"))
 
 
 def of_the_internet(cluster: Replicas) -> ssl.SSLContext:
@@ -71,15 +71,15 @@ def of_the_internet(cluster: Replicas) -> ssl.SSLContext:
 
 def expired(cluster: Replicas) -> ssl.SSLContext:
     begin = datetime.now(UTC) - timedelta(days=10)
-    return context_of(cluster, Authority.load(cluster.secrets).issue(CLUSTER, "m1", now=begin, days=9))
+    return context_of(cluster, CertificateAuthority.load(cluster.secrets).issue(CLUSTER, "m1", now=begin, days=9))
 
 
 def named(cluster_name: str, member: str) -> Callable[[Replicas], ssl.SSLContext]:
-    return lambda cluster: context_of(cluster, Authority.load(cluster.secrets).issue(cluster_name, member))
+    return lambda cluster: context_of(cluster, CertificateAuthority.load(cluster.secrets).issue(cluster_name, member))
 
 
 def tls_1_2(cluster: Replicas) -> ssl.SSLContext:
-    context = context_of(cluster, Authority.load(cluster.secrets).issue(CLUSTER, "m1"))
+    context = context_of(cluster, CertificateAuthority.load(cluster.secrets).issue(CLUSTER, "m1"))
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     return context
 
@@ -87,7 +87,7 @@ def tls_1_2(cluster: Replicas) -> ssl.SSLContext:
 STRANGERS: dict[str, tuple[Callable[[Replicas], ssl.SSLContext | None], str]] = {
     "plain text": (lambda _: None, "plain_text"),
     "no certificate": (context_of, "no_certificate"),
-    "other authority": (other_authority, "wrong_ca"),
+    "other CA": (other_ca, "wrong_ca"),
     "of the internet": (of_the_internet, "wrong_ca"),
     "expired": (expired, "expired"),
     "other cluster": (named("other", "m1"), "wrong_name"),
@@ -229,7 +229,7 @@ async def until_all_show_their_files(cluster: Replicas) -> None:
                 await asyncio.sleep(0.02)
 
 
-def authorities_believed(cluster: Replicas) -> list[int]:
+def cas_believed(cluster: Replicas) -> list[int]:
     return [len(replica._credential_store.credentials.accepting.get_ca_certs()) for replica in cluster.running.values()]
 
 
@@ -247,21 +247,21 @@ async def reconnect_all(cluster: Replicas) -> None:
         )
 
 
-async def test_certificates_and_then_the_authority_are_replaced_under_load(cluster: Replicas) -> None:
+async def test_certificates_and_then_the_ca_are_replaced_under_load(cluster: Replicas) -> None:
     """No commit fails, no leader changes, and at the end nothing of before is believed."""
     before, load = term(cluster), Load(cluster)
     await load.more(10)
-    (old,) = load_certificates(cluster.secrets / AUTHORITY_FILE)
+    (old,) = load_certificates(cluster.secrets / CA_FILE)
 
     secret_files.renew(cluster.secrets, CLUSTER, IDS)
     await until_all_show_their_files(cluster)
     await load.more(10)
-    secret_files.add_new_authority(cluster.secrets, CLUSTER)
-    await wait_until(lambda: authorities_believed(cluster) == [2] * 3, what=lambda: authorities_believed(cluster))
+    secret_files.add_new_ca(cluster.secrets, CLUSTER)
+    await wait_until(lambda: cas_believed(cluster) == [2] * 3, what=lambda: cas_believed(cluster))
     secret_files.renew(cluster.secrets, CLUSTER, IDS)
     await until_all_show_their_files(cluster)
-    secret_files.drop_old_authorities(cluster.secrets, CLUSTER, IDS)
-    await wait_until(lambda: authorities_believed(cluster) == [1] * 3, what=lambda: authorities_believed(cluster))
+    secret_files.drop_old_cas(cluster.secrets, CLUSTER, IDS)
+    await wait_until(lambda: cas_believed(cluster) == [1] * 3, what=lambda: cas_believed(cluster))
     await load.more(10)
     assert (load.failed, term(cluster)) == ([], before)
 
@@ -269,7 +269,7 @@ async def test_certificates_and_then_the_authority_are_replaced_under_load(clust
     await load.more(10)
     await load.stop()
     assert load.failed == []
-    assert old not in load_certificates(cluster.secrets / AUTHORITY_FILE)
+    assert old not in load_certificates(cluster.secrets / CA_FILE)
     counts = [replica.refused_connections() for replica in cluster.running.values()]
     assert {word for count in counts for word in count if count[word]} == {"no_certificate"}  # it was us who looked
 
@@ -279,9 +279,9 @@ async def test_an_end_breaks_no_connection_that_stands_and_is_told(
 ) -> None:
     """New connections are refused; new certificates bring them back, and nothing has to be started again."""
     async with Replicas(tmp_path) as cluster:
-        authority = Authority.load(cluster.secrets)
+        ca = CertificateAuthority.load(cluster.secrets)
         for name in IDS:
-            (cluster.secrets / member_file(name)).write_bytes(authority.issue(CLUSTER, name, days=15 / 86_400))
+            (cluster.secrets / member_file(name)).write_bytes(ca.issue(CLUSTER, name, days=15 / 86_400))
         await cluster.start()
         await cluster.propose(b"first")
         await cluster.wait_for_agreement()
@@ -319,8 +319,8 @@ async def test_new_files_that_are_no_good_are_told_and_not_used(
     file = cluster.secrets / member_file("m2")
     for bad, words in (
         (b"half a file", "cannot be used"),
-        (Authority.make(CLUSTER).issue(CLUSTER, "m2"), "does not fit"),
-        (Authority.load(cluster.secrets).issue(CLUSTER, "m3"), "not for master m2"),
+        (CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m2"), "does not fit"),
+        (CertificateAuthority.load(cluster.secrets).issue(CLUSTER, "m3"), "not for master m2"),
     ):
         (tmp_path / "bad.pem").touch(0o600)
         (tmp_path / "bad.pem").write_bytes(bad)

@@ -16,33 +16,33 @@ import pytest
 from chaos.waiting import wait_until
 from depalma.deploy import launch
 from depalma.service import control, installation, log_file, status
-from depalma.service.directory import Definition, Ending, ServiceFolder
+from depalma.service.directory import Definition, Ending, ServiceDirectory
 
 T = TypeVar("T")
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceFolder]:
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ServiceDirectory]:
     monkeypatch.setenv("HOME", str(tmp_path))
-    made = ServiceFolder(tmp_path / "it's agent-h1")
+    made = ServiceDirectory(tmp_path / "it's agent-h1")
     made.path.mkdir()
     yield made
     control.stop(made)
 
 
-def install(folder: ServiceFolder, program: str = "import signal; signal.pause()", **fields: Any) -> None:
-    installation.install(folder, Definition(argv=[sys.executable, "-S", "-c", program], unit="none", **fields))
+def install(directory: ServiceDirectory, program: str = "import signal; signal.pause()", **fields: Any) -> None:
+    installation.install(directory, Definition(argv=[sys.executable, "-S", "-c", program], unit="none", **fields))
 
 
-def service(folder: ServiceFolder, verb: str) -> int:
-    return subprocess.call(["sh", folder.script, verb], timeout=120)
+def service(directory: ServiceDirectory, verb: str) -> int:
+    return subprocess.call(["sh", directory.script, verb], timeout=120)
 
 
 def soon(look: Callable[[], T]) -> T:
     return wait_until(look, within_s=60, what="the service")
 
 
-def test_a_crash_is_restarted_and_a_killed_supervisor_replaced(folder: ServiceFolder) -> None:
+def test_a_crash_is_restarted_and_a_killed_supervisor_replaced(folder: ServiceDirectory) -> None:
     install(folder)
     stale = {"pid": os.getpid(), "started": launch.started(os.getpid()), "boot": "an earlier one"}
     folder.record_file.write_text(json.dumps(stale))
@@ -68,7 +68,7 @@ def test_a_crash_is_restarted_and_a_killed_supervisor_replaced(folder: ServiceFo
     assert (folder.supervisor_pid(), folder.daemon_pid()) == (None, None)
 
 
-def test_it_tries_again_until_the_cluster_refuses(folder: ServiceFolder, tmp_path: Path) -> None:
+def test_it_tries_again_until_the_cluster_refuses(folder: ServiceDirectory, tmp_path: Path) -> None:
     install(folder, "f = open('starts', 'a'); f.write('x'); raise SystemExit(f.tell())")
     folder.record_file.touch()  # as after a power cut
     service(folder, "run")
@@ -76,7 +76,7 @@ def test_it_tries_again_until_the_cluster_refuses(folder: ServiceFolder, tmp_pat
     assert (folder.ending(), (tmp_path / "starts").read_text()) == (Ending(3, final=True), "xxx")
 
 
-def test_it_waits_for_data_that_come_late(folder: ServiceFolder, tmp_path: Path) -> None:
+def test_it_waits_for_data_that_come_late(folder: ServiceDirectory, tmp_path: Path) -> None:
     install(folder, mount=str(tmp_path))
     service(folder, "boot")
     soon(lambda: "waiting for the file system" in folder.log.read_text())
@@ -87,7 +87,7 @@ def test_it_waits_for_data_that_come_late(folder: ServiceFolder, tmp_path: Path)
     soon(folder.daemon_pid)
 
 
-def test_it_starts_where_no_new_record_can_be_made(folder: ServiceFolder) -> None:
+def test_it_starts_where_no_new_record_can_be_made(folder: ServiceDirectory) -> None:
     install(folder)
     folder.record_file.write_text("x" * 1000)
     (folder.path / "process.json.new").symlink_to("/dev/full")
@@ -95,7 +95,7 @@ def test_it_starts_where_no_new_record_can_be_made(folder: ServiceFolder) -> Non
     soon(folder.daemon_pid)
 
 
-def test_the_log_of_a_running_daemon_stays_short(folder: ServiceFolder) -> None:
+def test_the_log_of_a_running_daemon_stays_short(folder: ServiceDirectory) -> None:
     program = f"""if True:
         import os, signal, time
         os.write(1, b"x" * {log_file.LIMIT_BYTES + 1000} + b"end")

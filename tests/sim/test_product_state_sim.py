@@ -1,4 +1,5 @@
-"""The product's own state machine under the simulated cluster: clients, agents and a leader's duties in bad weather."""
+"""The product's own state machine under the simulated cluster: clients, agents and a leader's services in bad
+weather."""
 
 from __future__ import annotations
 

@@ -5,22 +5,22 @@ from __future__ import annotations
 import pytest
 
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.task_messages import TaskOrders
+from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef
 from tests.support.simulation import run
 
 
 def test_single_calls_are_sent_from_the_apply_callback_and_no_check_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     sent: list[AttemptRef] = []
-    assign_at_once = TaskOrders.assign_at_once
+    assign_at_once = TaskMessages.assign_at_once
 
-    def recording(orders: TaskOrders, session: AgentSession, ref: AttemptRef) -> bool:
+    def recording(orders: TaskMessages, session: AgentSession, ref: AttemptRef) -> bool:
         is_sent = assign_at_once(orders, session, ref)
         if is_sent:
             sent.append(ref)
         return is_sent
 
-    monkeypatch.setattr(TaskOrders, "assign_at_once", recording)
+    monkeypatch.setattr(TaskMessages, "assign_at_once", recording)
 
     assert {run(seed).load for seed in (7, 16, 25)} == {"LoneCallLoad"}
     assert len(sent) > 5

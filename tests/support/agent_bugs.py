@@ -1,4 +1,4 @@
-"""Known bugs to plant into simulated agents, and into the leader's duties towards them (see bugs.py)."""
+"""Known bugs to plant into simulated agents, and into the leader's services towards them (see bugs.py)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.leader.admission import Admission
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.leader.leases import Leases
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
 from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob
@@ -21,12 +21,12 @@ class AgentBug:
     """The classes with the bug, which replace the product's."""
 
     core: type[AgentCore] = AgentCore
-    duties: type[LeaderDuties] = LeaderDuties
+    leader_services: type[LeaderServices] = LeaderServices
 
     def plant(self, hosts: SimHosts) -> None:
         """Plants the bug into these hosts and their leaders."""
         hosts.make_core = self.core
-        hosts.masters.make_duties = self.duties
+        hosts.masters.make_services = self.leader_services
 
 
 class _CountsFromAnswer(AgentCore):
@@ -39,7 +39,7 @@ class _CountsFromAnswer(AgentCore):
             self._renew(now + self.lease_s)
 
 
-class _NoMarginDuties(LeaderDuties):
+class _NoMarginServices(LeaderServices):
     """Tasks move when the lease ends, without waiting for the margin."""
 
     def begin(self) -> None:
@@ -53,7 +53,7 @@ class _ImpatientLeases(Leases):
         super().begin(now - 2 * self._times.move_s)
 
 
-class _ImpatientDuties(LeaderDuties):
+class _ImpatientServices(LeaderServices):
     """A new leader takes hosts that it has not heard yet for long silent."""
 
     def begin(self) -> None:
@@ -68,13 +68,13 @@ class _GullibleAdmission(Admission):
         super()._refuse_another(msgspec.structs.replace(hello, over=None), host)
 
 
-class _GullibleDuties(LeaderDuties):
+class _GullibleServices(LeaderServices):
     def begin(self) -> None:
         self.sessions._admission.__class__ = _GullibleAdmission
         super().begin()
 
 
-class _HastyDuties(LeaderDuties):
+class _HastyServices(LeaderServices):
     """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
 
     def first_assignments(self, command: AnyCommand) -> list[AssignTasks]:
@@ -91,8 +91,8 @@ class _HastyDuties(LeaderDuties):
 
 AGENT_BUGS: dict[str, AgentBug] = {
     "lease-from-answer": AgentBug(core=_CountsFromAnswer),
-    "moved-at-lease": AgentBug(duties=_NoMarginDuties),
-    "sent-before-commit": AgentBug(duties=_HastyDuties),
-    "any-twin-taken": AgentBug(duties=_GullibleDuties),
-    "new-leader-impatient": AgentBug(duties=_ImpatientDuties),
+    "moved-at-lease": AgentBug(leader_services=_NoMarginServices),
+    "sent-before-commit": AgentBug(leader_services=_HastyServices),
+    "any-twin-taken": AgentBug(leader_services=_GullibleServices),
+    "new-leader-impatient": AgentBug(leader_services=_ImpatientServices),
 }

@@ -79,7 +79,7 @@ class FakeLeader:
         self.started: dict[AttemptRef, float] = {}
         self.beats: list[wire.Heartbeat] = []
         self.answers_to: dict[int, wire.Answer] = {}
-        self.exec_frames: list[wire.FromVisit] = []
+        self.exec_frames: list[wire.FromExecSession] = []
         self.acknowledged: list[wire.CodeAcknowledged] = []
         self.problems: list[wire.CodeProblem] = []
         self.gone: list[dict[str, str]] = []
@@ -330,11 +330,11 @@ class FakeLeader:
 class AgentProcess:
     """A real agent process that connects to the given masters. Its log is `folder/agent.log`."""
 
-    def __init__(self, folder: Path, masters: list[str], *, slots: int = 2, **settings: object) -> None:
-        self.folder = folder
-        self.root = folder / "agent"
-        self.log = folder / "agent.log"
-        secrets = folder / "secrets"
+    def __init__(self, directory: Path, masters: list[str], *, slots: int = 2, **settings: object) -> None:
+        self.folder = directory
+        self.root = directory / "agent"
+        self.log = directory / "agent.log"
+        secrets = directory / "secrets"
         secrets.mkdir(parents=True, exist_ok=True)
         (secrets / "agent.token").write_text(TOKEN)
         ports = [int(url.rsplit(":", 1)[1]) for url in masters]
@@ -344,7 +344,7 @@ class AgentProcess:
         ]
         lines += [f"hosts:\n  - {{name: h1, slots: {slots}, dir: '{self.root}'}}", f"secrets: '{secrets}'"]
         lines += ["settings:", *[f"  {name}: {value}" for name, value in {"heartbeat_s": 0.1, **settings}.items()]]
-        self.config = folder / "cluster.yaml"
+        self.config = directory / "cluster.yaml"
         self.config.write_text("\n".join(lines))
         self.process: subprocess.Popen[bytes] | ForkedDaemon | None = None
 

@@ -74,12 +74,12 @@ class LedgerLoad:
         self.cluster.timeline.after(self.random.expovariate(25), self._ask)
 
     def _whom(self) -> str:
-        chance = self.random.random()
+        rng = self.random.random()
         leader = self.cluster.leader()
-        if chance < 0.6 and leader is not None:
+        if rng < 0.6 and leader is not None:
             return leader
         believers = [name for name, node in self.cluster.nodes.items() if node.core and node.core.leads_term]
-        return self.random.choice(believers if believers and chance < 0.85 else self.cluster.names)
+        return self.random.choice(believers if believers and rng < 0.85 else self.cluster.names)
 
     def change_members(self, name: str, wanted: tuple[str, ...]) -> None:
         """Ask a replica for a membership change, whose command is checked like any other."""

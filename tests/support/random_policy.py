@@ -86,4 +86,6 @@ def order_command(rng: Random, request: str, now: float) -> c.AnyCommand:
         case "share":
             weight = rng.choice([0.5, 1.0, 3.0, 0.0, float("nan")])
             return c.SetShare(request, rng.choice(["ann", "bob", "eve", ""]), weight, now)
-    return c.SetOrder(request, now, rng.choice([None, 60.0, 3600.0, 1.0]), rng.choice([None, 0.0, 100.0, 0.5]))
+    return c.SetSchedulingPolicy(
+        request, now, rng.choice([None, 60.0, 3600.0, 1.0]), rng.choice([None, 0.0, 100.0, 0.5])
+    )

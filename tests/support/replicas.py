@@ -25,7 +25,7 @@ async def wait_until(condition: Callable[[], object], *, within_s: float = 30.0,
 
 
 class Replicas:
-    """Replicas m1, m2, … of a Ledger, each in its own folder in `directory`."""
+    """Replicas m1, m2, … of a Ledger, each in its own directory in `directory`."""
 
     def __init__(self, directory: Path, *, size: int = 3, ports: list[int] | None = None, **settings: Any) -> None:
         self._directory = directory

@@ -227,7 +227,9 @@ class SimAgent:
                 again()
 
         def say() -> None:
-            master.ask(lambda: master.duties.sessions.gone(self.host, incarnation, why, reports), answered.append)
+            master.ask(
+                lambda: master.leader_services.sessions.gone(self.host, incarnation, why, reports), answered.append
+            )
 
         self.hosts.timeline.after(self.hosts.cuts.delay_s(), say)
         self.hosts.timeline.after(1.0, wait)
@@ -405,5 +407,5 @@ class SimAgent:
         self._unanswered_s = None
         if isinstance(frame, protocol.Welcome):
             self._beat_s = frame.heartbeat_s
-        if not isinstance(frame, protocol.MastersChanged | protocol.Question | protocol.ToVisit):
+        if not isinstance(frame, protocol.MastersChanged | protocol.Question | protocol.ToExecSession):
             self._deliver(frame)

@@ -1,4 +1,4 @@
-"""Runs the product's leader duties (`leader/`) in simulated masters: on a simulated event loop, with the replica and
+"""Runs the product's leader services (`leader/`) in simulated masters: on a simulated event loop, with the replica and
 the state machine of the same simulated process."""
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from depalma.config import ClusterConfig, HostConfig, MasterConfig, Secrets, Set
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.model.lease import DRIFT
 from depalma.state import commands as c
@@ -52,7 +52,7 @@ class SimArchive:
 
 
 class SimMaster:
-    """One run of a master process, as the leader's duties see it (`leader.context.LeaderContext`)."""
+    """One run of a master process, as the leader's services see it (`leader.context.LeaderContext`)."""
 
     def __init__(self, masters: SimMasters, node: SimNode[ClusterStateMachine]) -> None:
         self.master_id = node.name
@@ -70,7 +70,7 @@ class SimMaster:
         self._masters = masters
         # The abstract methods that SimLoop lacks need files, sockets or processes.
         self.loop = SimLoop(masters.cluster.timeline, alive=lambda: self.alive, frozen=lambda: node.frozen)  # type: ignore[abstract]
-        self.duties = masters.make_duties(self)
+        self.leader_services = masters.make_services(self)
 
     @property
     def alive(self) -> bool:
@@ -119,11 +119,11 @@ class SimMaster:
 
     def propose(self, command: c.AnyCommand) -> Answer:
         """Does what Master does with a client's command: first assignments follow it in the log."""
-        assignments = self.duties.first_assignments(command) if self.is_quiet else []
+        assignments = self.leader_services.first_assignments(command) if self.is_quiet else []
         answer = self._cluster.propose(self.master_id, c.encode(command))
         for each in assignments:
             assigned = self._cluster.propose(self.master_id, c.encode(each))
-            send = partial(self.duties.send_first_assignment, each)
+            send = partial(self.leader_services.send_first_assignment, each)
             assigned.listen(partial(self._call_back, send, assigned))
         return answer
 
@@ -169,22 +169,24 @@ class SimMaster:
 
     def leads(self, leads: bool) -> None:
         """Does what Master does when it begins or ceases to lead."""
-        self.duties.end()
-        self.duties = self._masters.make_duties(self)
+        self.leader_services.end()
+        self.leader_services = self._masters.make_services(self)
         if leads:
-            self.duties.begin()
+            self.leader_services.begin()
 
     def applied(self) -> None:
         """Does what Master does after commands were applied."""
         assert self.node.machine is not None
         changes = self.node.machine.drain_changes()
         if self.leading:
-            self.duties.changed(changes)
+            self.leader_services.changed(changes)
 
     def accept(self, host: str, socket: ServerSocket) -> None:
         """Serves the connection of an agent."""
         self.loop.call_soon(
-            lambda: self.loop.create_task(self.duties.sessions.serve(cast(web.WebSocketResponse, socket), host))
+            lambda: self.loop.create_task(
+                self.leader_services.sessions.serve(cast(web.WebSocketResponse, socket), host)
+            )
         )
 
     def ask(self, work: Callable[[], Coroutine[Any, Any, None]], answered: Callable[[bool], None]) -> None:
@@ -202,13 +204,13 @@ class SimMaster:
 
 
 class SimMasters:
-    """The masters of a simulated cluster. Each gets leader duties when it begins to lead."""
+    """The masters of a simulated cluster. Each gets leader services when it begins to lead."""
 
     def __init__(
         self, cluster: SimCluster[ClusterStateMachine], random: Random, hosts: tuple[str, ...], rates: tuple[float, ...]
     ) -> None:
         self.cluster = cluster
-        self.make_duties: Callable[[SimMaster], LeaderDuties] = LeaderDuties
+        self.make_services: Callable[[SimMaster], LeaderServices] = LeaderServices
         #: called with attempts whose end was recorded
         self.on_recorded: Callable[[tuple[tuple[int, int, int], ...]], None] = lambda refs: None
         #: called with a host and its incarnation when these are recorded as lost

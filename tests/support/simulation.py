@@ -94,8 +94,8 @@ class Simulation:
 
     def __post_init__(self) -> None:
         random = Random(self.seed)
-        chance = random.random()
-        jobs = chance < 0.4 if self.jobs is None else self.jobs
+        rng = random.random()
+        jobs = rng < 0.4 if self.jobs is None else self.jobs
         spares = 0 if jobs else random.choice([0, 2])
         self.cluster = SimCluster(
             ClusterStateMachine if jobs else Ledger,
@@ -113,7 +113,7 @@ class Simulation:
         if random.random() < 0.7:
             self._mix_clocks(random)
         if jobs:
-            self.load = load = (LoneCallLoad if 0.3 <= chance < 0.4 else JobLoad)(self.cluster, random)
+            self.load = load = (LoneCallLoad if 0.3 <= rng < 0.4 else JobLoad)(self.cluster, random)
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)
             self.fault_injector = FaultInjector(self.cluster, random)

@@ -17,8 +17,8 @@ say ended
 class Lives:
     """What the tasks of LIVES have written."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
 
     def of(self, what: str) -> list[tuple[int, int, str]]:
         """Returns task, attempt and host of each line of a kind."""

@@ -20,7 +20,7 @@ from depalma import AsyncClient, Client, LocalCluster, NoLeader, Rejected
 from depalma.client.http.transport import Request
 from depalma.config import load
 from depalma.local import directory
-from depalma.security.certificates import Authority
+from depalma.security.certificates import CertificateAuthority
 
 Fresh = Callable[..., LocalCluster]
 WaitUntil = Callable[..., Any]
@@ -96,7 +96,7 @@ def test_a_cluster_moves_to_tls_without_a_stop(fresh_cluster: Fresh, wait_until:
 
 
 def check_clients(cluster: LocalCluster, secure: list[str], tmp_path: Path) -> None:
-    """asyncio's client, and depalmactl by a context that names the authority."""
+    """asyncio's client, and depalmactl by a context that names the CA."""
 
     async def ask() -> Any:
         async with AsyncClient(secure, token_file=cluster.token_file, ca=cluster.ca) as client:
@@ -116,13 +116,13 @@ def check_clients(cluster: LocalCluster, secure: list[str], tmp_path: Path) -> N
 
 
 def check_refusals(cluster: LocalCluster, plain: list[str], secure: list[str], client: Client, tmp_path: Path) -> None:
-    """Plain text and a client that believes in another authority; both are counted."""
+    """Plain text and a client that believes in another CA; both are counted."""
     with (
         Client(plain, token_file=cluster.token_file, deadline_s=5) as wrong,
         pytest.raises(Rejected, match="say https"),
     ):
         wrong.jobs()
-    (tmp_path / "other.crt").write_bytes(Authority.make("local").certificate_pem())
+    (tmp_path / "other.crt").write_bytes(CertificateAuthority.make("local").certificate_pem())
     with (
         Client(secure, token_file=cluster.token_file, ca=tmp_path / "other.crt", deadline_s=1) as wrong,
         pytest.raises(NoLeader, match="not to be trusted"),

@@ -31,7 +31,7 @@ def run(*argv: str | Path) -> None:
 
 
 class BadHost:
-    """The agent h1, with a disk, a home folder and programs of its own."""
+    """The agent h1, with a disk, a home directory and programs of its own."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster, self.disk, self.home = cluster, cluster.directory / "h1", cluster.directory / "home"
@@ -166,7 +166,7 @@ def test_the_agents_own_files_go_first_and_no_more_than_needed(h1: BadHost) -> N
     assert [file.exists() for file in files] == [False, False, True]
 
 
-def test_script_folder_and_python(h1: BadHost) -> None:
+def test_script_directory_and_python(h1: BadHost) -> None:
     h1.put("trouble", "checking\nthe fan stands still\n")
     h1.becomes("suspect", "(script): settings.health: the fan stands still")
     (h1.home / "trouble").unlink()

@@ -26,7 +26,7 @@ def slow_square(x: int) -> int:
     return x * x
 
 
-slow_square.__module__ = "__main__"  # travels by value: agents need not import this test
+slow_square.__module__ = "__main__"  # is sent by value: agents need not import this test
 
 TASKS = 1500
 EXPECTED = [(n, n * n) for n in range(TASKS)]

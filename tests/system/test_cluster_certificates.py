@@ -16,7 +16,7 @@ import pytest
 from depalma import LocalCluster
 from depalma.local.directory import ProcessEntry
 from depalma.local.processes import identify
-from depalma.security.certificates import Authority, load_certificates
+from depalma.security.certificates import CertificateAuthority, load_certificates
 from tests.system.calm import STEADY
 
 WaitUntil = Callable[..., Any]
@@ -53,8 +53,8 @@ def shown(cluster: LocalCluster, master: ProcessEntry) -> int:
 
 
 def in_files(cluster: LocalCluster) -> list[int]:
-    folder = cluster.directory / "secrets"
-    return [load_certificates(folder / f"master-{name}.pem")[0].serial_number for name in IDS]
+    directory = cluster.directory / "secrets"
+    return [load_certificates(directory / f"master-{name}.pem")[0].serial_number for name in IDS]
 
 
 def cluster_init(cluster: LocalCluster, *flags: str) -> None:
@@ -64,9 +64,7 @@ def cluster_init(cluster: LocalCluster, *flags: str) -> None:
 
 
 @pytest.mark.long
-def test_an_authority_is_replaced_while_a_job_runs(
-    fresh_cluster: Callable[..., LocalCluster], wait_until: WaitUntil
-) -> None:
+def test_an_ca_is_replaced_while_a_job_runs(fresh_cluster: Callable[..., LocalCluster], wait_until: WaitUntil) -> None:
     cluster = fresh_cluster(masters=3, agents=1, settings=STEADY)
     masters = masters_of(cluster)
     assert 700 * 86_400 < float(metrics(cluster, masters[0])["depalma_raft_certificate_seconds_left"]) < 731 * 86_400
@@ -75,11 +73,11 @@ def test_an_authority_is_replaced_while_a_job_runs(
         job = client.command(["sleep", "600"])
         before = in_files(cluster)
         cluster_init(cluster, "--new-ca")
-        wait_until(lambda: [cluster.log(name).count("2 authorities are believed") for name in IDS], [1, 1, 1].__eq__)
+        wait_until(lambda: [cluster.log(name).count("2 CAs are believed") for name in IDS], [1, 1, 1].__eq__)
         cluster_init(cluster, "--renew")
         wait_until(lambda: [shown(cluster, master) for master in masters], in_files(cluster).__eq__)
         cluster_init(cluster, "--drop-old-ca")
-        wait_until(lambda: [cluster.log(name).count("1 authority is believed") for name in IDS], [1, 1, 1].__eq__)
+        wait_until(lambda: [cluster.log(name).count("1 CA is believed") for name in IDS], [1, 1, 1].__eq__)
         assert not set(before) & set(in_files(cluster))
         assert client.submit(pow, 2, 5).result(60) == 32
         assert (cluster.leader(), max(master.term for master in client.masters())) == (leader, term)
@@ -107,10 +105,10 @@ def test_plain_text_is_counted(fresh_cluster: Callable[..., LocalCluster], wait_
     ("make", "words"),
     [
         (None, "has no master-m1.pem; make what is missing with: depalmactl cluster init -f"),
-        (lambda folder: Authority.make("local").issue("local", "m1"), "master-m1.pem: does not fit"),
-        (lambda folder: Authority.load(folder).issue("local", "m2"), "not for master m1"),
+        (lambda folder: CertificateAuthority.make("local").issue("local", "m1"), "master-m1.pem: does not fit"),
+        (lambda folder: CertificateAuthority.load(folder).issue("local", "m2"), "not for master m1"),
     ],
-    ids=["missing", "other authority", "other master"],
+    ids=["missing", "other CA", "other master"],
 )
 def test_a_master_does_not_start_with_a_certificate_that_nobody_would_take(
     tmp_path: Path, make: Callable[[Path], bytes] | None, words: str
@@ -135,7 +133,7 @@ def test_a_local_cluster_that_is_started_again_renews_what_would_end_soon(tmp_pa
     with LocalCluster(masters=1, agents=0, directory=tmp_path):
         pass
     file = tmp_path / "secrets" / "master-m1.pem"
-    file.write_bytes(Authority.load(tmp_path / "secrets").issue("local", "m1", days=3))
+    file.write_bytes(CertificateAuthority.load(tmp_path / "secrets").issue("local", "m1", days=3))
     with LocalCluster(masters=1, agents=0, directory=tmp_path) as cluster:
         (entry,) = masters_of(cluster)
         assert float(metrics(cluster, entry)["depalma_raft_certificate_seconds_left"]) > 700 * 86_400

@@ -1,4 +1,4 @@
-"""Own code and large data reach real workers, from programs as people write them."""
+"""User code and large data reach real workers, from programs as users write them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Run = Callable[..., str]
 
 @pytest.fixture(scope="module")
 def on_hosts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder from which the hosts import by themselves."""
+    """A directory from which the hosts import by themselves."""
     return tmp_path_factory.mktemp("hosts")
 
 
@@ -39,10 +39,10 @@ def cluster(on_hosts: Path) -> Iterator[LocalCluster]:
     assert made.stop() == []
 
 
-def write(folder: Path, files: dict[str, str]) -> None:
+def write(directory: Path, files: dict[str, str]) -> None:
     for name, text in files.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ def test_a_script_with_modules_and_an_editable_package(run: Run) -> None:
 
 
 def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, on_hosts: Path, tmp_path: Path) -> None:
-    """The code log before own code, own code before the host's, but in the host's place if it is the same."""
+    """The code log before user code, user code before the host's, but in the host's place if it is the same."""
     shared = "import os\ndef f(): return os.path.dirname(__file__)"
     write(on_hosts, {"tools.py": "def f(): return 'host'", "shared.py": shared})
     write(tmp_path, {"log/added.py": "def f(): return 'log'"})
@@ -150,10 +150,10 @@ def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, 
     script = "import depalma, added, shared, tools\n"
     script += "print(*depalma.Client().submit(lambda: (added.f(), tools.f(), shared.f())).result())"
 
-    for person in ("ann", "bob"):
+    for user in ("ann", "bob"):
         assert client.submit("tools:f").result(60) == "host"
-        own = f"def f(): return {person!r}"
-        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"log {person} {on_hosts}\n"
+        own = f"def f(): return {user!r}"
+        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"log {user} {on_hosts}\n"
 
 
 def where() -> str:

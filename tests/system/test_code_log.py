@@ -28,10 +28,10 @@ LOOK = 'cat "$DEPALMA_CODE_DIR"/pkg/*.py "$DEPALMA_CODE_DIR"/pkg/deep/*.py | sha
 
 
 class Package:
-    """A folder of code whose every file says its version."""
+    """A directory of code whose every file says its version."""
 
-    def __init__(self, folder: Path) -> None:
-        self.path = folder / "pkg"
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / "pkg"
         (self.path / "deep").mkdir(parents=True)
         self.version = 0
 
@@ -77,14 +77,14 @@ def test_a_hundred_rapid_changes_under_load(fresh_cluster: Fresh, tmp_path: Path
     seen: dict[int, str] = {}
     jobs: list[tuple[int, Any]] = []
     functions: list[tuple[int, Any]] = []
-    chance = random.Random(7)
+    rng = random.Random(7)
     with cluster.client() as client:
         for _ in range(100):
             package.change()
             version = client.add_code(package.path, timeout_s=0.0)
             seen[version.index] = package.seen()
             jobs.append((version.index, client.command(["sh", "-c", LOOK], array=2)))
-            pinned = chance.randint(1, version.index)
+            pinned = rng.randint(1, version.index)
             jobs.append((pinned, client.command(["sh", "-c", LOOK], code_index=pinned)))
             if version.index % 20 == 0:
                 functions.append((pinned, client.map("pkg.main:both", [0], code_index=pinned)))
@@ -118,7 +118,7 @@ class Faults:
         self.wait_until = wait_until
         self.seen: dict[int, str] = {}
         self.jobs: list[tuple[int, Any]] = []
-        self.chance = random.Random(23)
+        self.rng = random.Random(23)
 
     def add(self, times: int = 1) -> int:
         """Adds versions, waits for nobody, and leaves work for the newest."""
@@ -173,9 +173,9 @@ def test_hosts_end_with_the_leaders_tree(fresh_cluster: Fresh, wait_until: WaitU
 
         for turn in range(KILLS):  # killed at any point of syncing: early, late, and everywhere between
             host = ("h1", "h2")[turn % 2]
-            killer = threading.Timer((turn + faults.chance.random()) * SYNC_S / KILLS, cluster.kill, (host,))
+            killer = threading.Timer((turn + faults.rng.random()) * SYNC_S / KILLS, cluster.kill, (host,))
             killer.start()
-            faults.add(faults.chance.randint(1, 5))
+            faults.add(faults.rng.randint(1, 5))
             killer.join()
             cluster.restart(host, wait_s=0)
             worst_s = max(worst_s, faults.agree())
@@ -267,8 +267,8 @@ def test_a_host_that_does_not_come_on(fresh_cluster: Fresh, wait_until: WaitUnti
 
 
 def blobs_of(cluster: LocalCluster, master: str) -> set[str]:
-    folders = (cluster.directory / master / "blobs").glob("??")
-    return {folder.name + file.name for folder in folders for file in folder.iterdir()}
+    directories = (cluster.directory / master / "blobs").glob("??")
+    return {directory.name + file.name for directory in directories for file in directory.iterdir()}
 
 
 def test_a_master_with_a_new_disk_gets_the_blobs(fresh_cluster: Fresh, wait_until: WaitUntil, tmp_path: Path) -> None:

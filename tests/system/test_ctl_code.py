@@ -77,7 +77,7 @@ def test_a_command_on_every_host(ctl: Ctl, value: Value, tmp_path: Path) -> None
     ctl("code", "status", "--check")
 
 
-def test_a_person_at_a_terminal_sees_who_is_waited_for(
+def test_a_user_at_a_terminal_sees_who_is_waited_for(
     environment: dict[str, str], tmp_path: Path, wait_until: WaitUntil
 ) -> None:
     gate = tmp_path / "gate"

@@ -295,17 +295,17 @@ def test_dev_detached_is_current_runs_work_and_stops(home: dict[str, str], wait_
 
 
 def test_dev_keeps_its_jobs_for_the_next_start(home: dict[str, str], tmp_path: Path) -> None:
-    folder = str(tmp_path / "lab")
-    start = ("dev", "--masters", "1", "--agents", "1", "--dir", folder, "--detach")
+    directory = str(tmp_path / "lab")
+    start = ("dev", "--masters", "1", "--agents", "1", "--dir", directory, "--detach")
     call(home, *start)
     job = call(home, "submit", "-q", "--wait", "--name", "kept", "--", "true").strip()
-    call(home, "dev", "--stop", "--dir", folder)
+    call(home, "dev", "--stop", "--dir", directory)
     call(home, *start)
     try:
         assert json.loads(call(home, "show", job, "-o", "json"))["name"] == "kept"
         assert call(home, "run", "--", "echo", "again") == "again\n"
     finally:
-        call(home, "dev", "--stop", "--dir", folder)
+        call(home, "dev", "--stop", "--dir", directory)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

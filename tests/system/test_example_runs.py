@@ -15,7 +15,7 @@ EXAMPLE = ROOT / "examples" / "example.py"
 
 
 def run_example(*arguments: str, home: Path, example: Path = EXAMPLE) -> subprocess.CompletedProcess[str]:
-    """Runs an example with a home folder of its own, where anything that it leaves behind would show."""
+    """Runs an example with a home directory of its own, where anything that it leaves behind would show."""
     environment = {**os.environ, "HOME": str(home), "TMPDIR": str(home), "COLUMNS": "120"}
     environment.pop("XDG_CONFIG_HOME", None)
     return subprocess.run(

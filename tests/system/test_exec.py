@@ -54,7 +54,7 @@ def environment(environment: dict[str, str], cluster: LocalCluster) -> dict[str,
 
 @pytest.fixture
 def job(client: Client, wait_until: WaitUntil) -> Iterator[JobHandle]:
-    """A job whose only task runs on h1 until the file `done` is in its folder."""
+    """A job whose only task runs on h1 until the file `done` is in its directory."""
     made = client.command(["sh", "-c", TASK], on_host="h1", env=ENVIRONMENT, memory="300m")
     wait_until(lambda: made.state, "running".__eq__)
     wait_until(lambda: entered(client, made, "cat", "pid"), lambda done: done is not None and done.exit_code == 0)

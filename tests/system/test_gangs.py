@@ -35,8 +35,8 @@ def client(cluster: LocalCluster) -> Iterator[Client]:
 class Members:
     """What the members have written: attempt, rank, size, hosts in order of rank, own host."""
 
-    def __init__(self, folder: Path) -> None:
-        self._file = folder / "members"
+    def __init__(self, directory: Path) -> None:
+        self._file = directory / "members"
 
     def of(self, attempt: int) -> list[tuple[int, int, list[str], str]]:
         """Returns what those of an attempt wrote, by rank."""

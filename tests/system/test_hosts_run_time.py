@@ -227,7 +227,7 @@ def test_what_had_finished_before_its_agent_died_is_not_run_again(
 def test_another_machine_of_the_same_name_waits_for_the_lease_and_the_first_one_does_not(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, wait_until: WaitUntil
 ) -> None:
-    """Agent and supervisor were killed at once, so nobody could say that nothing of them lives."""
+    """Agent and monitor were killed at once, so nobody could say that nothing of them lives."""
     cluster = fresh_cluster(masters=1, agents=1, slots=1, settings={"lease_s": 300.0})
     lives = Lives(tmp_path)
     with cluster.client() as client:

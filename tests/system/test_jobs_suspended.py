@@ -35,15 +35,15 @@ def client(cluster: LocalCluster) -> Iterator[Client]:
         yield made
 
 
-def lives(folder: Path, what: str) -> list[tuple[int, int, str]]:
+def lives(directory: Path, what: str) -> list[tuple[int, int, str]]:
     """Returns task, attempt and host of each line of a kind."""
-    file = folder / "lives"
+    file = directory / "lives"
     lines = [line.split() for line in file.read_text().splitlines()] if file.exists() else []
     return [(int(task), int(number), host) for kind, task, number, host in lines if kind == what]
 
 
-def steps(folder: Path) -> list[int]:
-    return [file.stat().st_size for file in sorted(folder.glob("steps.*"))]
+def steps(directory: Path) -> list[int]:
+    return [file.stat().st_size for file in sorted(directory.glob("steps.*"))]
 
 
 def is_still(client: Client, job: int) -> bool:

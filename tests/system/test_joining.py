@@ -18,7 +18,7 @@ from cryptography.x509.oid import NameOID
 from depalma import Client, LocalCluster
 from depalma.client.http.connections import HttpConnection
 from depalma.client.http.transport import Request
-from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, Authority, load_certificates
+from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, load_certificates
 from depalma.security.joining import JoinString
 from depalma.security.trust import Trust
 
@@ -110,10 +110,8 @@ def kill_leader(cluster: LocalCluster, client: Client) -> None:
 
 
 @pytest.mark.parametrize("mode", ["allow", "on"])
-def test_another_authority_is_told_nothing(
-    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, mode: str
-) -> None:
-    """A string whose hash is of another authority: the masters that it names cannot prove themselves."""
+def test_another_ca_is_told_nothing(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, mode: str) -> None:
+    """A string whose hash is of another CA: the masters that it names cannot prove themselves."""
     cluster = fresh_cluster(masters=1, agents=0, settings={"api_tls": mode})
     invitation = JoinString.read(invite(cluster, "h9"))
     wrong = JoinString(invitation.cluster, "h9", invitation.masters, "0" * 64, invitation.secret)
@@ -122,7 +120,7 @@ def test_another_authority_is_told_nothing(
     _, said = process.communicate(timeout=60)
 
     assert process.returncode == 4, said
-    assert "its authority is not the one that the join string names; nothing was told to it" in said
+    assert "its CA is not the one that the join string names; nothing was told to it" in said
     # It is still good: nobody heard the secret.
     with running(invitation.text(), folder(tmp_path, "other")), cluster.client() as client:
         assert client.command(["true"]).wait(60).state == "succeeded"
@@ -159,9 +157,9 @@ def test_the_certificate_of_a_host_is_good_for_it_alone(
         assert call(cluster, "GET", "/v1/agent", "h1", None, token)[0] == 401
 
         # One that is about to end, and one that has ended while the machine was off, are replaced.
-        authority = Authority.load(cluster.directory / "secrets", HOSTS_FILE, HOSTS_KEY_FILE)
+        ca = CertificateAuthority.load(cluster.directory / "secrets", HOSTS_FILE, HOSTS_KEY_FILE)
         long_ago = datetime.now(UTC) - timedelta(days=200)
-        for old in (authority.sign_host("local", "h9", days=1), authority.sign_host("local", "h9", now=long_ago)):
+        for old in (ca.sign_host("local", "h9", days=1), ca.sign_host("local", "h9", now=long_ago)):
             own.write_bytes(old)
             with running(text, tmp_path / "home"):
                 wait_until(lambda: [h.name for h in client.hosts() if h.state == "up"], lambda up: "h9" in up)

@@ -37,7 +37,7 @@ def test_files_go_to_the_task_and_come_back(ctl: Ctl, tmp_path: Path) -> None:
     assert "Outputs" in ctl("show", f"{_last(ctl)}.0").stdout
 
 
-def test_outputs_of_several_tasks_have_a_folder_each(ctl: Ctl, tmp_path: Path) -> None:
+def test_outputs_of_several_tasks_have_a_directory_each(ctl: Ctl, tmp_path: Path) -> None:
     ctl("map", "-q", "--wait", "--output", "out", "--", "sh", "-c", 'echo "$1" >out', "sh", "{}", ":::", "x", "y")
     rows = json.loads(ctl("result", "last", "--output", "got", "-o", "json").stdout)
 
@@ -48,9 +48,9 @@ def test_outputs_of_several_tasks_have_a_folder_each(ctl: Ctl, tmp_path: Path) -
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (["--input", "no-such-file"], "no-such-file: no such file or folder"),
+        (["--input", "no-such-file"], "no-such-file: no such file or directory"),
         (["--output", "json"], "here it names files; the format is -o json"),
-        (["--output", "../x"], "paths below the scratch folder"),
+        (["--output", "../x"], "paths below the scratch directory"),
         (["--max-files", "3"], "--max-files"),
         (["--memory", "much"], "--memory"),
     ],

@@ -61,15 +61,15 @@ def cluster(start_cluster) -> Iterator[LocalCluster]:
     assert made.stop() == []
 
 
-def start_as_command(client: Client, folder: Path) -> int:
+def start_as_command(client: Client, directory: Path) -> int:
     code = f"{FAMILY}\nfamily(sys.argv[1], {ROUNDS}, os.environ['DEPALMA_TASK_INDEX'])"
-    return client.command([sys.executable, "-c", code, str(folder)], array="0-2").id
+    return client.command([sys.executable, "-c", code, str(directory)], array="0-2").id
 
 
-def start_as_function(client: Client, folder: Path, **options: Any) -> int:
+def start_as_function(client: Client, directory: Path, **options: Any) -> int:
     space: dict[str, Any] = {"__name__": "__main__"}
     exec(FAMILY, space)
-    return client.map(partial(space["family"], str(folder), ROUNDS), range(3), **options).id
+    return client.map(partial(space["family"], str(directory), ROUNDS), range(3), **options).id
 
 
 STARTS: dict[str, Callable[[Client, Path], int]] = {
@@ -93,10 +93,10 @@ def test_a_new_process_is_in_the_next_answer_of_every_host(
     wait_until(lambda: client.ps(job).processes, lambda processes: not processes)
 
 
-def look_at_once(number: int, job: int, client: Client, folder: Path, wait_until: WaitUntil) -> None:
+def look_at_once(number: int, job: int, client: Client, directory: Path, wait_until: WaitUntil) -> None:
     """Makes every task start its processes. All are in the next answer: none is of an earlier moment."""
-    (folder / f"go{number}").touch()
-    files = [folder / f"{number}.{index}" for index in range(3)]
+    (directory / f"go{number}").touch()
+    files = [directory / f"{number}.{index}" for index in range(3)]
     wait_until(lambda: all(file.exists() for file in files))
     pids = {int(pid) for file in files for pid in file.read_text().split()}
     # On a busy machine some may not answer in time.

@@ -34,7 +34,7 @@ def test_it_starts_works_and_leaves_nothing(wait_until: WaitUntil) -> None:
     assert processes.marked(str(directory), directory) == set()
 
 
-def test_a_named_folder_is_kept_and_continues_where_it_was(tmp_path: Path) -> None:
+def test_a_named_directory_is_kept_and_continues_where_it_was(tmp_path: Path) -> None:
     with LocalCluster(masters=1, agents=1, directory=tmp_path) as cluster, cluster.client() as client:
         assert client.submit(pow, 2, 5).result(60) == 32
         with pytest.raises(DepalmaError, match="runs there already"):
@@ -46,7 +46,7 @@ def test_a_named_folder_is_kept_and_continues_where_it_was(tmp_path: Path) -> No
         assert client.submit(pow, 2, 7).result(60) == 128
 
 
-def test_masters_of_a_kept_folder_move_where_another_program_has_taken_a_port(tmp_path: Path) -> None:
+def test_masters_of_a_kept_directory_move_where_another_program_has_taken_a_port(tmp_path: Path) -> None:
     """The log names the old address, at which the other masters dial: it has to be changed there, too."""
     with LocalCluster(masters=3, agents=0, directory=tmp_path) as cluster:
         before = cluster.masters
@@ -64,7 +64,7 @@ def test_masters_of_a_kept_folder_move_where_another_program_has_taken_a_port(tm
         assert cluster.masters == moved
 
 
-def test_a_folder_whose_masters_were_changed_continues_with_those_that_it_has(tmp_path: Path) -> None:
+def test_a_directory_whose_masters_were_changed_continues_with_those_that_it_has(tmp_path: Path) -> None:
     with LocalCluster(masters=3, agents=0, directory=tmp_path) as cluster:
         cluster.kill("m1")
         assert cluster.replace_master("m1") == "m4"

@@ -14,7 +14,7 @@ import pytest
 
 from depalma import LocalCluster
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
-from depalma.security.certificates import Authority
+from depalma.security.certificates import CertificateAuthority
 
 
 class Conversation(socketserver.StreamRequestHandler):
@@ -42,7 +42,7 @@ class Conversation(socketserver.StreamRequestHandler):
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Any]:
-    (tmp_path / "pem").write_bytes(Authority.make("lab").issue("lab", "mail"))
+    (tmp_path / "pem").write_bytes(CertificateAuthority.make("lab").issue("lab", "mail"))
     made: Any = socketserver.TCPServer(("127.0.0.1", 0), Conversation)
     made.is_open, made.mails, made.tls = False, {}, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     made.tls.load_cert_chain(tmp_path / "pem")

@@ -77,7 +77,7 @@ def test_what_a_task_does_not_wait_for_runs_as_its_user(client: Client) -> None:
     assert (left.user, list(client.job(left.id).results())) == ("ann", [1])
 
 
-def test_a_task_of_a_person_submits_as_that_person(cluster: LocalCluster, client: Client) -> None:
+def test_a_task_of_a_user_submits_as_that_user(cluster: LocalCluster, client: Client) -> None:
     token = client.post("/v1/users", {"name": "bea"})["token"]
     with Client(cluster.masters, token=token, ca=cluster.ca) as own:
         who, value = own.submit(lambda: (Client().get("/v1/whoami"), Client().submit(abs, -7).result())).result(60)

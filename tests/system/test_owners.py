@@ -33,8 +33,8 @@ def client(cluster: LocalCluster) -> Iterator[Client]:
 def switch(ctl: Ctl, cluster: LocalCluster, verb: str, *options: str) -> dict[str, Any]:
     """Uses the switch of the machine of h1, without any master."""
     nowhere = {"DEPALMA_MASTERS": "http://127.0.0.1:9", "DEPALMA_TOKEN_FILE": "/nowhere"}
-    folder = str(cluster.directory / "h1")
-    done = ctl("-o", "json", "host", verb, "h1", "--dir", folder, *options, env=nowhere)
+    directory = str(cluster.directory / "h1")
+    done = ctl("-o", "json", "host", verb, "h1", "--dir", directory, *options, env=nowhere)
     (row,) = json.loads(done.stdout)
     return dict(row)
 

@@ -26,7 +26,7 @@ from depalma.deploy import rotation, secret_upkeep
 from depalma.errors import ConfigError, DepalmaError
 from depalma.local.directory import new_master
 from depalma.security import preissued_certificates, secret_files
-from depalma.security.certificates import Authority, load_certificates
+from depalma.security.certificates import CertificateAuthority, load_certificates
 from depalma.security.tokens import master_token
 from depalma.security.trust import Trust
 
@@ -35,7 +35,7 @@ BLOB = f"/v1/blobs/{'0' * 64}"
 
 
 class Lab:
-    """A folder for each machine, and `admin` for the administrator's."""
+    """A directory for each machine, and `admin` for the administrator's."""
 
     def __init__(self, root: Path, wait_until: WaitUntil) -> None:
         self.root, self.wait_until = root, wait_until
@@ -50,12 +50,10 @@ class Lab:
         self.config = ClusterConfig(cluster="lab", masters=placed, hosts=hosts, settings=settings)
         self.urls = [self.config.url(master) for master in placed]
         then = datetime.now(UTC) - timedelta(days=5 * 365)
-        authority = Authority.make("lab", now=then)
-        files = {
-            f"master-{m.id}.pem": preissued_certificates.issue(authority, "lab", m.id, m.host, then) for m in placed
-        }
+        ca = CertificateAuthority.make("lab", now=then)
+        files = {f"master-{m.id}.pem": preissued_certificates.issue(ca, "lab", m.id, m.host, then) for m in placed}
         self.secrets.mkdir(0o700, parents=True)
-        files |= {"ca.crt": authority.certificate_pem(), **secret_files.new_shared_secrets("lab")}  # ca.key is lost
+        files |= {"ca.crt": ca.certificate_pem(), **secret_files.new_shared_secrets("lab")}  # ca.key is lost
         secret_files.replace_files(self.secrets, files)
         Path(self.file).write_bytes(msgspec.yaml.encode(self.config))
         for master in placed:
@@ -67,12 +65,12 @@ class Lab:
         self.await_up(*(host.name for host in hosts))
 
     def hand_out(self, machine: str, *names: str) -> Path:
-        folder = self.root / machine / "secrets"
-        folder.mkdir(0o700, parents=True, exist_ok=True)
-        shutil.copy(self.file, folder.parent)
+        directory = self.root / machine / "secrets"
+        directory.mkdir(0o700, parents=True, exist_ok=True)
+        shutil.copy(self.file, directory.parent)
         for name in names:
-            shutil.copy(self.secrets / name, folder)
-        return folder
+            shutil.copy(self.secrets / name, directory)
+        return directory
 
     def start(self, label: str, machine: str, *words: str) -> None:
         home = self.root / machine
@@ -126,8 +124,8 @@ def ask(connection: HttpConnection, path: str, host: str, token: str) -> int:
     return answer.status
 
 
-def token_in(folder: Path, name: str = "agent.token") -> str:
-    return (folder / name).read_text().strip()
+def token_in(directory: Path, name: str = "agent.token") -> str:
+    return (directory / name).read_text().strip()
 
 
 @pytest.fixture
@@ -189,7 +187,7 @@ def test_stolen_hosts_are_shut_out_and_the_others_go_on(lab: Lab) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(240)
-def test_a_lost_authority_and_then_a_stolen_leader(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lost_ca_and_then_a_stolen_leader(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     lab.install(3, (HostConfig(name="h1", slots=1), HostConfig(name="h3", host="127.0.0.13", slots=1)))
     joined = lab.join("h9", "laptop")
     lab.stop("h9")
@@ -215,7 +213,7 @@ def test_a_lost_authority_and_then_a_stolen_leader(lab: Lab, monkeypatch: pytest
     assert ("master", "m3") in secret_upkeep.revoked(lab.config, lab.secrets)
     finish()
 
-    # Who was away through all of it follows, and trusts the newest authority alone.
+    # Who was away through all of it follows, and trusts the newest CA alone.
     lab.start("h9", "laptop", "depalma.remote", "--config", str(joined.parent / "cluster.yaml"), "--name", "h9")
     with lab.client(users[0]) as client:
         client.drain_host("h1")
@@ -227,7 +225,7 @@ def test_a_lost_authority_and_then_a_stolen_leader(lab: Lab, monkeypatch: pytest
 
     assert asyncio.run(hosts()) == ["h1", "h9"]
     for file in (*users, joined / "ca.crt", lab.root / "h1/secrets/ca.crt"):
-        assert load_certificates(file) == [Authority.load(lab.secrets).certificate]
+        assert load_certificates(file) == [CertificateAuthority.load(lab.secrets).certificate]
 
 
 def interrupt_a_rotation(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Where tasks run, what they leave and use, and a shell on a host: as people meet it at the command line."""
+"""Where tasks run, what they leave and use, and a shell on a host: as users meet it at the command line."""
 
 from __future__ import annotations
 
@@ -47,40 +47,44 @@ def call(environment: dict[str, str], tmp_path: Path, monkeypatch: pytest.Monkey
     return run
 
 
-def files(folder: str) -> dict[str, bytes]:
-    return {str(path.relative_to(folder)): path.read_bytes() for path in Path(folder).rglob("*") if path.is_file()}
+def files(directory: str) -> dict[str, bytes]:
+    return {
+        str(path.relative_to(directory)): path.read_bytes() for path in Path(directory).rglob("*") if path.is_file()
+    }
 
 
 def test_a_script_runs_where_it_was_submitted(call: Call, tmp_path: Path) -> None:
     Path("train.sh").write_text("echo 0.97 > model.txt\n")
-    assert "left in its scratch folder: model.txt" in call("submit --wait --in-scratch train.sh").stderr
+    assert "left in its scratch directory: model.txt" in call("submit --wait --in-scratch train.sh").stderr
     assert not Path("model.txt").exists()
     said = call("submit --wait train.sh").stderr
     assert f"runs in {tmp_path}" in said
     assert "ran in a scratch" not in said
     assert Path("model.txt").read_text() == "0.97\n"
-    assert re.search(f"Folder +{tmp_path}\n", call("show last.0").stdout)
+    assert re.search(f"Directory +{tmp_path}\n", call("show last.0").stdout)
 
 
-def test_another_folder_of_the_same_path_is_left_alone(call: Call, tmp_path: Path) -> None:
+def test_another_directory_of_the_same_path_is_left_alone(call: Call, tmp_path: Path) -> None:
     Path("train.sh").write_text('cd "$DEPALMA_SUBMIT_DIR" && echo 0.97 > model.txt\n')
     call("submit --hold train.sh")
     tmp_path.rename(f"{tmp_path}-laptop")
     tmp_path.mkdir()
     call("release last")
-    assert "ran in a scratch folder on h1" in call("wait last").stderr
+    assert "ran in a scratch directory on h1" in call("wait last").stderr
     call("result last --output got")
     assert (files("got"), os.listdir(tmp_path)) == ({"model.txt": b"0.97\n"}, [])
 
 
-def test_a_folder_that_may_hang_is_found_by_the_task_itself(call: Call, client: Client, tmp_path: Path) -> None:
+def test_a_directory_that_may_hang_is_found_by_the_task_itself(call: Call, client: Client, tmp_path: Path) -> None:
     env = submit_directory.variables() | {"DEPALMA_SUBMIT_DIR": f"/proc/self/root{tmp_path}"}
     client.command(["touch", "made"], env=env).wait(60)
     assert Path("made").exists()
     assert json.loads(call("-o json show last.0").stdout)["folder"] == env["DEPALMA_SUBMIT_DIR"]
 
 
-def test_a_sandbox_hides_the_folder_and_gives_up_its_files(call: Call, cluster: LocalCluster, client: Client) -> None:
+def test_a_sandbox_hides_the_directory_and_gives_up_its_files(
+    call: Call, cluster: LocalCluster, client: Client
+) -> None:
     here = os.getcwd()
     os.chdir(Path(cluster.token_file).parent)
     env = submit_directory.variables()
@@ -110,7 +114,7 @@ def test_all_that_a_failed_task_wrote_comes_back(call: Call) -> None:
 
 
 def test_named_outputs_come_alone_unless_all_is_asked_for(call: Call) -> None:
-    assert "scratch folder: b (0 B)" in call("run --output a -- touch a b").stderr
+    assert "scratch directory: b (0 B)" in call("run --output a -- touch a b").stderr
     call("result last --output named")
     call("result last --all --output all")
     assert (set(files("named")), set(files("all"))) == ({"a"}, {"a", "b"})
@@ -181,7 +185,7 @@ def test_a_shell_is_interactive(environment: dict[str, str], call: Call, killed:
             process.kill()
             os.close(near)
             os.close(far)
-    assert "scratch folder: notes (0 B)" in call("wait last", code=129 if killed else 7).stderr
+    assert "scratch directory: notes (0 B)" in call("wait last", code=129 if killed else 7).stderr
 
 
 def test_python_lists_all_jobs(client: Client) -> None:

@@ -189,7 +189,7 @@ def test_a_signal_comes_before_the_time_limit(call):
     call("sbatch -W -t 10 --signal=B:USR1@598 --wrap 'trap \"exit 7\" USR1; sleep 600 & wait'", code=7)
 
 
-def test_a_script_runs_in_the_sandbox_of_its_person(call, tmp_path):
+def test_a_script_runs_in_the_sandbox_of_its_user(call, tmp_path):
     token = yaml.safe_load(call("user add ann -o json").stdout)["token"]
     (tmp_path / "token").write_text(token)
     script = '#!/bin/bash\n#SBATCH -n 2\nmodule load gcc && test -f "$0" && srun -l printenv SLURM_JOB_USER | sort\n'

@@ -1,4 +1,4 @@
-"""Several people on real masters and an agent: with Python, the command line, and the client of the first release."""
+"""Several users on real masters and an agent: with Python, the command line, and the client of the first release."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def test_bob_at_the_command_line(lab: Lab) -> None:
         assert (WORDS in shown, SECRET in shown) == (True, False)
 
 
-def test_the_life_of_a_person(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_life_of_a_user(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     with lab.client("shared") as admin:
         made = admin.add_user("cy", role="viewer", valid_s=86_400)
         assert made.token not in repr(made)
@@ -145,7 +145,7 @@ def test_the_life_of_a_person(lab: Lab, caplog: pytest.LogCaptureFixture) -> Non
                 "user",
                 "user",
             )
-            assert [person.tokens[0].used_at is not None for person in cy.users()] == [True]
+            assert [user.tokens[0].used_at is not None for user in cy.users()] == [True]
         assert caplog.text.count("your token expires") == 1
         assert made.id in lab.ctl("shared", "user ls").stdout
         assert admin.revoke_tokens("cy", admin.add_token("cy").id) != [made.id]

@@ -94,11 +94,11 @@ def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..
 
 
 def test_code_is_compared_between_any_two_entries(say: Callable[..., str], tmp_path: Path) -> None:
-    (folder := tmp_path / "pkg").mkdir()
+    (directory := tmp_path / "pkg").mkdir()
     for files in ({"a.py": "x = 1\n", "same.py": "s\n"}, {"a.py": "x = 2\n", "b.bin": "\0"}):
         for name, text in files.items():
-            (folder / name).write_text(text)
-        say("code", "add", folder)
+            (directory / name).write_text(text)
+        say("code", "add", directory)
     say("code", "rollback", 1)
     assert "+++ 2/pkg/a.py\n@@ -1,1 +1,1 @@\n-x = 1\n+x = 2\npkg/b.bin: added; not text" in say("code", "diff", 2)
     assert say("code", "diff", 3, "-o", "name") == "pkg/a.py\npkg/b.bin\n"

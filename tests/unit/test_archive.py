@@ -38,7 +38,7 @@ def files(root: Path) -> dict[str, bytes]:
     return {p.relative_to(root).as_posix(): p.read_bytes() for p in sorted(root.rglob("*")) if p.is_file()}
 
 
-def test_a_folder_comes_back_as_it_was(package: Path, tmp_path: Path) -> None:
+def test_a_directory_comes_back_as_it_was(package: Path, tmp_path: Path) -> None:
     name, kind, data = pack(package)
     target = tmp_path / "store/abc"
 
@@ -198,8 +198,8 @@ def test_links_inside_are_followed_and_those_that_lead_out_are_not(package: Path
     [
         (lambda root: root / "none", "no such file"),
         (lambda root: touched(root / "x.txt"), "ends in .py"),
-        (lambda root: os.mkfifo(root / "pkg/pipe") or root / "pkg", "neither a file nor a folder"),
-        (lambda root: os.symlink("/etc", root / "pkg/etc") or root / "pkg", "links to folders"),
+        (lambda root: os.mkfifo(root / "pkg/pipe") or root / "pkg", "neither a file nor a directory"),
+        (lambda root: os.symlink("/etc", root / "pkg/etc") or root / "pkg", "links to directories"),
     ],
 )
 def test_what_cannot_be_packed_is_named(tmp_path: Path, make: Callable[[Path], Path], words: str) -> None:
@@ -261,7 +261,7 @@ HOSTILE: dict[str, bytes] = {
     "absolute": tar(("/tmp/evil", b"x")),
     "parent": tar(("../evil", b"x")),
     "parent in the middle": tar(("a/../../evil", b"x")),
-    "parent folder": tar(("..", (tarfile.DIRTYPE,))),
+    "parent directory": tar(("..", (tarfile.DIRTYPE,))),
     "dot": tar(("./evil", b"x")),
     "empty part": tar(("a//evil", b"x")),
     "symbolic link": tar(("evil", (tarfile.SYMTYPE,)), linkname="/etc/passwd"),
@@ -278,7 +278,7 @@ HOSTILE: dict[str, bytes] = {
     "case clash": tar(("a.py", b"x"), ("A.py", b"y")),
     "unicode clash": tar(("\u00e4", b"x"), ("a\u0308", b"y")),
     "below a file": tar(("a", b"x"), ("a/b", b"y")),
-    "file over a folder": tar(("a/b", b"x"), ("a", b"y")),
+    "file over a directory": tar(("a/b", b"x"), ("a", b"y")),
     "control sign": tar(("a\nb", b"x")),
     "backslash": tar(("a\\..\\b", b"x")),
     "not UTF-8": tar(("a\udcff", b"x")),

@@ -1,4 +1,4 @@
-"""The files of the audit record: searched, kept for a year, and mended after damage and a full disk."""
+"""The files of the audit log: searched, kept for a year, and mended after damage and a full disk."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Masters(dict[str, AuditArchive]):
 
 @pytest.fixture(autouse=True)
 def small_disks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.audit.files.RESERVE_BYTES", 0)
+    monkeypatch.setattr("depalma.audit.files.BALLAST_BYTES", 0)
 
 
 @pytest.fixture
@@ -46,8 +46,8 @@ async def own(tmp_path: Path, other: AuditArchive) -> AsyncIterator[AuditArchive
     await made.close()
 
 
-def entry(index: int, days_ago: float = 0, person: str = "ann") -> AuditEntry:
-    return AuditEntry(index, NOW - days_ago * 86_400, person, True, "t", "10.0.0.1", "job.submit", "1", "")
+def entry(index: int, days_ago: float = 0, user: str = "ann") -> AuditEntry:
+    return AuditEntry(index, NOW - days_ago * 86_400, user, True, "t", "10.0.0.1", "job.submit", "1", "")
 
 
 async def found(archive: AuditArchive, **query: Any) -> tuple[list[int], str]:
@@ -65,9 +65,9 @@ async def test_pages_have_each_wanted_entry_once_whether_written_or_not(own: Aud
     await own.write()
     own.take(entries[100:])  # as after a crash
     for _ in range(20):
-        since, person = NOW - rng.uniform(0, 12) * 86_400, rng.choice([None, "ann", "eve"])
-        wanted = [each.index for each in entries if each.at >= since and person in (None, each.person)]
-        assert await found(own, since=since, person=person, limit=rng.choice([7, 1000])) == (wanted, "")
+        since, user = NOW - rng.uniform(0, 12) * 86_400, rng.choice([None, "ann", "eve"])
+        wanted = [each.index for each in entries if each.at >= since and user in (None, each.person)]
+        assert await found(own, since=since, person=user, limit=rng.choice([7, 1000])) == (wanted, "")
 
 
 async def test_a_year_is_kept_and_what_is_missing_or_damaged_is_fetched(

@@ -29,12 +29,12 @@ LEAKS = {
 }
 
 
-def run_suite(folder: Path, body: str, *options: str) -> tuple[int, str]:
+def run_suite(directory: Path, body: str, *options: str) -> tuple[int, str]:
     """Runs one test file under our conftest in a pytest of its own, with a short grace time."""
     text, changed = re.subn(r"^GRACE_S = .*$", "GRACE_S = 0.2", CONFTEST.read_text(), flags=re.MULTILINE)
     assert changed == 1
-    (folder / "conftest.py").write_text(text)
-    (folder / "test_one.py").write_text(body)
+    (directory / "conftest.py").write_text(text)
+    (directory / "test_one.py").write_text(body)
     argv = [
         sys.executable,
         "-m",
@@ -42,13 +42,13 @@ def run_suite(folder: Path, body: str, *options: str) -> tuple[int, str]:
         "-q",
         "-p",
         "no:cacheprovider",
-        f"--basetemp={folder}/temporary",
+        f"--basetemp={directory}/temporary",
         "--rootdir",
-        str(folder),
+        str(directory),
         *options,
-        str(folder),
+        str(directory),
     ]
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=60, cwd=folder)
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=60, cwd=directory)
     return done.returncode, done.stdout
 
 

@@ -1,4 +1,4 @@
-"""Sample files, saved again as people, Windows and spreadsheets save them: the same result, or the cause."""
+"""Sample files, saved again as users, Windows and spreadsheets save them: the same result, or the cause."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ def script(path):
     return read.text, read.directives(lab())
 
 
-def packed_folder(path):
+def packed_directory(path):
     for name in ("big.bin", "gru\u0308n.dat", "kept.py"):
         (path.parent / name).touch()
-    assert [name for name, _ in archive._folder_members(path.parent)] == ["kept.py"]
+    assert [name for name, _ in archive._directory_members(path.parent)] == ["kept.py"]
     return archive.pack(path.parent)
 
 
@@ -62,7 +62,7 @@ SAMPLES = {
     ),
     "config.yaml": ("current: büro\ncontexts:\n  büro: {masters: ['http://a:1']}\n", context_file.load),
     "job.sh": ("#!/bin/bash\n#SBATCH --array=0-3\n#DEPALMA --name grün\necho süß\n", script),
-    ".depalmaignore": ("*.bin\ngrün.dat\n", packed_folder),
+    ".depalmaignore": ("*.bin\ngrün.dat\n", packed_directory),
     "requirements.txt": ("numpy\n" + REMARK, lambda path: packed_code(ROOT / "examples" / "hello.py", None, path)),
     "token": (TOKEN + "\n", lambda path: contexts.resolve("http://a:1", token_file=path, environ={}).token),
     "agent.token": (TOKEN + "\n", lambda path: config.read_agent_token(path.parent)),
@@ -94,9 +94,9 @@ def test_other_encodings_are_not_taken_for_latin_1(data):
 
 
 def test_any_text_comes_back():
-    chance = random.Random(3)
+    rng = random.Random(3)
     for _ in range(300):
-        text = "".join(chance.choices("ab \n\f\x85\u2028ü日😀", k=chance.randrange(20)))
+        text = "".join(rng.choices("ab \n\f\x85\u2028ü日😀", k=rng.randrange(20)))
         for way in ("notepad", "cr", "powershell", "big-endian", "utf-32"):
             assert saved_text.decode(WAYS[way](text), "f") == text
 

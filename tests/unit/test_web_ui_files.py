@@ -1,4 +1,4 @@
-"""The files of the web page, without a browser."""
+"""The files of the web UI, without a browser."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The files of the code log on this host: archives, and the trees made of them.
 
 ```
-code/boot             the boot in which this folder was filled
+code/boot             the boot in which this directory was filled
 code/entries          the entries of the log, msgpack, in order
 code/store/DIGEST/    an unpacked archive
 code/store/DIGEST.files   size, times and inode of its files when they were unpacked
@@ -9,7 +9,7 @@ code/trees/N/         the tree at index N: links into the store
 code/runs/N.log       what command N printed
 code/envs/LOCK/       an environment (environments.py)
 ```
-There is no fsync: after a restart of the machine the folder is removed and filled again.
+There is no fsync: after a restart of the machine the directory is removed and filled again.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from depalma.agent.host.incarnations import boot_id
 from depalma.archive import MODULE_MEMBER, unpack
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest, tree_digests
 
-#: Path below the archive's folder, size, times of the last change of content and of anything, inode.
+#: Path below the archive's directory, size, times of the last change of content and of anything, inode.
 _File = tuple[str, int, int, int, int]
 _files = msgspec.msgpack.Decoder(list[_File])
 
 
-class CodeFolder:
+class CodeDirectory:
     """Entries, store and trees of this host. `index` is the newest complete tree."""
 
     def __init__(self, root: Path) -> None:
@@ -45,8 +45,8 @@ class CodeFolder:
             shutil.rmtree(self.root, ignore_errors=True)
             self.root.mkdir(mode=0o700, parents=True)
             marker.write_text(boot)
-        for folder in (self._store, self._trees, self._trees / "0", self.runs):
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for directory in (self._store, self._trees, self._trees / "0", self.runs):
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for left in (*self._store.glob(".*"), *self._trees.glob(".*")):
             shutil.rmtree(left, ignore_errors=True)  # of an agent that was killed
         self.entries: list[CodeEntry] = self._load()
@@ -113,7 +113,7 @@ class CodeFolder:
             FileNotFoundError,
             msgspec.DecodeError,
             RecursionError,
-        ):  # RecursionError: a program made very deep folders
+        ):  # RecursionError: a program made very deep directories
             return False
 
     # ------------------------------------------------------------ trees
@@ -157,10 +157,10 @@ class CodeFolder:
             return False
         wanted = {path: os.path.relpath(source, (target / path).parent) for path, source in self._links(tree).items()}
         found: dict[str, str] = {}
-        for folder, folders, files in os.walk(target):
-            folders[:] = [name for name in folders if name != "__pycache__"]
-            for name in (*folders, *files):
-                path = Path(folder) / name
+        for directory, directories, files in os.walk(target):
+            directories[:] = [name for name in directories if name != "__pycache__"]
+            for name in (*directories, *files):
+                path = Path(directory) / name
                 if path.is_symlink() or not path.is_dir():
                     found[path.relative_to(target).as_posix()] = os.readlink(path) if path.is_symlink() else ""
         return found == wanted
@@ -168,7 +168,7 @@ class CodeFolder:
     def _links(self, tree: dict[str, CodeEntry]) -> dict[str, Path]:
         """Returns the target of each link of a tree: one for each name, and for a wheel one for each member.
 
-        Wheels may share a namespace package, which is a folder of links then. Of equal files the latest entry wins.
+        Wheels may share a namespace package, which is a directory of links then. Of equal files the latest entry wins.
         """
         links: dict[str, Path] = {}
         for name, entry in sorted(tree.items(), key=lambda item: item[1].index):
@@ -182,7 +182,7 @@ class CodeFolder:
 
 
 def _place(links: dict[str, Path], path: str, source: Path) -> None:
-    """Adds a link; two folders of the same name become a folder of links to their members."""
+    """Adds a link; two directories of the same name become a directory of links to their members."""
     other = links.get(path)
     below = [known for known in links if known.startswith(path + "/")]
     if source.is_dir() and (below or (other is not None and other.is_dir())):
@@ -198,15 +198,21 @@ def _place(links: dict[str, Path], path: str, source: Path) -> None:
     links[path] = source
 
 
-def _look(folder: Path) -> list[_File]:
-    """Returns size, times and inode of the files of a folder, without those that Python has compiled."""
+def _look(directory: Path) -> list[_File]:
+    """Returns size, times and inode of the files of a directory, without those that Python has compiled."""
     found: list[_File] = []
-    for here, folders, files in os.walk(folder):
-        folders[:] = sorted(name for name in folders if name != "__pycache__")
+    for here, directories, files in os.walk(directory):
+        directories[:] = sorted(name for name in directories if name != "__pycache__")
         for name in sorted(files):
             path = os.path.join(here, name)
             status = os.lstat(path)
             found.append(
-                (os.path.relpath(path, folder), status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+                (
+                    os.path.relpath(path, directory),
+                    status.st_size,
+                    status.st_mtime_ns,
+                    status.st_ctime_ns,
+                    status.st_ino,
+                )
             )
     return found

@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 
 import depalma
-from depalma.agent.code.code_directory import CodeFolder
+from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.errors import DepalmaError
@@ -48,9 +48,9 @@ class CommandFailed(DepalmaError):
 class Environments:
     """The environments of this host, of which the `keep` last used stay."""
 
-    def __init__(self, folder: CodeFolder, blobs: BlobTransfer, commands: HostCommands, keep: int) -> None:
-        self._folder = folder
-        self._root = folder.root / "envs"
+    def __init__(self, directory: CodeDirectory, blobs: BlobTransfer, commands: HostCommands, keep: int) -> None:
+        self._folder = directory
+        self._root = directory.root / "envs"
         self._blobs = blobs
         self._commands = commands
         self._keep = keep
@@ -68,7 +68,7 @@ class Environments:
         return hashlib.sha256("\n".join([python, *needs]).encode()).hexdigest()[:32]
 
     def path(self, needs: tuple[str, ...]) -> Path | None:
-        """Returns the folder of the environment; None if none is needed."""
+        """Returns the directory of the environment; None if none is needed."""
         return self._root / self.lock_of(needs) if needs else None
 
     def variables(self, needs: tuple[str, ...], inherited_path: str) -> dict[str, str]:
@@ -172,7 +172,7 @@ def _uv() -> str:
 
 
 def _link_own_packages(environment: Path) -> None:
-    """Lets the environment import what the agent does. After an upgrade that is in another folder."""
+    """Lets the environment import what the agent does. After an upgrade that is in another directory."""
     text = "".join(f"{line}\n" for line in _own_path())
     for site in environment.glob("lib/python*/site-packages"):
         file = site / "zz_depalma.pth"
@@ -181,7 +181,7 @@ def _link_own_packages(environment: Path) -> None:
 
 
 def _own_path() -> list[str]:
-    """Returns the folders from which this process imports packages that do not come with Python."""
+    """Returns the directories from which this process imports packages that do not come with Python."""
     own = str(Path(depalma.__file__).resolve().parents[1])
     installed = [path for path in sys.path if Path(path).name in ("site-packages", "dist-packages")]
     return list(dict.fromkeys([*installed, own]))

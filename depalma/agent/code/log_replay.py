@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from depalma.agent.code.code_directory import CodeFolder
+from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import CommandFailed, Environments
 from depalma.agent.code.host_commands import Interrupted
 from depalma.agent.files.blob_transfer import BlobTransfer
@@ -49,10 +49,10 @@ class EntryFailed(DepalmaError):
 
 
 class CodeLogReplay:
-    """Applies entries to the code folder, one change after the other."""
+    """Applies entries to the code directory, one change after the other."""
 
-    def __init__(self, folder: CodeFolder, blobs: BlobTransfer, environments: Environments) -> None:
-        self.folder = folder
+    def __init__(self, directory: CodeDirectory, blobs: BlobTransfer, environments: Environments) -> None:
+        self.folder = directory
         self.environments = environments
         self._blobs = blobs
         self._applying = asyncio.Lock()

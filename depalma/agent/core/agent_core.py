@@ -2,7 +2,7 @@
 
 These rules hold in whatever order events come:
 - An attempt is started at most once here. It has one outcome, which is reported again and again until it is committed.
-- An order of an older term than the newest one seen changes nothing.
+- A message of an older term than the newest one seen changes nothing.
 - Once the lease has expired everything is killed, and nothing of that incarnation is reported.
 """
 
@@ -148,7 +148,7 @@ class AgentCore:
             unreported=tuple(self.pending),
             tells_history=True,
             suspends_jobs=True,
-            takes_visits=True,
+            takes_exec_sessions=True,
             lends_slots=True,
             tells_installed=True,
         )
@@ -164,7 +164,7 @@ class AgentCore:
             digest in a.job.needs
             or digest == a.argument.argument_blob
             or digest in a.argument.attached
-            or digest in a.argument.own_code
+            or digest in a.argument.user_code
             or (a.job.spec.inputs is not None and digest == a.job.spec.inputs.digest)
             for a in self.attempts.values()
         )
@@ -277,13 +277,13 @@ class AgentCore:
         self.incarnation = event.incarnation
 
     def _is_stale(self, term: int) -> bool:
-        """Returns whether an order is of an older term; otherwise notes the term."""
+        """Returns whether a message is of an older term; otherwise notes the term."""
         if term < self.term or not self.connected:
             return True
         self.term = term
         return False
 
-    # ------------------------------------------------------------ orders of the leader
+    # ------------------------------------------------------------ messages of the leader
 
     def _on_assign(self, frame: Assign, now: float) -> None:
         if self._is_stale(frame.term):
@@ -377,7 +377,7 @@ class AgentCore:
 
     def _await_needs(self, attempt: LocalAttempt) -> None:
         given = attempt.argument
-        blobs = given.own_code + given.attached + ((given.argument_blob,) if given.argument_blob else ())
+        blobs = given.user_code + given.attached + ((given.argument_blob,) if given.argument_blob else ())
         for need in dict.fromkeys(attempt.job.needs + blobs) if blobs else attempt.job.needs:
             self._await_need(need, attempt)
         inputs = attempt.job.spec.inputs
@@ -435,7 +435,7 @@ class AgentCore:
         self.executors.waiting.append(attempt)
 
     def _reset_code(self, reason: str) -> None:
-        """Begins at code index 0 again: the code folder was filled from another cluster's log."""
+        """Begins at code index 0 again: the code directory was filled from another cluster's log."""
         if self.code_index:
             self.code_index = 0
             self._trees = {0: ""}
@@ -521,14 +521,14 @@ class AgentCore:
             return
         self._take_back(worker, event.unread)
         self.executors.remove_worker(worker.id)
-        tail, folder = event.tail, event.folder
+        tail, directory = event.tail, event.folder
         for attempt in worker.queue:
             if attempt.forced_outcome == "forget":
                 self._drop(attempt)
             else:
                 report = self._died_with_worker(attempt, event, now - worker.head_since_s)
-                self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, folder=folder))
-            tail = folder = None  # only the first one can have written
+                self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, folder=directory))
+            tail = directory = None  # only the first one can have written
         if not worker.ready and not worker.queue and (worker.start_timed_out or not worker.stopping):
             self._count_start_failure(worker, event.reason)
         self._finish_event(now)
@@ -655,14 +655,14 @@ class AgentCore:
         outputs = attempt.job.spec.outputs if report.outcome == "succeeded" else ()
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
-        folder = report.folder if report.folder is not None and report.folder.is_due else None
-        if not (result.digest or outputs or due or folder):
+        directory = report.folder if report.folder is not None and report.folder.is_due else None
+        if not (result.digest or outputs or due or directory):
             self._drop(attempt)
             self.ready_reports.append(report)
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
-        self._actions.append(ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, folder))
+        self._actions.append(ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory))
         if not (result.digest or outputs):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail

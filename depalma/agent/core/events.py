@@ -28,7 +28,7 @@ from depalma.model.protocol import (
     Waiting,
     Welcome,
 )
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 
 
 class Event(Struct, frozen=True, gc=False):
@@ -64,7 +64,7 @@ class Uploaded(Event, frozen=True):
     outputs: Payload | None = None
     error_code: str = ""
     tail: OutputTail | None = None  #: where the end of its output is, or why it is lost
-    folder: FolderReport | None = None
+    folder: DirectoryReport | None = None
 
 
 class Recalled(Event, frozen=True):
@@ -90,7 +90,7 @@ class WorkerEnded(Event, frozen=True):
     at: float  #: wall clock
     tail: OutputTail | None = None  #: the end of the output of the task that it ran
     error_code: str = ""  #: see `ProcessExit`
-    folder: FolderReport | None = None
+    folder: DirectoryReport | None = None
 
 
 class Prepared(Event, frozen=True):
@@ -122,7 +122,7 @@ class CodeReached(Event, frozen=True):
 
 
 class CodeDiffers(Event, frozen=True):
-    """The code folder was filled from another log."""
+    """The code directory was filled from another log."""
 
     reason: str
 
@@ -160,7 +160,7 @@ class OwnerChanged(Event, frozen=True):
     """Whether the owner of the machine uses it (`reason`), and what that means for what runs here."""
 
     reason: str = ""  #: empty: he does not
-    step: str = ""  #: for people: the last of `owner_policy.STEPS` that is taken
+    step: str = ""  #: for humans: the last of `owner_policy.STEPS` that is taken
     lower: bool = False  #: tasks run at the lowest priority
     suspend: bool = False  #: tasks are suspended
     end: bool = False  #: tasks that are restartable end here and run elsewhere
@@ -265,8 +265,8 @@ class LocalAttempt:
         self.job = job
         self.argument = argument
         self.worker_key = job.worker_key  #: None = it is a command
-        if argument.own_code and job.worker_key is not None:
-            self.worker_key = job.worker_key._replace(own_code=argument.own_code)
+        if argument.user_code and job.worker_key is not None:
+            self.worker_key = job.worker_key._replace(user_code=argument.user_code)
         self.assigned_s = assigned_s
         self.state = "preparing"  #: preparing, waiting, sent (to an executor), uploading
         self.missing_needs = 0
@@ -362,7 +362,7 @@ class Upload(Action, frozen=True):
     size_bytes: int
     outputs: tuple[str, ...] = ()
     tail: bool = False
-    folder: FolderReport | None = None  #: if the files of its scratch folder are to be kept
+    folder: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
 
 
 class KeepReports(Action, frozen=True):

@@ -22,19 +22,19 @@ class WorkerKey(NamedTuple):
     user: str = ""
     environment: tuple[tuple[str, str], ...] = ()
     isolated: bool = False  #: the worker runs no task itself, so that it is safe to fork
-    person: str = ""  #: the user, if a personal token has proven the name
-    own_code: tuple[str, ...] = ()  #: digests of the code that came with the call
+    person: str = ""  #: the user, if a personal token has authenticated the name
+    user_code: tuple[str, ...] = ()  #: digests of the code that came with the call
 
     @property
     def of_fork_server(self) -> WorkerKey:
         """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
-        return self._replace(isolated=False, own_code=()) if self.isolated or self.own_code else self
+        return self._replace(isolated=False, user_code=()) if self.isolated or self.user_code else self
 
 
-def worker_key(spec: JobSpec, code_index: int, person: str = "") -> WorkerKey:
+def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
     environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
-    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), person)
+    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), user)
 
 
 @lru_cache(maxsize=8)

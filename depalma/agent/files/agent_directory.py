@@ -1,4 +1,4 @@
-"""The agent's folder: its lock, its reports that are not committed yet, and the output of tasks.
+"""The agent's directory: its lock, its reports that are not committed yet, and the output of tasks.
 
 ```
 lock           held by the agent and by its monitor; the next agent waits until both are gone
@@ -41,12 +41,13 @@ _COMPACT_BYTES = 8 * 1024 * 1024
 UNTRUSTED = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
-class FolderInUse(DepalmaError):
-    """Another agent uses this folder, or its processes are not dead yet."""
+class DirectoryInUse(DepalmaError):
+    """Another agent uses this directory, or its processes are not dead yet."""
 
 
-def lock_folder(root: Path, wait_s: float) -> int:
-    """Returns a descriptor that holds the lock of the folder, for this process and its monitor. Errors: FolderInUse."""
+def lock_directory(root: Path, wait_s: float) -> int:
+    """Returns a descriptor that holds the lock of the directory, for this process and its monitor. Errors:
+    DirectoryInUse."""
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     fd = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     end = time.monotonic() + wait_s
@@ -58,7 +59,7 @@ def lock_folder(root: Path, wait_s: float) -> int:
             if error.errno not in (errno.EWOULDBLOCK, errno.EACCES) or time.monotonic() >= end:
                 holder = os.pread(fd, 100, 0).decode(errors="replace").strip() or "unknown"
                 os.close(fd)
-                raise FolderInUse(f"{root}: in use by agent process {holder}, or by its monitor") from error
+                raise DirectoryInUse(f"{root}: in use by agent process {holder}, or by its monitor") from error
             time.sleep(0.05)
     os.ftruncate(fd, 0)
     os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
@@ -160,8 +161,8 @@ class OutputFiles:
         return self.root / str(job) / f"{task}.{attempt}.{'err' if stream == 'stderr' else 'out'}"
 
     def live(self, slot: str | Path, stream: str) -> Path:
-        """Returns the output file of what runs now on a slot (`3`) or in a worker (`w7`); in a person's
-        folder, if that comes before the name."""
+        """Returns the output file of what runs now on a slot (`3`) or in a worker (`w7`); in a user's
+        directory, if that comes before the name."""
         return self.spool / f"{slot}.{'err' if stream == 'stderr' else 'out'}"
 
     def tail(self, ref: AttemptRef) -> AttemptTail:
@@ -215,16 +216,16 @@ class OutputFiles:
         return self.short_tail(ref) if ref is not None and wrote else None
 
     def clear_scratch(self, slot: str, target: Path) -> None:
-        """Moves the scratch folder of a worker that is gone away."""
+        """Moves the scratch directory of a worker that is gone away."""
         scratch = self.root.parent / "scratch" / slot
         try:
             if not os.path.lexists(scratch):
                 return
             with contextlib.suppress(OSError):
-                scratch.chmod(0o700)  # a folder that must not be written cannot be moved either
+                scratch.chmod(0o700)  # a directory that must not be written cannot be moved either
             scratch.rename(target)
         except OSError as error:
-            log.warning("the scratch folder of a worker that died cannot be moved: %s", error)
+            log.warning("the scratch directory of a worker that died cannot be moved: %s", error)
 
 
 def _size(path: Path) -> int:
@@ -259,10 +260,10 @@ def cut(path: Path, limit_bytes: int, *, running: bool = True) -> bool:
     return True
 
 
-def empty_folder(folder: Path) -> None:
-    """Removes the contents of a folder (blocks); what cannot be removed stays."""
+def empty_directory(directory: Path) -> None:
+    """Removes the contents of a directory (blocks); what cannot be removed stays."""
     try:
-        entries = list(folder.iterdir())
+        entries = list(directory.iterdir())
     except OSError:
         return
     for entry in entries:
@@ -273,25 +274,26 @@ def empty_folder(folder: Path) -> None:
                 entry.unlink(missing_ok=True)
 
 
-def remove_tree(folder: Path) -> None:
-    """Removes a folder with everything below it, however deep and whatever its permissions (blocks).
+def remove_tree(directory: Path) -> None:
+    """Removes a directory with everything below it, however deep and whatever its permissions (blocks).
 
-    Deeper folders are moved up first, so that neither the stack, nor the number of descriptors, nor the length of paths
-    limits what can be removed. No link is followed, even if a task puts one in the place of a folder meanwhile.
+    Deeper directories are moved up first, so that neither the stack, nor the number of descriptors, nor the length of
+    paths limits what can be removed. No link is followed, even if a task puts one in the place of a directory
+    meanwhile.
     """
-    top = str(folder)
+    top = str(directory)
     pending, moved = [top], 0
     while pending:
         here = pending.pop()
-        with contextlib.suppress(OSError), opened_folder(here) as opened:
+        with contextlib.suppress(OSError), opened_directory(here) as opened:
             os.chmod(opened, 0o700)
             with os.scandir(opened) as entries:
                 found = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
-            for name, is_folder in found:
-                if is_folder and mounts.begins_at(f"{here}/{name}"):
+            for name, is_directory in found:
+                if is_directory and mounts.begins_at(f"{here}/{name}"):
                     continue  # something is mounted there, which may hang
                 with contextlib.suppress(OSError):
-                    if not is_folder:
+                    if not is_directory:
                         os.unlink(f"{opened}/{name}")
                     elif here == top:
                         pending.append(f"{top}/{name}")
@@ -306,18 +308,18 @@ def remove_tree(folder: Path) -> None:
 
 
 def move(source: str, target: str) -> None:
-    """Renames a file or folder, whatever its permissions. Errors: OSError."""
+    """Renames a file or directory, whatever its permissions. Errors: OSError."""
     try:
         os.rename(source, target)
     except PermissionError:
-        with opened_folder(source) as folder:
-            os.chmod(folder, 0o700)  # a folder that must not be written cannot be moved either
+        with opened_directory(source) as directory:
+            os.chmod(directory, 0o700)  # a directory that must not be written cannot be moved either
         os.rename(source, target)
 
 
 @contextlib.contextmanager
-def opened_folder(path: str) -> Iterator[str]:
-    """Yields a path that leads to this folder, whatever is put in its place. Errors: OSError, also for a link."""
+def opened_directory(path: str) -> Iterator[str]:
+    """Yields a path that leads to this directory, whatever is put in its place. Errors: OSError, also for a link."""
     fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{fd}"

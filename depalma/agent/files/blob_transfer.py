@@ -36,7 +36,7 @@ class BlobUnavailable(DepalmaError):
 
 
 class BlobTransfer:
-    """Fetches blobs into a bounded folder and uploads files. `masters` gives the base URLs, the leader first."""
+    """Fetches blobs into a bounded directory and uploads files. `masters` gives the base URLs, the leader first."""
 
     def __init__(
         self,
@@ -146,7 +146,7 @@ class BlobTransfer:
             del self._doubted[next(iter(self._doubted))]
 
     def evict(self, in_use: Callable[[str], bool], is_short: Callable[[], bool] = bool) -> list[str]:
-        """Removes the least recently used blobs until the folder is within its limit, and while the disk `is_short`.
+        """Removes the least recently used blobs until the directory is within its limit, and while the disk `is_short`.
         Returns their digests."""
         entries = []
         for path in self._cache.iterdir():

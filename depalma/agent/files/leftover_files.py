@@ -1,11 +1,11 @@
-"""Keeps the files that an attempt has left in its scratch folder, beside its output. All functions block.
+"""Keeps the files that an attempt has left in its scratch directory, beside its output. All functions block.
 
 ```
-output/JOB/TASK.ATTEMPT.files/index     JSON: a `LeftFile` for each
+output/JOB/TASK.ATTEMPT.files/index     JSON: a `LeftoverFile` for each
 output/JOB/TASK.ATTEMPT.files/0, 1, …   the files, by their place in it
 ```
 
-Files are moved, not copied, and one by one: another task of the same person may still hold one of their folders open,
+Files are moved, not copied, and one by one: another task of the same user may still hold one of their directories open,
 and put links there. They stay on the host because most are litter, which must not fill the masters' disks.
 """
 
@@ -24,10 +24,10 @@ from urllib.parse import quote
 
 import msgspec
 
-from depalma.agent.files.agent_directory import opened_folder, read_slice
+from depalma.agent.files.agent_directory import opened_directory, read_slice
 from depalma.agent.monitor import mounts
 from depalma.model import AttemptRef
-from depalma.model.working_directory import LEFT_INDEX, FolderReport, LeftFile
+from depalma.model.working_directory import LEFT_INDEX, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
 _OURS = ".depalma/exit"  #: the FIFO of ctl/interactive.py
@@ -37,25 +37,25 @@ _NAMED, _NAME_CHARACTERS = 5, 100
 
 
 class Entry(NamedTuple):
-    """A file, a link, or a folder that cannot be entered."""
+    """A file, a link, or a directory that cannot be entered."""
 
-    name: str  #: below the scratch folder
+    name: str  #: below the scratch directory
     path: str  #: leads there without any link, until the next entry is asked for
     status: os.stat_result
 
 
 def entries(path: str, real_path: str, above: str = "", *, unlock: bool = False) -> Iterator[Entry]:
-    """Yields what is below a folder; follows no link. `unlock`: whatever its permissions. Errors: OSError."""
+    """Yields what is below a directory; follows no link. `unlock`: whatever its permissions. Errors: OSError."""
     if above.count("/") > _DEPTH or mounts.begins_at(real_path):
         raise OSError("too deep, or on a mount that may hang")
-    with opened_folder(path) as folder:
+    with opened_directory(path) as directory:
         if unlock:
-            os.chmod(folder, 0o700)
-        for name in sorted(os.listdir(folder)):
+            os.chmod(directory, 0o700)
+        for name in sorted(os.listdir(directory)):
             if mounts.begins_at(f"{real_path}/{name}"):
                 continue
             try:
-                entry = Entry(above + name, f"{folder}/{name}", os.lstat(f"{folder}/{name}"))
+                entry = Entry(above + name, f"{directory}/{name}", os.lstat(f"{directory}/{name}"))
             except FileNotFoundError:
                 continue
             if stat.S_ISDIR(entry.status.st_mode):
@@ -65,17 +65,19 @@ def entries(path: str, real_path: str, above: str = "", *, unlock: bool = False)
             yield entry
 
 
-def folder_of(output: Path, ref: AttemptRef) -> Path:
+def directory_of(output: Path, ref: AttemptRef) -> Path:
     """Returns where the files of an attempt are kept."""
     return output / f"{ref[0]}/{ref[1]}.{ref[2]}{ENDING}"
 
 
-def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool]) -> FolderReport:
-    """Moves the files of a scratch folder to `target`. Those that cannot be kept are counted and named all the same."""
-    kept: list[LeftFile] = []
+def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool]) -> DirectoryReport:
+    """Moves the files of a scratch directory to `target`. Those that cannot be kept are counted and named all the
+    same."""
+    kept: list[LeftoverFile] = []
     names: list[str] = []
     count = size_bytes = disk_bytes = 0
-    with contextlib.suppress(OSError):  # it is no folder; or the disk is full, and who asks is told that they are gone
+    # it is no directory; or the disk is full, and who asks is told that they are gone
+    with contextlib.suppress(OSError):
         for entry in entries(scratch, scratch, unlock=True):
             disk_bytes += entry.status.st_blocks * 512
             if entry.name == _OURS or is_elsewhere(entry):
@@ -86,39 +88,41 @@ def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool]) -> F
             if count <= _MOST_FILES:
                 kept.append(_move(entry, target, len(kept)))
         if count > _MOST_FILES:
-            kept.append(LeftFile("*", problem=f"{count - _MOST_FILES} files beyond the first {_MOST_FILES}"))
+            kept.append(LeftoverFile("*", problem=f"{count - _MOST_FILES} files beyond the first {_MOST_FILES}"))
         if kept:
             (target / "index").write_bytes(msgspec.json.encode(kept))
-    return FolderReport(False, disk_bytes, count, size_bytes, tuple(names))
+    return DirectoryReport(False, disk_bytes, count, size_bytes, tuple(names))
 
 
-def _move(entry: Entry, target: Path, number: int) -> LeftFile:
+def _move(entry: Entry, target: Path, number: int) -> LeftoverFile:
     name, mode, path = quote(os.fsencode(entry.name)), entry.status.st_mode, f"{target}/{number}"
     try:
         if not number:
             target.mkdir(mode=0o700, parents=True, exist_ok=True)
         if stat.S_ISLNK(mode):
-            return LeftFile(name, problem=f"a link to {os.readlink(entry.path)!a}")
+            return LeftoverFile(name, problem=f"a link to {os.readlink(entry.path)!a}")
         if not stat.S_ISREG(mode):
-            return LeftFile(name, problem="a folder that cannot be entered" if stat.S_ISDIR(mode) else "no plain file")
+            return LeftoverFile(
+                name, problem="a directory that cannot be entered" if stat.S_ISDIR(mode) else "no plain file"
+            )
         os.rename(entry.path, path)
         if not mode & 0o400 and not os.path.islink(path):
             os.chmod(path, 0o600)
     except OSError as error:
-        return LeftFile(name, problem=str(error.strerror))
-    return LeftFile(name, entry.status.st_size, bool(mode & 0o100))
+        return LeftoverFile(name, problem=str(error.strerror))
+    return LeftoverFile(name, entry.status.st_size, bool(mode & 0o100))
 
 
-def read(folder: Path, stream: str, offset: int, limit_bytes: int) -> tuple[bytes, int]:
+def read(directory: Path, stream: str, offset: int, limit_bytes: int) -> tuple[bytes, int]:
     """Returns a part of the index, or of all files in a row, and the size of the whole. Errors: OSError, ValueError."""
-    starts = _starts(folder, (folder / "index").stat().st_mtime_ns)
+    starts = _starts(directory, (directory / "index").stat().st_mtime_ns)
     if stream == LEFT_INDEX:
-        return read_slice(folder / "index", offset, limit_bytes)
+        return read_slice(directory / "index", offset, limit_bytes)
     parts: list[bytes] = []
     stop = min(starts[-1], offset + limit_bytes)
     while offset < stop and len(parts) < 1000:
         number = bisect_right(starts, offset) - 1
-        data, _ = read_slice(folder / str(number), offset - starts[number], min(stop, starts[number + 1]) - offset)
+        data, _ = read_slice(directory / str(number), offset - starts[number], min(stop, starts[number + 1]) - offset)
         if not data:
             raise FileNotFoundError(number)
         parts.append(data)
@@ -127,16 +131,16 @@ def read(folder: Path, stream: str, offset: int, limit_bytes: int) -> tuple[byte
 
 
 @lru_cache(maxsize=4)
-def _starts(folder: Path, _written_ns: int) -> list[int]:
+def _starts(directory: Path, _written_ns: int) -> list[int]:
     try:
-        files = msgspec.json.decode((folder / "index").read_bytes(), type=list[LeftFile])
+        files = msgspec.json.decode((directory / "index").read_bytes(), type=list[LeftoverFile])
     except msgspec.MsgspecError as error:
         raise ValueError("their list is damaged") from error
     return list(accumulate((file.size_bytes for file in files), initial=0))
 
 
 def disk_bytes_of(path: str, real_path: str) -> int:
-    """Returns the disk space of the files below a folder; 0 if it is gone."""
+    """Returns the disk space of the files below a directory; 0 if it is gone."""
     try:
         return sum(entry.status.st_blocks * 512 for entry in entries(path, real_path))
     except OSError:

@@ -1,4 +1,4 @@
-"""Removes old output and left files from this host, by age, size and tag.
+"""Removes old output and leftover files from this host, by age, size and tag.
 
 ```
 output/JOB/tags     the tags of a job, if any of them has a retention time
@@ -32,11 +32,11 @@ _DAY_S = 86_400.0
 _SWEEP_S = 60.0
 #: The share of time that it may take at most.
 _SWEEP_SHARE = 0.01
-#: A folder without output is removed when it has not changed for so long: a task may be about to write there.
+#: A directory without output is removed when it has not changed for so long: a task may be about to write there.
 _IDLE_S = 3600.0
 #: After so many files there is a pause, which lets the event loop of the agent run.
 _AT_ONCE, _PAUSE_S = 200, 0.002
-#: Left files make way when the disk has less room than this, or than a twentieth of a small one.
+#: Leftover files make room when the disk has less room than this, or than a twentieth of a small one.
 _SPARE_BYTES = 1024**3
 #: Younger output stays even on a full disk: its end may be on its way to the masters, or somebody follows it.
 _FRESH_S = 60.0
@@ -46,7 +46,7 @@ _gone = msgspec.json.Decoder(dict[int, str])
 _tags = msgspec.json.Decoder(list[str])
 
 
-class _Folder(NamedTuple):
+class _Directory(NamedTuple):
     """The output of a job here."""
 
     until: float  #: when its newest file becomes too old
@@ -55,7 +55,8 @@ class _Folder(NamedTuple):
 
 
 class OutputRetention:
-    """Keeps the folder `output` within its limits. `days_of_tag`: retention times of tags, instead of `keep_days`."""
+    """Keeps the directory `output` within its limits. `days_of_tag`: retention times of tags, instead of
+    `keep_days`."""
 
     def __init__(
         self, output: OutputFiles, keep_days: float, keep_bytes: int, days_of_tag: Mapping[str, float]
@@ -96,11 +97,11 @@ class OutputRetention:
         while len(self._noted) > _REMEMBERED:
             del self._noted[next(iter(self._noted))]
         some = [tag for tag in tags if tag in self._days_of_tag]
-        folder = self._output.root / str(job)
+        directory = self._output.root / str(job)
         try:
             if some:
-                folder.mkdir(mode=0o700, exist_ok=True)
-                (folder / "tags").write_bytes(msgspec.json.encode(some))
+                directory.mkdir(mode=0o700, exist_ok=True)
+                (directory / "tags").write_bytes(msgspec.json.encode(some))
         except OSError as error:
             log.warning("the tags of job %d cannot be noted, its output is kept as any other: %s", job, error)
 
@@ -108,9 +109,9 @@ class OutputRetention:
         """Removes old output; returns how many files (blocks)."""
         now = time.time()
         removed = 0
-        folders: list[_Folder] = []
+        directories: list[_Directory] = []
         gone: dict[int, str] = {}
-        left_folders: list[_Folder] = []
+        left_directories: list[_Directory] = []
         for path in self._output.root.iterdir():
             if not path.name.isdigit():
                 continue
@@ -120,7 +121,7 @@ class OutputRetention:
             for entry, status in _files(path):
                 if entry.endswith(leftover_files.ENDING):
                     until = status.st_mtime + days * _DAY_S
-                    left_folders.append(_Folder(until, Path(entry), leftover_files.disk_bytes_of(entry, entry)))
+                    left_directories.append(_Directory(until, Path(entry), leftover_files.disk_bytes_of(entry, entry)))
                     has_files = True
                 elif status.st_mtime < now - days * _DAY_S:
                     old.append(entry)
@@ -130,16 +131,17 @@ class OutputRetention:
                 removed += _remove(old)
                 gone[int(path.name)] = why
             if left:
-                folders.append(_Folder(newest + days * _DAY_S, path, size_bytes))
+                directories.append(_Directory(newest + days * _DAY_S, path, size_bytes))
             elif not (old or has_files):
                 _drop_idle(path, now)
-        self._thin_out(left_folders, self._keep_bytes - sum(folder.size_bytes for folder in folders), now)
-        removed += self._make_room(folders, gone)
+        self._thin_out(left_directories, self._keep_bytes - sum(directory.size_bytes for directory in directories), now)
+        removed += self._make_room(directories, gone)
         self._remember(gone)
         return removed
 
     def free_disk(self, is_short: Callable[[], bool]) -> None:
-        """Removes left files and then output, first what would go first anyway, while the disk `is_short` (blocks)."""
+        """Removes leftover files and then output, first what would go first anyway, while the disk `is_short`
+        (blocks)."""
         found: list[tuple[bool, float, str, int]] = []
         for path in self._output.root.iterdir():
             keep_s = self._keeps(path)[0] * _DAY_S
@@ -158,15 +160,16 @@ class OutputRetention:
                 remove_tree(Path(entry))
         self._remember(gone)
 
-    def _thin_out(self, folders: list[_Folder], room_bytes: int, now: float) -> None:
-        """Removes left files that are too old or too many. They have the room that output leaves, and displace none."""
+    def _thin_out(self, directories: list[_Directory], room_bytes: int, now: float) -> None:
+        """Removes leftover files that are too old or too many. They have the room that output leaves, and displace
+        none."""
         disk = shutil.disk_usage(self._output.root)
         lacking = min(_SPARE_BYTES, disk.total // 20) - disk.free
-        too_much = max(lacking, sum(folder.size_bytes for folder in folders) - room_bytes)
-        for folder in sorted(folders, key=lambda one: (one.size_bytes <= room_bytes, one.until)):
-            if folder.until < now or too_much > 0:
-                too_much -= folder.size_bytes
-                remove_tree(folder.path)
+        too_much = max(lacking, sum(directory.size_bytes for directory in directories) - room_bytes)
+        for directory in sorted(directories, key=lambda one: (one.size_bytes <= room_bytes, one.until)):
+            if directory.until < now or too_much > 0:
+                too_much -= directory.size_bytes
+                remove_tree(directory.path)
 
     def _keeps(self, path: Path) -> tuple[float, str]:
         """Returns for how many days the output of a job is kept, and the reason that is given when it is removed."""
@@ -179,15 +182,15 @@ class OutputRetention:
             return self._keep_days, f"older than {self._keep_days:g} days"
         return days, f"older than {days:g} days (its job has the tag {tag})"
 
-    def _make_room(self, folders: list[_Folder], gone: dict[int, str]) -> int:
+    def _make_room(self, directories: list[_Directory], gone: dict[int, str]) -> int:
         """Removes output, first of the jobs whose time ends first, until the rest is within the size limit."""
-        too_much = sum(folder.size_bytes for folder in folders) - self._keep_bytes
+        too_much = sum(directory.size_bytes for directory in directories) - self._keep_bytes
         removed = 0
-        for folder in sorted(folders):
+        for directory in sorted(directories):
             if too_much <= 0:
                 break
-            gone[int(folder.path.name)] = f"the host keeps {human(self._keep_bytes)} of output"
-            for entry, status in sorted(_files(folder.path), key=lambda each: each[1].st_mtime):
+            gone[int(directory.path.name)] = f"the host keeps {human(self._keep_bytes)} of output"
+            for entry, status in sorted(_files(directory.path), key=lambda each: each[1].st_mtime):
                 too_much -= status.st_size
                 removed += _remove([entry])
                 if too_much <= 0:
@@ -208,9 +211,9 @@ class OutputRetention:
         part.rename(self._file)
 
 
-def _files(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
+def _files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Yields the output files of a job, with pauses for the rest of the agent."""
-    with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
+    with contextlib.suppress(FileNotFoundError), os.scandir(directory) as entries:
         for place, entry in enumerate(entries, 1):
             if place % _AT_ONCE == 0:
                 time.sleep(_PAUSE_S)
@@ -226,8 +229,8 @@ def _remove(paths: list[str]) -> int:
     return len(paths)
 
 
-def _drop_idle(folder: Path, now: float) -> None:
+def _drop_idle(directory: Path, now: float) -> None:
     with contextlib.suppress(OSError):
-        if folder.stat().st_mtime < now - _IDLE_S:
-            (folder / "tags").unlink(missing_ok=True)
-            folder.rmdir()
+        if directory.stat().st_mtime < now - _IDLE_S:
+            (directory / "tags").unlink(missing_ok=True)
+            directory.rmdir()

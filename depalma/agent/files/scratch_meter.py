@@ -1,4 +1,4 @@
-"""Measures the scratch folders of running attempts: many clean up before they end."""
+"""Measures the scratch directories of running attempts: many clean up before they end."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from collections.abc import Callable
 from depalma.agent.files.leftover_files import disk_bytes_of
 from depalma.agent.pace import until_wakeup_s
 from depalma.model import AttemptRef
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 
 _LOOK_S = 1.0
 #: The share of a CPU that it may take at most.
 _SHARE = 0.01
-#: The scratch folder of each attempt: as the agent reaches it, and as the table of mounts would name it.
+#: The scratch directory of each attempt: as the agent reaches it, and as the table of mounts would name it.
 Folders = dict[AttemptRef, tuple[str, str]]
 
 
 class ScratchMeter:
-    """Knows the most that was seen in the folder of each attempt."""
+    """Knows the most that was seen in the directory of each attempt."""
 
     def __init__(self, running: Callable[[], Folders]) -> None:
         self._running = running
@@ -36,12 +36,12 @@ class ScratchMeter:
             peaks = {ref: max(sizes.get(ref, 0), self.peaks.get(ref, 0)) for ref in self._running()}
             self.peaks = {ref: peak for ref, peak in peaks.items() if peak}
 
-    def report(self, ref: AttemptRef, *, left_files: bool, in_submit_dir: bool = False) -> FolderReport | None:
-        """Returns what is known of the folder of an attempt that has just ended."""
+    def report(self, ref: AttemptRef, *, left_files: bool, in_submit_dir: bool = False) -> DirectoryReport | None:
+        """Returns what is known of the directory of an attempt that has just ended."""
         peak = self.peaks.pop(ref, 0)
-        return FolderReport(in_submit_dir, peak, is_due=left_files) if peak or left_files or in_submit_dir else None
+        return DirectoryReport(in_submit_dir, peak, is_due=left_files) if peak or left_files or in_submit_dir else None
 
 
-def _measure(folders: Folders) -> tuple[dict[AttemptRef, int], float]:
+def _measure(directories: Folders) -> tuple[dict[AttemptRef, int], float]:
     begin_s = time.thread_time()
-    return {ref: disk_bytes_of(*paths) for ref, paths in folders.items()}, time.thread_time() - begin_s
+    return {ref: disk_bytes_of(*paths) for ref, paths in directories.items()}, time.thread_time() - begin_s

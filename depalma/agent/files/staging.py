@@ -1,8 +1,8 @@
-"""Holds the input files of attempts before they start, and their scratch folders after they have ended.
+"""Holds the input files of attempts before they start, and their scratch directories after they have ended.
 
 ```
-staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch folder
-staged/JOB.TASK.ATTEMPT.done    its scratch folder after it has ended, unless it is empty
+staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch directory
+staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
 ```
 """
 
@@ -20,17 +20,17 @@ from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.files import task_files
 from depalma.model import AttemptRef, Payload
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 
 
-class StagingFolder:
-    """The folder `staged`. All methods block, and are to be called in a thread."""
+class StagingDirectory:
+    """The directory `staged`. All methods block, and are to be called in a thread."""
 
     def __init__(self, root: Path, limit_bytes: int) -> None:
         self._root = root / "staged"
         self._output = root / "output"
         self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
-        self._rests: dict[AttemptRef, FolderReport] = {}  #: what `collect` has found besides the outputs
+        self._rests: dict[AttemptRef, DirectoryReport] = {}  #: what `collect` has found besides the outputs
         self.kept_bytes = 0  #: of all files that attempts have left
         self._out = root / "blobs" / "out"
         self._limit_bytes = limit_bytes
@@ -50,15 +50,15 @@ class StagingFolder:
 
     def collect(self, ref: AttemptRef, globs: tuple[str, ...]) -> Payload | None:
         """Packs the outputs of an attempt, to be uploaded; None if nothing matches. Errors: ArchiveError, OSError."""
-        folder = self._root / f"{name_of(ref)}.done"
-        folder.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
+        directory = self._root / f"{name_of(ref)}.done"
+        directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
         part = self._out / f"{name_of(ref)}.part"
         try:
-            members = task_files.output_members(folder, globs)
+            members = task_files.output_members(directory, globs)
             if not members:
                 return None
             with open(part, "wb") as file:
-                digest, size_bytes = task_files.pack(members, file, self._limit_bytes, os.path.realpath(folder))
+                digest, size_bytes = task_files.pack(members, file, self._limit_bytes, os.path.realpath(directory))
             os.rename(part, self._out / digest)
             self._elsewhere.setdefault(ref, set()).update(_version(name, path.lstat()) for name, path in members)
             return Payload(digest=digest, size_bytes=size_bytes)
@@ -66,17 +66,19 @@ class StagingFolder:
             part.unlink(missing_ok=True)
             self._rests[ref] = self._clear(ref)
 
-    def keep_rest(self, ref: AttemptRef, known: FolderReport) -> FolderReport:
+    def keep_rest(self, ref: AttemptRef, known: DirectoryReport) -> DirectoryReport:
         """Keeps the files of an ended attempt that are neither outputs nor unchanged inputs."""
         found = self._rests.pop(ref, None) or self._clear(ref)
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
 
-    def _clear(self, ref: AttemptRef) -> FolderReport:
-        folder, elsewhere = self._root / f"{name_of(ref)}.done", self._elsewhere.pop(ref, set())
-        target = leftover_files.folder_of(self._output, ref)
-        found = leftover_files.keep(str(folder), target, lambda entry: _version(entry.name, entry.status) in elsewhere)
+    def _clear(self, ref: AttemptRef) -> DirectoryReport:
+        directory, elsewhere = self._root / f"{name_of(ref)}.done", self._elsewhere.pop(ref, set())
+        target = leftover_files.directory_of(self._output, ref)
+        found = leftover_files.keep(
+            str(directory), target, lambda entry: _version(entry.name, entry.status) in elsewhere
+        )
         self.kept_bytes += found.files_bytes
-        _remove(folder)
+        _remove(directory)
         return found
 
     def sweep(self, live: Container[AttemptRef]) -> None:
@@ -89,21 +91,21 @@ class StagingFolder:
                 self._elsewhere.pop(ref, None)
                 self._rests.pop(ref, None)
         try:
-            folders = list(self._root.iterdir())
+            directories = list(self._root.iterdir())
         except OSError:  # a failed disk, which the health checks report
             return
-        for folder in folders:
-            words = folder.name.removesuffix(".done").split(".")
+        for directory in directories:
+            words = directory.name.removesuffix(".done").split(".")
             if len(words) != 3 or not all(word.isdecimal() for word in words):
                 continue
             if (int(words[0]), int(words[1]), int(words[2])) not in live:
-                _remove(folder)
+                _remove(directory)
 
 
-def _remove(folder: Path) -> None:
-    remove_tree(folder)
-    with contextlib.suppress(OSError):  # a task has put a file or a link in the place of its folder
-        folder.unlink()
+def _remove(directory: Path) -> None:
+    remove_tree(directory)
+    with contextlib.suppress(OSError):  # a task has put a file or a link in the place of its directory
+        directory.unlink()
 
 
 def _version(name: str, status: os.stat_result) -> tuple[str, int, int]:

@@ -10,7 +10,7 @@ from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.core import events as ev
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.files.output_tails import OutputTails
-from depalma.agent.files.staging import StagingFolder
+from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
@@ -28,7 +28,7 @@ class TaskData:
         self,
         blobs: BlobTransfer,
         code: CodeLogReplay,
-        staging: StagingFolder,
+        staging: StagingDirectory,
         tails: OutputTails,
         in_use: Callable[[str], bool],
         deliver: Callable[[ev.AnyEvent], None],
@@ -88,6 +88,6 @@ class TaskData:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"
-        folder = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
+        directory = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
         tail = await self._tails.keep(action.attempt) if action.tail else None
-        self._deliver(ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, folder))
+        self._deliver(ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory))

@@ -1,4 +1,4 @@
-"""The certificate of a host that joined with a string: renewed long before it ends, together with the authority's file.
+"""The certificate of a host that joined with a string: renewed long before it ends, together with the CA's file.
 
 Hosts of a cluster file have none: their files come with `cluster up`.
 """
@@ -27,7 +27,7 @@ from depalma.security.trust import Trust, verifying
 Work = Coroutine[Any, Any, None]
 log = logging.getLogger(__name__)
 
-#: How often masters are asked which authorities they have: an administrator who replaces theirs waits for it.
+#: How often masters are asked which CAs they have: an administrator who replaces theirs waits for it.
 LOOK_S = 600.0
 #: It is renewed when a third of its life is left, or so little.
 LEAST_LEFT_S = 7 * 86_400.0
@@ -61,7 +61,7 @@ class HostCertificate:
             try:
                 left_s, life_s = await self.look()
                 due = left_s < max(life_s / 3, LEAST_LEFT_S)
-                done = await (self._renew() if due else self._learn_authority())
+                done = await (self._renew() if due else self._learn_ca())
             except ConfigError as error:
                 log.error("the certificate of this host cannot be read: %s", error)
                 done = await self._renew()
@@ -84,18 +84,18 @@ class HostCertificate:
         log.info("a new certificate of this host, for %.0f days", left_s / 86_400)
         return True
 
-    async def _learn_authority(self) -> bool:
+    async def _learn_ca(self) -> bool:
         told = await self._ask("GET", "/v1/authority", b"")
         if told is None:
             return False
         await self._take(told.decode())
         return True
 
-    async def _take(self, authority: str) -> None:
-        """Those who told it have proven to be masters by an authority that we believed until now."""
+    async def _take(self, ca: str) -> None:
+        """Those who told it have proven to be masters by a CA that we believed until now."""
         file = self._trust.authority
-        if authority not in ("", self._trust.pem) and await asyncio.to_thread(keep_secret, file, authority):
-            log.info("the authorities of the masters are others now: %s", file)
+        if ca not in ("", self._trust.pem) and await asyncio.to_thread(keep_secret, file, ca):
+            log.info("the CAs of the masters are others now: %s", file)
 
     async def _ask(self, method: str, path: str, body: bytes) -> bytes | None:
         """Returns what the first master says that answers."""
@@ -132,7 +132,7 @@ async def keeping(trust: Trust | None, http: aiohttp.ClientSession, finder: Lead
 
 
 def keep_secret(file: Path, text: str) -> bool:
-    """Replaces a file of the host's secrets, unless the folder is also a master's. Returns whether it did."""
+    """Replaces a file of the host's secrets, unless the directory is also a master's. Returns whether it did."""
     if os.path.exists(file.with_name("raft.secret")):
         return False
     try:

@@ -1,4 +1,4 @@
-"""Gets an agent back in when masters refuse its token or certificate, or show another authority; its tasks go on."""
+"""Gets an agent back in when masters refuse its token or certificate, or show another CA; its tasks go on."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ class HostCredentials:
         host: str,
         key: str,
         token: str,
-        folder: Path,
+        directory: Path,
         trust: Trust | None,
         on_token: Callable[[str], None],
         on_revoked: Callable[[str], None],
     ) -> None:
         self._host, self._key, self._token_in_file = host, key, token
-        self._folder, self._trust = folder, trust
+        self._folder, self._trust = directory, trust
         self._on_token, self._on_revoked = on_token, on_revoked
         self._refusals: dict[str, BaseException | None] = {}  #: by base URL; None: it refused the token
         self._refused = asyncio.Event()

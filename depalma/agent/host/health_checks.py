@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from pathlib import Path
 
-from depalma.agent.files.disk_space import Reserve, shortage, write_problem
+from depalma.agent.files.disk_space import PreissuedCertificates, shortage, write_problem
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.hanging_tasks import HangingTasks
 from depalma.agent.host.host_facts import printable
@@ -37,10 +37,10 @@ _LEAST_TIMEOUT_S = 5.0
 _LEAST_PAUSE_S = 5.0
 
 
-def folder_check(folder: str) -> str:
+def directory_check(directory: str) -> str:
     """Returns the command that checks a mount. It asks for a name that is in no cache, so the server has to answer."""
     is_filled = 'test -n "$(ls -A | head -1)" || ! echo it is empty, so it seems not to be mounted'
-    return f"cd {shlex.quote(os.path.expanduser(folder))} || exit; test -e .depalma-$$; {is_filled}"
+    return f"cd {shlex.quote(os.path.expanduser(directory))} || exit; test -e .depalma-$$; {is_filled}"
 
 
 async def _wait(event: asyncio.Event, timeout_s: float) -> None:
@@ -66,7 +66,7 @@ class HealthChecks:
         self._mounts = Mounts()
         self._wake = asyncio.Event()
         commands = {("script", "settings.health"): settings.health} if settings.health else {}
-        commands |= {("mount", folder): folder_check(folder) for folder in settings.health_folders}
+        commands |= {("mount", directory): directory_check(directory) for directory in settings.health_folders}
         environment = {name: value for name, value in os.environ.items() if not name.startswith("DEPALMA_TOKEN")}
         environment |= {OWNER: str(root), "DEPALMA_HOST": host}
         timeout_s = max(_LEAST_TIMEOUT_S, self._interval_s)
@@ -97,7 +97,7 @@ class HealthChecks:
 
     async def watch(
         self,
-        reserve: Reserve,
+        reserve: PreissuedCertificates,
         make_room: Callable[[Callable[[], bool]], Awaitable[None]],
         ask_trees: Callable[[], None],
     ) -> None:
@@ -148,8 +148,10 @@ class HealthChecks:
         self._note(("python", ""), f"{missing[0]} is gone; install the agent again" if missing else "")
         self._note(("gpu", ""), self._gpu_problem())
 
-    def _look_at_space(self, folder: str) -> None:
-        self._note(("disk", folder), shortage(folder, _RECOVER_MARGIN if ("disk", folder) in self._problems else 1.0))
+    def _look_at_space(self, directory: str) -> None:
+        self._note(
+            ("disk", directory), shortage(directory, _RECOVER_MARGIN if ("disk", directory) in self._problems else 1.0)
+        )
 
     async def _watch_program(self, key: tuple[str, str]) -> None:
         """Runs a program at each interval, and sooner after a task has failed."""

@@ -25,7 +25,7 @@ _LIMITED = {
 
 
 def describe_limits(by_groups: dict[str, str]) -> str:
-    """Returns how limits are applied here, for people; `by_groups`: what control groups do."""
+    """Returns how limits are applied here, for humans; `by_groups`: what control groups do."""
     return ", ".join(f"{what}: {by_groups.get(what, other)}" for what, other in _LIMITED.items())
 
 

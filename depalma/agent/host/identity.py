@@ -40,7 +40,7 @@ def hardware_id(system: Path = Path("/")) -> str:
 
 
 def incarnations_of(root: Path, lock: int, hardware: str) -> Incarnations:
-    """Returns the record of a folder whose lock is held. A copy has another lock, which proves nothing about the
+    """Returns the record of a directory whose lock is held. A copy has another lock, which proves nothing about the
     agents of the original."""
     held = os.fstat(lock)
     machine = f"{machine_id()}/{hardware}/{held.st_ino}" if hardware else ""
@@ -60,12 +60,12 @@ def host_key(root: Path, host: str) -> str:
     return key
 
 
-def identity_of(folder: Path, cluster_file: Path, hardware: str, key: str) -> HostIdentity:
-    """Returns what the agent says of itself. `folder`: its own, or the one above if its name is that of the host."""
+def identity_of(directory: Path, cluster_file: Path, hardware: str, key: str) -> HostIdentity:
+    """Returns what the agent says of itself. `directory`: its own, or the one above if its name is that of the host."""
     machine = hardware or f"{boot_id()}/{_network_namespace()}"
     return HostIdentity(
         machine=token_hash(machine)[:16],
-        installation=token_hash(f"{machine} {folder}")[:32],
+        installation=token_hash(f"{machine} {directory}")[:32],
         key_hash=token_hash(key) if key else "",
         account=printable(_account()),
         cluster_file=printable(str(cluster_file.absolute())),

@@ -1,7 +1,7 @@
-"""Records the incarnations of an agent's folder, and knows of which nothing lives any more.
+"""Records the incarnations of an agent's directory, and knows of which nothing lives any more.
 
-An agent that holds the lock of the folder, and has killed what was left there, knows this of all that were recorded in
-it on this machine. Only from it does a leader believe that a host's earlier agent is over: the earlier one may be
+An agent that holds the lock of the directory, and has killed what was left there, knows this of all that were recorded
+in it on this machine. Only from it does a leader believe that a host's earlier agent is over: the earlier one may be
 another machine of the same name that goes on.
 """
 
@@ -33,7 +33,7 @@ def machine_id() -> str:
 
 
 class Incarnations:
-    """The incarnations of a folder whose lock is held, and in which nothing of an earlier agent is left."""
+    """The incarnations of a directory whose lock is held, and in which nothing of an earlier agent is left."""
 
     def __init__(self, root: Path, machine: str, boot: str) -> None:
         self._path = root / NAME

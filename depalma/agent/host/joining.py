@@ -1,6 +1,6 @@
 """`depalma-agent --join STRING`: gets the cluster file and the token of a machine that has nothing yet.
 
-Nothing is said before the other side has proven to be a master by the authority whose hash the string holds.
+Nothing is said before the other side has proven to be a master by the CA whose hash the string holds.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from depalma.security.joining import (
     JoinAnswer,
     JoinRequest,
     JoinString,
-    UnprovenMaster,
+    UnauthenticatedMaster,
     check_master,
     hash_of,
     trusted_context,
@@ -54,32 +54,32 @@ class JoinFailed(DepalmaError):
         self.refused = refused
 
 
-def folder_of(invitation: JoinString) -> Path:
+def directory_of(invitation: JoinString) -> Path:
     """Returns where the files of a machine that joined are kept."""
     cluster = re.sub(r"[^A-Za-z0-9_-]", "_", invitation.cluster)  # it may have any name
     return Path("~/.local/state/depalma/joined").expanduser() / cluster / invitation.host
 
 
-async def join(invitation: JoinString, folder: Path, *, patience_s: float = PATIENCE_S) -> Path:
+async def join(invitation: JoinString, directory: Path, *, patience_s: float = PATIENCE_S) -> Path:
     """Returns the cluster file, after having joined unless this invitation was used here. Errors: JoinFailed."""
-    file = folder / CLUSTER_FILE
+    file = directory / CLUSTER_FILE
     note = f"{_INVITATION}{hash_of(invitation.secret)[:16]}\n"
     if file.exists() and (note in (before := file.read_text()) or _INVITATION not in before):
         log.info("joined before: %s", file)
         return file
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     key, asked = await asyncio.to_thread(host_request, invitation.host)
-    request = JoinRequest(_request_id(folder / _REQUEST), invitation.secret, asked.decode())
+    request = JoinRequest(_request_id(directory / _REQUEST), invitation.secret, asked.decode())
     answer = await _ask_all(invitation, request, time.monotonic() + patience_s)
-    (folder / "secrets").mkdir(mode=0o700, exist_ok=True)
+    (directory / "secrets").mkdir(mode=0o700, exist_ok=True)
     for name, text in (
         ("secrets/agent.token", answer.agent_token + "\n"),
         ("secrets/ca.crt", answer.authority),
         *([(OWN_FILE, answer.certificate + key.decode())] if answer.certificate else []),
         (CLUSTER_FILE, answer.cluster_file + note),  # the last one: when it is there, all is
     ):
-        replace_file(folder / name, text.encode())
-    (folder / _REQUEST).unlink(missing_ok=True)
+        replace_file(directory / name, text.encode())
+    (directory / _REQUEST).unlink(missing_ok=True)
     log.info("joined cluster %s as host %s: %s", invitation.cluster, invitation.host, file)
     return file
 
@@ -106,7 +106,7 @@ async def _ask_all(invitation: JoinString, request: JoinRequest, deadline: float
                 if not answer.again:
                     raise JoinFailed(answer.problem, refused=True)
                 told[url] = answer.problem
-            except UnprovenMaster as error:
+            except UnauthenticatedMaster as error:
                 told[url] = f"{error}; nothing was told to it"
             except (aiohttp.ClientError, OSError, TimeoutError, TunnelFailed, msgspec.MsgspecError) as error:
                 told[url] = str(error) or type(error).__name__
@@ -124,7 +124,7 @@ async def _ask_by_tls(
     request: JoinRequest,
     named: Callable[[str], object],
 ) -> JoinAnswer:
-    """The handshake ends with whoever is no master of that authority, before the secret is sent."""
+    """The handshake ends with whoever is no master of that CA, before the secret is sent."""
     try:
         async with http.post(f"{url}/v1/join", data=msgspec.json.encode(request), ssl=context) as response:
             if response.status == 421 and (leader := response.headers.get("Depalma-Leader", "")):
@@ -132,7 +132,7 @@ async def _ask_by_tls(
             response.raise_for_status()
             return msgspec.json.decode(await response.read(), type=JoinAnswer)
     except aiohttp.ClientConnectorCertificateError as error:
-        raise UnprovenMaster(f"it could not prove to be a master: {error.certificate_error}") from error
+        raise UnauthenticatedMaster(f"it could not prove to be a master: {error.certificate_error}") from error
 
 
 async def _ask(

@@ -78,6 +78,6 @@ def room_bytes(path: str) -> tuple[int, int]:
 
 
 @cache
-def _is_hardware(folder: str, name: str) -> bool:
+def _is_hardware(directory: str, name: str) -> bool:
     """Returns whether a device is hardware: partitions, volumes, loop devices and bridges are not."""
-    return os.path.exists(f"{folder}/{name.replace('/', '!')}/device")
+    return os.path.exists(f"{directory}/{name.replace('/', '!')}/device")

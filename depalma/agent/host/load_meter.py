@@ -40,10 +40,10 @@ class LoadMeter:
     """Has the newest sample and the last hour. `tasks_below` returns the process above all tasks, 0 if there is
     none."""
 
-    def __init__(self, folder: str, tasks_below: Callable[[], int], gpus: GpuMeter | None = None) -> None:
+    def __init__(self, directory: str, tasks_below: Callable[[], int], gpus: GpuMeter | None = None) -> None:
         self.latest = Load()
         self.period_s = PERIOD_S
-        self._folder = folder
+        self._folder = directory
         self._tasks_below = tasks_below
         self._gpus = gpus or GpuMeter()
         self._ring = LoadRing(boottime())

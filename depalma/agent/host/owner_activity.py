@@ -21,7 +21,7 @@ import psutil
 from depalma.agent.host.cluster_daemons import ClusterDaemons
 from depalma.agent.monitor import process_tree
 
-#: Foreign load is averaged over so long: over less, every cron job would be a person.
+#: Foreign load is averaged over so long: over less, every cron job would be a user.
 _WINDOW_S = 5.0
 _RESCAN_S = 10.0
 #: After a change of terminals, the processes that have one are looked up for so long: a task first makes a terminal,
@@ -119,7 +119,7 @@ class InputActivity:
                     self._open[name] = os.open(name, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
 
     def _has_keys(self, device: str) -> bool:
-        """Returns whether a device has keys or buttons: a sensor sends events without any person."""
+        """Returns whether a device has keys or buttons: a sensor sends events without any user."""
         path = f"{self._classes}/{os.path.basename(device)}/device/capabilities/key"
         return bool(process_tree.read(path).strip(b"0 \n"))
 
@@ -168,7 +168,7 @@ def _fields(text: str) -> dict[str, str]:
 
 
 def _user_sessions(places: str) -> dict[str, dict[str, str]]:
-    """Returns what logind has noted of the open sessions of people, by their names."""
+    """Returns what logind has noted of the open sessions of users, by their names."""
     files = filter(os.path.isfile, glob.glob(places))  # there are FIFOs too, which would block
     found = {os.path.basename(path): _fields(process_tree.read(path).decode(errors="replace")) for path in files}
     return {

@@ -16,9 +16,9 @@ from depalma.config import HostConfig
 from depalma.errors import ConfigError
 from depalma.security.joining import JoinString
 from depalma.service import autostart, control, installation, status, systemd, tools
-from depalma.service.directory import Definition, ServiceFolder, clusters_folder, write
+from depalma.service.directory import Definition, ServiceDirectory, clusters_directory, write
 
-#: Of a person's shell only these go to the agent, and so to everybody's tasks.
+#: Of a user's shell only these go to the agent, and so to everybody's tasks.
 _PASSED_ON = ("PATH", "LANG", "PYTHONPATH", "LD_LIBRARY_PATH")
 _START_S = 2.0
 
@@ -39,7 +39,7 @@ def _install(argv: Sequence[str]) -> int:
     about = "Starts this machine's agent now, after a crash, and at each boot, by systemd or cron."
     parser = argparse.ArgumentParser(prog="depalma-agent install", description=about)
     parser.add_argument("--user", action="store_true", help="for this user: the only way there is")
-    parser.add_argument("--config", type=Path, help="the cluster file; with --join, the folder for it")
+    parser.add_argument("--config", type=Path, help="the cluster file; with --join, the directory for it")
     parser.add_argument("--name", help="this host's name")
     parser.add_argument("--join", metavar="STRING", help="join with what `host invite` printed; -: read it from stdin")
     parser.add_argument("--print", action="store_true", help="write a plain systemd unit to stdout, and nothing else")
@@ -47,7 +47,7 @@ def _install(argv: Sequence[str]) -> int:
     args = parser.parse_args(argv)
     if args.join is not None:
         invitation = JoinString.read_from(sys.stdin.buffer) if args.join == "-" else JoinString.read(args.join)
-        args.config = asyncio.run(joining.join(invitation, args.config or joining.folder_of(invitation)))
+        args.config = asyncio.run(joining.join(invitation, args.config or joining.directory_of(invitation)))
         args.name = invitation.host
     elif args.config is None or args.name is None:
         parser.error("--config and --name are needed, or --join")
@@ -59,15 +59,15 @@ def _install(argv: Sequence[str]) -> int:
         _plain_unit(file, host.name, to_stdout=args.print)
         return 0
     cluster = re.sub(r"^\.|[^A-Za-z0-9._-]", "_", config.cluster)  # it may have any name
-    folder = ServiceFolder(clusters_folder() / cluster / f"agent-{host.name}")
-    with folder.locked():
-        return _start(folder, file, host)
+    directory = ServiceDirectory(clusters_directory() / cluster / f"agent-{host.name}")
+    with directory.locked():
+        return _start(directory, file, host)
 
 
 def _plain_unit(config: Path, host: str, *, to_stdout: bool) -> None:
     text = systemd_unit.unit_text(sys.executable, config, host)
-    file = systemd_unit.units_folder() / systemd_unit.unit_name(host)
-    if Path(sys.executable).is_relative_to(clusters_folder().with_name("env")):
+    file = systemd_unit.units_directory() / systemd_unit.unit_name(host)
+    if Path(sys.executable).is_relative_to(clusters_directory().with_name("env")):
         _say("warning: this unit stays with one release of `cluster up`, which installs units that follow upgrades")
     if to_stdout:
         sys.stdout.write(text)
@@ -79,10 +79,10 @@ def _plain_unit(config: Path, host: str, *, to_stdout: bool) -> None:
         _say(f"{file} written")
 
 
-def _start(folder: ServiceFolder, config: Path, host: HostConfig) -> int:
+def _start(directory: ServiceDirectory, config: Path, host: HostConfig) -> int:
     """Returns the exit code: 1 if the agent does not run, or nothing will start it again."""
     installation.remove_plain_unit(host.name, config)
-    before = folder.definition()
+    before = directory.definition()
     wanted = Definition(
         argv=[sys.executable, "-P", "-m", "depalma.remote", "--config", str(config), "--name", host.name],
         unit=installation.agent_unit(host.name),
@@ -90,18 +90,20 @@ def _start(folder: ServiceFolder, config: Path, host: HostConfig) -> int:
         mount=installation.mount_of(host.dir),
         autostart=True,
     )
-    definition = installation.install(folder, wanted)
-    at_login = bool(definition.obstacle) and _add_for_logins(folder, definition)
-    if not (before and before.argv == definition.argv and folder.daemon_pid()):
-        control.stop(folder)
-    control.start(folder, definition, for_this_login=at_login)
-    control.wait(lambda: folder.daemon_pid() or folder.ending(), 10 * _START_S)
-    if control.wait(lambda: not folder.daemon_pid(), _START_S):
-        control.wait(folder.ending, _START_S)
-        _say(f"error: agent {host.name}: {status.why_down(folder)}")
+    definition = installation.install(directory, wanted)
+    at_login = bool(definition.obstacle) and _add_for_logins(directory, definition)
+    if not (before and before.argv == definition.argv and directory.daemon_pid()):
+        control.stop(directory)
+    control.start(directory, definition, for_this_login=at_login)
+    control.wait(lambda: directory.daemon_pid() or directory.ending(), 10 * _START_S)
+    if control.wait(lambda: not directory.daemon_pid(), _START_S):
+        control.wait(directory.ending, _START_S)
+        _say(f"error: agent {host.name}: {status.why_down(directory)}")
         return 1
-    _say(f"agent {host.name} runs; its log: {folder.log}")
-    ways = " and ".join(way for way, is_set_up in autostart.ways(definition.unit, folder.script).items() if is_set_up)
+    _say(f"agent {host.name} runs; its log: {directory.log}")
+    ways = " and ".join(
+        way for way, is_set_up in autostart.ways(definition.unit, directory.script).items() if is_set_up
+    )
     if ways:
         _say(f"it starts at boot, by {ways}")
     else:
@@ -109,12 +111,12 @@ def _start(folder: ServiceFolder, config: Path, host: HostConfig) -> int:
     return 0 if ways or at_login else 1
 
 
-def _add_for_logins(folder: ServiceFolder, definition: Definition) -> bool:
+def _add_for_logins(directory: ServiceDirectory, definition: Definition) -> bool:
     """Returns whether there is a unit now, although the user's systemd runs only during logins."""
     if not (autostart.is_account_home() and systemd.runs()):
         return False
     try:
-        systemd.add(definition.unit, folder.script)
+        systemd.add(definition.unit, directory.script)
     except tools.ToolFailed:
         return False
     return True
@@ -127,18 +129,22 @@ def _uninstall(argv: Sequence[str]) -> int:
     parser.add_argument("--name", required=True, help="this host's name")
     parser.add_argument("--cluster", help="its cluster, if several have a host of that name here")
     args = parser.parse_args(argv)
-    named = [ServiceFolder(path) for path in clusters_folder().glob("*/*") if path.name == f"agent-{args.name}"]
-    found = [folder for folder in named if folder.definition() and args.cluster in (None, folder.path.parent.name)]
+    named = [ServiceDirectory(path) for path in clusters_directory().glob("*/*") if path.name == f"agent-{args.name}"]
+    found = [
+        directory
+        for directory in named
+        if directory.definition() and args.cluster in (None, directory.path.parent.name)
+    ]
     if not found:
-        raise ConfigError(f"no agent {args.name!r} is installed in {clusters_folder()}")
+        raise ConfigError(f"no agent {args.name!r} is installed in {clusters_directory()}")
     if len(found) > 1:
-        raise ConfigError(f"give --cluster: {' or '.join(sorted(folder.path.parent.name for folder in found))}")
-    (folder,) = found
-    with folder.locked():
-        control.stop(folder)
-        if not installation.uninstall(folder):
-            raise ConfigError(f"agent {args.name} {status.why_down(folder)}; run this there")
-        folder.record_file.unlink(missing_ok=True)
+        raise ConfigError(f"give --cluster: {' or '.join(sorted(directory.path.parent.name for directory in found))}")
+    (directory,) = found
+    with directory.locked():
+        control.stop(directory)
+        if not installation.uninstall(directory):
+            raise ConfigError(f"agent {args.name} {status.why_down(directory)}; run this there")
+        directory.record_file.unlink(missing_ok=True)
     _say(f"agent {args.name} is stopped, and no longer starts at boot")
     return 0
 

@@ -20,7 +20,7 @@ WorkingDirectory=%h
 UMask=0077
 Restart=on-failure
 RestartSec=2
-# Wrong configuration, refused by the cluster, the folder is in use: starting again changes nothing.
+# Wrong configuration, refused by the cluster, the directory is in use: starting again changes nothing.
 RestartPreventExitStatus=2 3 5
 # SIGTERM to the agent alone, which ends its tasks in order. What is left when it is gone is killed,
 # so after a crash ExecStop first lets the monitor tell the masters.
@@ -47,7 +47,7 @@ def unit_text(python: str, config: Path, host: str) -> str:
     return _UNIT.format(name=host, command=" ".join(map(quoted, words)), stop=" ".join(map(quoted, stop)))
 
 
-def units_folder() -> Path:
+def units_directory() -> Path:
     """Returns where systemd looks for the user's own units."""
     base = os.environ.get("XDG_CONFIG_HOME") or ""
     return (Path(base) if os.path.isabs(base) else Path.home() / ".config") / "systemd" / "user"

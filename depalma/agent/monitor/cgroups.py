@@ -7,7 +7,7 @@ trying it, never from versions.
 ```
 v2   BASE/depalma-PID/tasks    the monitor, and so everything that it has just started
                      /outside  the monitor, while it writes `cgroup.kill` of the others
-                     /agent    its agent, if controllers need a folder without processes (delegation)
+                     /agent    its agent, if controllers need a directory without processes (delegation)
                      /k12      a task that has limits, or has run for a second: systemd-oomd kills whole groups
 v1   BASE/depalma-PID/k12      the same, in the hierarchies of memory, pids and cpuacct
 ```
@@ -32,8 +32,8 @@ _V2 = ("memory", "pids")
 
 
 def own_places(process: str = "self") -> dict[str, str]:
-    """Returns the folder of a process, by default the calling one, in each hierarchy: `v2`, and the controllers of v1
-    by name."""
+    """Returns the directory of a process, by default the calling one, in each hierarchy: `v2`, and the controllers of
+    v1 by name."""
     try:
         with open(f"/proc/{process}/cgroup", errors="surrogateescape") as file:
             paths = [line.rstrip("\n").split(":", 2) for line in file]
@@ -61,35 +61,35 @@ def own_places(process: str = "self") -> dict[str, str]:
 class TaskGroup:
     """The groups of one task that has limits. `procs`: files that its first process writes itself into."""
 
-    def __init__(self, folders: dict[str, str]) -> None:
-        self.folders = folders  #: by what they are for: memory, pids, cpu
-        self.procs = [f"{folder}/cgroup.procs" for folder in dict.fromkeys(folders.values())]
+    def __init__(self, directories: dict[str, str]) -> None:
+        self.directories = directories  #: by what they are for: memory, pids, cpu
+        self.procs = [f"{directory}/cgroup.procs" for directory in dict.fromkeys(directories.values())]
 
     @classmethod
     def of(cls, pid: int) -> TaskGroup:
         """Returns the groups that a process is in and the calling one is not."""
         own = own_places()
-        return cls({kind: folder for kind, folder in own_places(str(pid)).items() if folder != own.get(kind)})
+        return cls({kind: directory for kind, directory in own_places(str(pid)).items() if directory != own.get(kind)})
 
     def cpu_s(self) -> float | None:
         """Returns the CPU time of all processes that were ever in the group; None = not counted here."""
-        folder = self.folders.get("cpu", "")
-        usage = _read(f"{folder}/cpuacct.usage") if folder else ""
+        directory = self.directories.get("cpu", "")
+        usage = _read(f"{directory}/cpuacct.usage") if directory else ""
         if usage:
             return int(usage) / 1e9
-        used = _fields(f"{folder}/cpu.stat").get("usage_usec") if folder else None
+        used = _fields(f"{directory}/cpu.stat").get("usage_usec") if directory else None
         return None if used is None else used / 1e6
 
     def out_of_memory(self) -> bool:
         """Returns whether the kernel killed a process of it because it was out of memory."""
-        folder = self.folders.get("memory", "")
-        files = (f"{folder}/memory.events", f"{folder}/memory.oom_control") if folder else ()
+        directory = self.directories.get("memory", "")
+        files = (f"{directory}/memory.events", f"{directory}/memory.oom_control") if directory else ()
         return any(_fields(name).get("oom_kill", 0) for name in files)
 
     def forks_refused(self) -> bool:
         """Returns whether a fork failed because of the process limit."""
-        folder = self.folders.get("pids", "")
-        return bool(folder and _fields(f"{folder}/pids.events").get("max", 0))
+        directory = self.directories.get("pids", "")
+        return bool(directory and _fields(f"{directory}/pids.events").get("max", 0))
 
     def pids(self) -> list[int]:
         """Returns its processes."""
@@ -97,15 +97,15 @@ class TaskGroup:
 
     def kill(self) -> None:
         """Kills all its processes at once, where the kernel can."""
-        for folder in set(self.folders.values()):
-            _write(f"{folder}/cgroup.kill", "1")
+        for directory in set(self.directories.values()):
+            _write(f"{directory}/cgroup.kill", "1")
 
     def remove(self) -> bool:
-        """Removes the folders. Returns whether they are gone: a dying process still keeps them."""
-        for folder in set(self.folders.values()):
+        """Removes the directories. Returns whether they are gone: a dying process still keeps them."""
+        for directory in set(self.directories.values()):
             with contextlib.suppress(OSError):
-                os.rmdir(folder)
-        return not any(os.path.exists(folder) for folder in self.folders.values())
+                os.rmdir(directory)
+        return not any(os.path.exists(directory) for directory in self.directories.values())
 
 
 class ControlGroups:
@@ -127,9 +127,9 @@ class ControlGroups:
         self._v2 = self._make_v2()
         self._controllers: set[str] = self._enable() if self._v2 else set()
         self._v1: dict[str, str] = {
-            kind: folder
+            kind: directory
             for kind in _V1
-            if kind in self._bases and kind not in self._controllers and (folder := self._make_v1(kind))
+            if kind in self._bases and kind not in self._controllers and (directory := self._make_v1(kind))
         }
 
     def shared(self) -> str:
@@ -138,7 +138,7 @@ class ControlGroups:
 
     @classmethod
     def borrowed(cls, text: str) -> ControlGroups:
-        """Returns the groups of the monitor, for tasks that a worker or a person's monitor starts; `text` is what the
+        """Returns the groups of the monitor, for tasks that a worker or a user's monitor starts; `text` is what the
         monitor has `shared`. What concerns all groups is left to the monitor."""
         own = cls.__new__(cls)
         own._v2, controllers, own._v1 = json.loads(text or '["", [], {}]')
@@ -163,22 +163,24 @@ class ControlGroups:
         return found
 
     def _make_v2(self) -> str:
-        folder = f"{self._bases['v2']}/{self._name}" if "v2" in self._bases else ""
-        if not folder:
+        directory = f"{self._bases['v2']}/{self._name}" if "v2" in self._bases else ""
+        if not directory:
             return ""
         try:
-            for name in (folder, f"{folder}/outside", f"{folder}/tasks"):
+            for name in (directory, f"{directory}/outside", f"{directory}/tasks"):
                 os.mkdir(name, 0o755)
-            if not os.path.exists(f"{folder}/tasks/cgroup.kill") or not _write(f"{folder}/tasks/cgroup.procs", "0"):
+            if not os.path.exists(f"{directory}/tasks/cgroup.kill") or not _write(
+                f"{directory}/tasks/cgroup.procs", "0"
+            ):
                 raise OSError
         except OSError:
-            _remove_tree(folder)
+            _remove_tree(directory)
             return ""
-        _spare(f"{folder}/tasks")
-        return folder
+        _spare(f"{directory}/tasks")
+        return directory
 
     def _enable(self) -> set[str]:
-        """Enables the controllers for the folders of tasks. Returns those that are enabled."""
+        """Enables the controllers for the directories of tasks. Returns those that are enabled."""
         base = self._bases["v2"]
         wanted = [name for name in _V2 if name in _read(f"{base}/cgroup.controllers").split()]
         missing = [name for name in wanted if name not in _read(f"{base}/cgroup.subtree_control").split()]
@@ -199,55 +201,57 @@ class ControlGroups:
         return enabled & set(_V2)
 
     def _make_v1(self, kind: str) -> str:
-        folder = f"{self._bases[kind]}/{self._name}"
+        directory = f"{self._bases[kind]}/{self._name}"
         try:
-            os.mkdir(folder, 0o755)
+            os.mkdir(directory, 0o755)
         except OSError:
             return ""
-        return folder
+        return directory
 
     # ------------------------------------------------------------ tasks
 
     def group(self, key: str, *, memory_bytes: int, processes: int, cpu_s: float) -> TaskGroup:
         """Returns the groups for a task with these limits (0 = none), as far as they are available."""
         self._remove_old()
-        folders: dict[str, str] = {}
+        directories: dict[str, str] = {}
         if memory_bytes:
             settings = [("memory.max", memory_bytes), ("memory.swap.max", 0), ("memory.oom.group", 1)]
             if "memory" in self._v1:
                 settings = [("memory.limit_in_bytes", memory_bytes), ("memory.memsw.limit_in_bytes", memory_bytes)]
-            self._add(folders, "memory", "memory", key, settings)
+            self._add(directories, "memory", "memory", key, settings)
         if processes:
-            self._add(folders, "pids", "pids", key, [("pids.max", processes)])
+            self._add(directories, "pids", "pids", key, [("pids.max", processes)])
         if cpu_s:
-            self._add(folders, "cpu", "cpuacct", key, [])
-        return TaskGroup(folders)
+            self._add(directories, "cpu", "cpuacct", key, [])
+        return TaskGroup(directories)
 
-    def _add(self, folders: dict[str, str], what: str, kind: str, key: str, settings: list[tuple[str, int]]) -> None:
+    def _add(
+        self, directories: dict[str, str], what: str, kind: str, key: str, settings: list[tuple[str, int]]
+    ) -> None:
         whole = kind in self._controllers or (kind == "cpuacct" and self._v2)
-        folder = f"{self._v2 if whole else self._v1.get(kind, '')}/k{self._borrower}{key}"
-        if folder.startswith("/k"):
+        directory = f"{self._v2 if whole else self._v1.get(kind, '')}/k{self._borrower}{key}"
+        if directory.startswith("/k"):
             return
         with contextlib.suppress(FileExistsError):
-            os.mkdir(folder, 0o755)
-        if settings and not _write(f"{folder}/{settings[0][0]}", str(settings[0][1])):
+            os.mkdir(directory, 0o755)
+        if settings and not _write(f"{directory}/{settings[0][0]}", str(settings[0][1])):
             return
         for name, value in settings[1:]:
-            _write(f"{folder}/{name}", str(value))  # swap may not be counted here
-        folders[what] = folder
+            _write(f"{directory}/{name}", str(value))  # swap may not be counted here
+        directories[what] = directory
 
     def leaf(self, key: str, pids: Callable[[], list[int]]) -> TaskGroup:
         """Moves those processes of a task that are still in the monitor's group into one of their own."""
         self._remove_old()
-        folder = f"{self._v2}/k{self._borrower}{key}"
-        if not self._v2 or os.path.exists(folder):  # it has one for its limits
+        directory = f"{self._v2}/k{self._borrower}{key}"
+        if not self._v2 or os.path.exists(directory):  # it has one for its limits
             return TaskGroup({})
         with contextlib.suppress(OSError):
-            os.mkdir(folder, 0o755)
+            os.mkdir(directory, 0o755)
         for _ in range(2):  # the second time: what was forked during the first
             for pid in set(map(str, pids())) & set(_read(f"{self._v2}/tasks/cgroup.procs").split()):
-                _write(f"{folder}/cgroup.procs", pid)
-        return TaskGroup({"leaf": folder})
+                _write(f"{directory}/cgroup.procs", pid)
+        return TaskGroup({"leaf": directory})
 
     def discard(self, group: TaskGroup) -> None:
         """Removes the groups of a task that has ended, now or soon."""
@@ -271,17 +275,17 @@ class ControlGroups:
         """Kills everything in the groups except the calling process, at one moment."""
         if self._borrower or not self._v2 or not _write(f"{self._v2}/outside/cgroup.procs", "0"):
             return
-        for folder in _folders(self._v2):
-            if os.path.basename(folder) not in ("outside", "agent"):
-                _write(f"{folder}/cgroup.kill", "1")
+        for directory in _directories(self._v2):
+            if os.path.basename(directory) not in ("outside", "agent"):
+                _write(f"{directory}/cgroup.kill", "1")
 
     def go_on(self) -> None:
         """Moves the calling process back, so that what it starts is in the groups again."""
         if self._v2 and not self._borrower:
             _write(f"{self._v2}/tasks/cgroup.procs", "0")
-            for folder in _folders(self._v2):  # also those that workers and people's monitors had made
-                if os.path.basename(folder).startswith("k"):
-                    _remove_tree(folder)
+            for directory in _directories(self._v2):  # also those that workers and users' monitors had made
+                if os.path.basename(directory).startswith("k"):
+                    _remove_tree(directory)
 
     def close(self) -> None:
         """Leaves the groups and removes them."""
@@ -290,36 +294,40 @@ class ControlGroups:
         if self._v2:
             _write(f"{self._bases['v2']}/cgroup.procs", "0") or _write(f"{self._v2}/outside/cgroup.procs", "0")
             _remove_tree(self._v2)
-        for folder in self._v1.values():
-            _remove_tree(folder)
+        for directory in self._v1.values():
+            _remove_tree(directory)
         self._v2, self._v1 = "", {}
 
 
-def _spare(folder: str) -> None:
+def _spare(directory: str) -> None:
     """Asks systemd-oomd not to kill a group."""
     with contextlib.suppress(OSError):
-        os.setxattr(folder, "user.oomd_omit", b"1")
+        os.setxattr(directory, "user.oomd_omit", b"1")
 
 
 def _remove_stale(base: str) -> None:
-    """Removes the groups of killed monitors; a folder with a process in it cannot be removed."""
-    for folder in _folders(base):
-        number = os.path.basename(folder).removeprefix(_PREFIX)
-        if os.path.basename(folder).startswith(_PREFIX) and number.isdigit() and not os.path.exists(f"/proc/{number}"):
-            _remove_tree(folder)
+    """Removes the groups of killed monitors; a directory with a process in it cannot be removed."""
+    for directory in _directories(base):
+        number = os.path.basename(directory).removeprefix(_PREFIX)
+        if (
+            os.path.basename(directory).startswith(_PREFIX)
+            and number.isdigit()
+            and not os.path.exists(f"/proc/{number}")
+        ):
+            _remove_tree(directory)
 
 
-def _remove_tree(folder: str) -> None:
-    for inner in _folders(folder):
+def _remove_tree(directory: str) -> None:
+    for inner in _directories(directory):
         with contextlib.suppress(OSError):
             os.rmdir(inner)
     with contextlib.suppress(OSError):
-        os.rmdir(folder)
+        os.rmdir(directory)
 
 
-def _folders(folder: str) -> Iterable[str]:
+def _directories(directory: str) -> Iterable[str]:
     try:
-        return sorted((entry.path for entry in os.scandir(folder) if entry.is_dir()), reverse=True)  # tasks first
+        return sorted((entry.path for entry in os.scandir(directory) if entry.is_dir()), reverse=True)  # tasks first
     except OSError:
         return []
 

@@ -82,7 +82,7 @@ def _records(path: str, unwritten: Iterable[bytes] = ()) -> list[bytes]:
 
 
 class _Connection(http.client.HTTPConnection):
-    """Uses TLS if there is an authority, and then only with masters of the cluster."""
+    """Uses TLS if there is a CA, and then only with masters of the cluster."""
 
     authority = ""  #: PEM
 
@@ -92,12 +92,12 @@ class _Connection(http.client.HTTPConnection):
             self.sock = context_from(self.authority).wrap_socket(self.sock)
 
 
-def _post(url: str, authority: str, body: bytes, headers: dict[str, str]) -> tuple[int, str]:
+def _post(url: str, ca: str, body: bytes, headers: dict[str, str]) -> tuple[int, str]:
     """Returns the status (0 = no answer) and the leader that the answer names."""
     parts = urllib.parse.urlsplit(url)
     connection = _Connection(parts.hostname or "", parts.port or 80, timeout=_ONE_TRY_S)
     if parts.scheme == "https":
-        connection.authority = authority or "no authority"  # never send the token in plain text instead
+        connection.authority = ca or "no CA"  # never send the token in plain text instead
     try:
         connection.request("POST", "/v1/agent/gone", body=body, headers=headers)
         answer = connection.getresponse()

@@ -1,8 +1,8 @@
 """Starts a process by a fork of the monitor, where `posix_spawn` could make the monitor hang (`mounts.py`).
 
-The working folder, an output file, the search for the program and the program itself may be on a file system that does
-not answer. Then the child hangs, which is the process of the task already: it has a time limit, can be cancelled, and
-is killed when the lease expires. All others are started by `posix_spawn`, which costs half as much, but which the
+The working directory, an output file, the search for the program and the program itself may be on a file system that
+does not answer. Then the child hangs, which is the process of the task already: it has a time limit, can be cancelled,
+and is killed when the lease expires. All others are started by `posix_spawn`, which costs half as much, but which the
 monitor waits for.
 
 If the monitor dies the kernel kills the child (PR_SET_PDEATHSIG), so that no task is left that nobody knows of.
@@ -113,7 +113,7 @@ class ChildMessages:
     def keep_only(self, descriptors: list[int]) -> list[int]:
         """Closes all descriptors but these and the standard ones. Returns the new numbers of the given ones.
 
-        The lock of the agent's folder is among those that are closed: a process that hangs must not keep it.
+        The lock of the agent's directory is among those that are closed: a process that hangs must not keep it.
         """
         kept = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, _FIRST_FREE) for fd in (self._fd, *descriptors)]
         for fd in [int(name) for name in os.listdir("/proc/self/fd")]:
@@ -209,8 +209,8 @@ def append_to(path: str, opened: list[int]) -> int:
 
 
 def enter(cwd: str) -> None:
-    """Makes `cwd` the working folder, which the child inherits. Errors: SpawnError that names it."""
+    """Makes `cwd` the working directory, which the child inherits. Errors: SpawnError that names it."""
     try:
         os.chdir(cwd or "/")
     except OSError as error:
-        raise SpawnError(f"working folder {cwd}: {error.strerror}", 126) from error
+        raise SpawnError(f"working directory {cwd}: {error.strerror}", 126) from error

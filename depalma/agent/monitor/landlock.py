@@ -1,7 +1,7 @@
-"""Keeps a process from files and from other processes by Landlock, which needs no right. Standard library only.
+"""Keeps a process from files and from other processes by Landlock, which needs no permission. Standard library only.
 
-Landlock can only allow. So a path is hidden by allowing everything beside it and beside each folder above it; those
-folders themselves can then be passed through, but neither listed nor added to.
+Landlock can only allow. So a path is hidden by allowing everything beside it and beside each directory above it; those
+directories themselves can then be passed through, but neither listed nor added to.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446  # the same on all ar
 _ASK_VERSION, _PATH_BENEATH = 1, 1
 #: Versions: the first that guards the truncation of files (Linux 6.2); signals; named sockets.
 USABLE, _SCOPES, _SOCKETS = 3, 6, 9
-_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_FOLDER, _TRUNCATE, _CONNECT = 1, 2, 4, 8, 1 << 14, 1 << 16
+_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIRECTORY, _TRUNCATE, _CONNECT = 1, 2, 4, 8, 1 << 14, 1 << 16
 _ALL = (1 << 15) - 1
-_READING = _EXECUTE | _READ_FILE | _READ_FOLDER
+_READING = _EXECUTE | _READ_FILE | _READ_DIRECTORY
 _OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _CONNECT
 _SIGNALS = 2
 
@@ -47,7 +47,7 @@ def restrict(view: dict[str, str]) -> None:
 
 
 def _allow(rules: int, path: str, allowed: int, rights: dict[str, int]) -> None:
-    """Allows something below a path, except below those that have rights of their own."""
+    """Allows something below a path, except below those that have permissions of their own."""
     everywhere = allowed
     for other, its in rights.items():
         if other.startswith(path.rstrip("/") + "/"):

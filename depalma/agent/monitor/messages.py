@@ -17,12 +17,12 @@ class SpawnRequest(NamedTuple):
     argv: list[bytes]
     environment: int  #: number of an environment that the monitor was told before
     variables: dict[bytes, bytes]  #: set besides
-    cwd: str  #: empty = its scratch folder
+    cwd: str  #: empty = its scratch directory
     outputs: tuple[str, str]  #: files for standard output and error; `>` before one: written directly, not spooled
     slot: int = -1  #: commands of one slot run one after the other; negative: it has no slot
     limits: tuple[Any, ...] = ()  #: `TaskLimits`, if it has any
-    inputs: str = ""  #: a folder that becomes its scratch folder
-    keep_scratch: str = ""  #: where its scratch folder goes at the end; empty = to the trash
+    inputs: str = ""  #: a directory that becomes its scratch directory
+    keep_scratch: str = ""  #: where its scratch directory goes at the end; empty = to the trash
     stdin: bytes | str = b""  #: what it reads, or the file that it reads
     has_descriptor: bool = False  #: a descriptor comes with the message, and becomes number 3 of the process
     person: str = ""  #: in whose sandbox it runs; empty = in none
@@ -53,7 +53,7 @@ class ProcessExit(NamedTuple):
     error_code: str = ""  #: one of model.ERROR_CODES, or one of the codes below
     wrote: bool = False  #: there is output of it
     usage: tuple[float, int] | None = None  #: processor seconds, and the most bytes that a process had (0 = few)
-    left_files: bool = False  #: its scratch folder went to `keep_scratch`
+    left_files: bool = False  #: its scratch directory went to `keep_scratch`
     in_submit_dir: bool = False
 
 

@@ -12,9 +12,9 @@ import struct
 
 #: What a path is in a view; the longest path that matches counts.
 HIDDEN = "hidden"
-FRESH = "fresh"  #: a new, empty folder in memory
+FRESH = "fresh"  #: a new, empty directory in memory
 READ = "read"
-OWN = "own"  #: the agent's, and given to the person
+OWN = "own"  #: the agent's, and given to the user
 SHARED = "shared"  #: as it is outside
 
 NEW_USERS, NEW_PROCESSES, _NEW_MOUNTS, _NEW_IPC = 0x10000000, 0x20000000, 0x20000, 0x8000000

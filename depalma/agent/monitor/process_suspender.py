@@ -4,8 +4,8 @@ A tree is suspended as long as there is any reason for it, of its own or of the 
 and the user of the job do not undo what the other one wants. What was told to end is resumed, because it has to run for
 that. The lease is not affected: SIGKILL ends suspended processes like all others.
 
-SIGSTOP does it, which needs no right and no control group. It is exact: only what was stopped here is resumed, not what
-a task has stopped itself.
+SIGSTOP does it, which needs no permission and no control group. It is exact: only what was stopped here is resumed, not
+what a task has stopped itself.
 """
 
 from __future__ import annotations
@@ -166,7 +166,7 @@ class ProcessSuspender:
     def lower(self, lowered: bool) -> None:
         """Runs everything below this process at the lowest priority from now on, or as before again.
 
-        Without the right to raise a priority it stays low, which costs nothing on an idle machine.
+        Without the permission to raise a priority it stays low, which costs nothing on an idle machine.
         """
         if lowered == self._lower:
             return

@@ -25,7 +25,7 @@ _RLIMIT_LOCKS = 10
 PATIENCE_S = 1.0
 #: Every process that the monitor starts carries this variable, and its children inherit it.
 MARKER = "DEPALMA_PROCESS"
-#: This variable has the agent's folder, so that a new agent finds what was left when agent and monitor were killed.
+#: This variable has the agent's directory, so that a new agent finds what was left when agent and monitor were killed.
 OWNER = "DEPALMA_AGENT_DIR"
 
 
@@ -244,7 +244,7 @@ def kill_descendants(on_reaped: set[int] | None = None) -> set[int]:
 
 @contextlib.contextmanager
 def branded(owner: str) -> Iterator[None]:
-    """Marks this process, and all that it starts meanwhile, as those of the agent folder `owner`.
+    """Marks this process, and all that it starts meanwhile, as those of the agent directory `owner`.
 
     The mark is the value of a limit that Linux has ignored since 2.4.25. Unlike `OWNER` it outlasts `env -i` and
     programs that write their title over their environment (setproctitle, Perl, Redis, PostgreSQL).
@@ -272,7 +272,7 @@ def _is_branded(pid: int, owner: str) -> bool:
 
 
 def strays(owner: str) -> list[int]:
-    """Returns the processes of this machine that were started for the agent folder `owner`, except the caller."""
+    """Returns the processes of this machine that were started for the agent directory `owner`, except the caller."""
     own = os.getpid()
     return [
         pid
@@ -282,7 +282,7 @@ def strays(owner: str) -> list[int]:
 
 
 def kill_strays(owner: str) -> int:
-    """Kills all processes that an earlier agent of the folder has left. Returns how many there were."""
+    """Kills all processes that an earlier agent of the directory has left. Returns how many there were."""
     killed = 0
     while pids := strays(owner):
         killed += len(pids)

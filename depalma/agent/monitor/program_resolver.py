@@ -1,4 +1,4 @@
-"""Finds the program of a process, after it has entered its working folder and opened its files.
+"""Finds the program of a process, after it has entered its working directory and opened its files.
 
 The monitor does that itself where it cannot hang; otherwise a process of its own does (`fork_exec.py`). Standard
 library only.
@@ -26,7 +26,7 @@ class ProgramRequest(NamedTuple):
     argv: list[bytes]
     environment: dict[bytes, bytes]
     cwd: str
-    checked: bool  #: a user named the folder
+    checked: bool  #: a user named the directory
     streams: tuple[int | str, ...]  #: descriptors for 0, 1, 2, …; a text is a file to append to
     terminal: str  #: takes the place of the first three
     limited: Callable[[list[bytes], list[int]], list[bytes]] | None  #: puts a command line (and files) under limits
@@ -44,12 +44,12 @@ class ProgramResolver:
         self._resolved.clear()
 
     def resolve(self, request: ProgramRequest, opened: list[int], messages: ChildMessages | None) -> Program:
-        """Enters the folder, opens the files and finds the program. Errors: OSError, SpawnError; MayHang, before it
+        """Enters the directory, opens the files and finds the program. Errors: OSError, SpawnError; MayHang, before it
         touches anything that may hang."""
         if request.checked:
             self.mounts.check(request.cwd)
         if messages is not None:
-            messages.say(f"entering the working folder {request.cwd}")
+            messages.say(f"entering the working directory {request.cwd}")
         enter(request.cwd)
         streams: list[int] = []
         for stream in request.streams:
@@ -85,15 +85,15 @@ class ProgramResolver:
             self.mounts.check_program(os.fsdecode(known[0]))
             return known[0]
         denied = False
-        for folder in path.split(b":"):
-            candidate = (folder or b".") + b"/" + name
+        for directory in path.split(b":"):
+            candidate = (directory or b".") + b"/" + name
             self.mounts.check(os.path.join(cwd or "/", os.fsdecode(candidate)))
             if messages is not None:
                 messages.say(f"looking for {os.fsdecode(candidate)}")
             if os.path.isfile(candidate):
                 if os.access(candidate, os.X_OK):
                     self.mounts.check_program(os.path.join(cwd or "/", os.fsdecode(candidate)))
-                    if not folder.startswith(b"/"):
+                    if not directory.startswith(b"/"):
                         return candidate
                     self._resolved[(name, path)] = (candidate, now + _RESOLVED_FOR_S)
                     return candidate

@@ -1,8 +1,8 @@
-"""The root helper: `depalma-run-as PERSON REQUEST` starts one process under a person's account, and kills it.
+"""The root helper: `depalma-run-as USER REQUEST` starts one process under a user's account, and kills it.
 
 An agent calls it by `sudo`. It trusts the agent with the accounts in `ACCOUNTS`, and with nothing else: paths of the
-request are followed with the agent's rights, in a mount namespace that only the new process has. That process is the
-first of a process namespace, so its death is that of everything that it has started. Standard library only.
+request are followed with the agent's permissions, in a mount namespace that only the new process has. That process is
+the first of a process namespace, so its death is that of everything that it has started. Standard library only.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import sys
 from depalma.agent.monitor import lifeline, namespaces
 
 PROGRAM = "/usr/local/libexec/depalma-run-as"
-#: A line for each person: `PERSON`, or `PERSON ACCOUNT` if the names differ.
+#: A line for each user: `USER`, or `USER ACCOUNT` if the names differ.
 ACCOUNTS = "/etc/depalma/accounts"
 _FIRST_UID, _NOBODY = 1000, 65534
 
@@ -25,23 +25,23 @@ class Refused(Exception):
     """Nothing is started; the words are for the user."""
 
 
-def account_name(listing: str, person: str) -> str:
-    """Returns the account that the text of `ACCOUNTS` gives a person. Errors: Refused."""
-    lines = [words for line in listing.split("\n") if (words := line.partition("#")[0].split())[:1] == [person]]
+def account_name(listing: str, user: str) -> str:
+    """Returns the account that the text of `ACCOUNTS` gives a user. Errors: Refused."""
+    lines = [words for line in listing.split("\n") if (words := line.partition("#")[0].split())[:1] == [user]]
     if not lines:
-        raise Refused(f"{person} is not in {ACCOUNTS}; root on this host can add the name")
+        raise Refused(f"{user} is not in {ACCOUNTS}; root on this host can add the name")
     if len(lines) > 1 or len(lines[0]) > 2:
-        raise Refused(f"{ACCOUNTS} must have one line for {person}: PERSON, or PERSON ACCOUNT")
+        raise Refused(f"{ACCOUNTS} must have one line for {user}: USER, or USER ACCOUNT")
     return lines[0][-1]
 
 
-def _account_of(person: str, agent_uid: int) -> pwd.struct_passwd:
+def _account_of(user: str, agent_uid: int) -> pwd.struct_passwd:
     for path in (os.path.dirname(ACCOUNTS), ACCOUNTS):
         found = os.lstat(path)
         if found.st_uid != 0 or found.st_mode & 0o022:
             raise Refused(f"{path} must belong to root, be no link, and be writable by nobody else")
     with open(ACCOUNTS, encoding="utf-8") as file:
-        name = account_name(file.read(), person)
+        name = account_name(file.read(), user)
     try:
         account = pwd.getpwnam(name)
     except KeyError:
@@ -53,7 +53,7 @@ def _account_of(person: str, agent_uid: int) -> pwd.struct_passwd:
 
 
 def _id_map(uids: tuple[int, int], gids: tuple[int, int]) -> int:
-    """Returns a user namespace that maps the agent's ids to the person's. Only a process can make one."""
+    """Returns a user namespace that maps the agent's ids to the user's. Only a process can make one."""
     child = os.fork()
     if child == 0:
         try:
@@ -70,9 +70,9 @@ def _id_map(uids: tuple[int, int], gids: tuple[int, int]) -> int:
         os.waitpid(child, 0)
 
 
-def _run(person: str, request: str) -> int:
+def _run(user: str, request: str) -> int:
     agent_uid, agent_gid = int(os.environ["SUDO_UID"]), int(os.environ["SUDO_GID"])
-    account = _account_of(person, agent_uid)
+    account = _account_of(user, agent_uid)
     name, uid, gid = account.pw_name, account.pw_uid, account.pw_gid
     groups = os.getgrouplist(name, gid)
     view, argv, environment = json.loads(request)
@@ -82,7 +82,7 @@ def _run(person: str, request: str) -> int:
     def confine() -> None:
         os.initgroups(os.environ["SUDO_USER"], agent_gid)
         namespaces.call("setfsgid", agent_gid)
-        namespaces.call("setfsuid", agent_uid)  # this drops root's rights to files, and keeps that to mount
+        namespaces.call("setfsuid", agent_uid)  # this drops root's permissions to files, and keeps that to mount
         namespaces.enter_view(view, id_map)
         os.setgroups(groups)
         os.setresgid(gid, gid, gid)

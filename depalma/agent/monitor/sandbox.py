@@ -1,4 +1,4 @@
-"""The process that makes a person's sandbox, starts her monitor in it, and stays outside to end it.
+"""The process that makes a user's sandbox, starts her monitor in it, and stays outside to end it.
 
 Started by file name as `sandbox.py REQUEST`, with the lifeline as standard input (`lifeline.py`) and the socket to the
 agent as standard output. Paths are looked at here and not in the agent, because that may hang. Standard library only.
@@ -26,8 +26,8 @@ from depalma.agent.monitor.namespaces import FRESH, HIDDEN, READ, SHARED
 #: How sandboxes are made. The monitor finds that out once: a later failure is an error, and never a weaker sandbox.
 NAMESPACES, LANDLOCK, NONE, ACCOUNTS = "namespaces", "landlock", "none", "accounts"
 METHOD = "DEPALMA_SANDBOX"
-#: In the environment of a person's monitor: her folder.
-FOLDER = "DEPALMA_SANDBOX_DIR"
+#: In the environment of a user's monitor: her directory.
+DIRECTORY = "DEPALMA_SANDBOX_DIR"
 _MEMORY = "/dev/shm"
 #: The path of a socket has at most 107 bytes, and `multiprocessing` adds 35 to TMPDIR.
 _LONGEST_TMPDIR = 70
@@ -74,7 +74,8 @@ def _succeeds(work: Callable[[], None]) -> bool:
 
 
 def _answering(path: str) -> str:
-    """Returns a path or, if it hangs, the folder above its file system: not even a mount on top of that would end."""
+    """Returns a path or, if it hangs, the directory above its file system: not even a mount on top of that would
+    end."""
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
@@ -90,10 +91,10 @@ def _answering(path: str) -> str:
         return path
     os.kill(child, signal.SIGKILL)
     table = mounts.Mounts()
-    for folder in (path, *reversed(_above(path))):
+    for directory in (path, *reversed(_above(path))):
         with contextlib.suppress(mounts.MayHang):
-            table.check(folder)
-            return folder
+            table.check(directory)
+            return directory
     sys.exit(f"{path} hangs, and so cannot be hidden from tasks")
 
 
@@ -116,17 +117,17 @@ def view_of(paths: list[tuple[str, str]], method: str) -> dict[str, str]:
     if method == LANDLOCK:
         return view
     for path, access in sorted(view.items()):
-        for folder in _above(path):
-            if folder in view or _around(folder, view) != SHARED:
+        for directory in _above(path):
+            if directory in view or _around(directory, view) != SHARED:
                 continue
-            if method == ACCOUNTS and access != HIDDEN and not os.stat(folder).st_mode & 0o001:
-                view[folder] = HIDDEN  # the person could not pass through it
-            elif method == NAMESPACES and folder not in ("/dev", _MEMORY) and _can_rename(folder):
-                view[folder] = SHARED  # a mount point cannot be renamed, which would hide it from the next sandbox
+            if method == ACCOUNTS and access != HIDDEN and not os.stat(directory).st_mode & 0o001:
+                view[directory] = HIDDEN  # the user could not pass through it
+            elif method == NAMESPACES and directory not in ("/dev", _MEMORY) and _can_rename(directory):
+                view[directory] = SHARED  # a mount point cannot be renamed, which would hide it from the next sandbox
     if method == NAMESPACES and os.path.isdir(_MEMORY) and _MEMORY not in view:
-        # Programs share memory by files there. Folders are what somebody has put there for tasks to read.
-        folders = [entry.path for entry in os.scandir(_MEMORY) if entry.is_dir(follow_symlinks=False)]
-        view = {_MEMORY: FRESH, **dict.fromkeys(folders, SHARED), **view}
+        # Programs share memory by files there. Directories are what somebody has put there for tasks to read.
+        directories = [entry.path for entry in os.scandir(_MEMORY) if entry.is_dir(follow_symlinks=False)]
+        view = {_MEMORY: FRESH, **dict.fromkeys(directories, SHARED), **view}
     return {**_behind_hidden_links(paths, view), **view}
 
 
@@ -146,13 +147,13 @@ def _behind_hidden_links(paths: list[tuple[str, str]], view: dict[str, str]) -> 
 
 
 def _above(path: str) -> list[str]:
-    """Returns the folders above a path, the highest first, without the root."""
+    """Returns the directories above a path, the highest first, without the root."""
     return [path[:end] for end in range(1, len(path)) if path[end] == "/"]
 
 
 def _around(path: str, view: dict[str, str]) -> str:
-    """Returns what the folder of a path is in a view."""
-    return next((view[folder] for folder in reversed(_above(path)) if folder in view), SHARED)
+    """Returns what the directory of a path is in a view."""
+    return next((view[directory] for directory in reversed(_above(path)) if directory in view), SHARED)
 
 
 def _is_ours(path: str) -> bool:
@@ -162,8 +163,8 @@ def _is_ours(path: str) -> bool:
 
 
 def _can_rename(path: str) -> bool:
-    folder = os.path.dirname(path)
-    return _is_ours(folder) or os.access(folder, os.W_OK)
+    directory = os.path.dirname(path)
+    return _is_ours(directory) or os.access(directory, os.W_OK)
 
 
 def _confine(method: str, view: dict[str, str]) -> None:
@@ -171,7 +172,7 @@ def _confine(method: str, view: dict[str, str]) -> None:
         namespaces.enter_view(view)
     elif method == LANDLOCK:
         landlock.restrict(view)
-    if os.getuid() == 0 and method != NONE:  # or each program would get the right to take the mounts away
+    if os.getuid() == 0 and method != NONE:  # or each program would get the permission to take the mounts away
         namespaces.call("prctl", _PR_SET_SECUREBITS, _NO_ROOT_FOR_EVER, 0, 0, 0)
 
 

@@ -1,8 +1,8 @@
-"""Starts processes for the monitor, and keeps their output and scratch folders. Standard library only.
+"""Starts processes for the monitor, and keeps their output and scratch directories. Standard library only.
 
-A slot has one pair of spool files and one scratch folder. They are made once and used by task after task as long as
+A slot has one pair of spool files and one scratch directory. They are made once and used by task after task as long as
 they stay empty: most short tasks write nothing, and creating files would cost more than running them. A spool with
-something in it is renamed to the output file of the task; a scratch folder with something in it goes to the agent.
+something in it is renamed to the output file of the task; a scratch directory with something in it goes to the agent.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from depalma.agent.monitor.task_limits import LimitExceeded, LimitWatch, TaskLim
 
 #: In place of a slot: the process is a fork server, neither a task nor a worker.
 FORK_SERVER = -2
-#: The same for the process around a person's sandbox (`sandbox.py`). The monitor in there looks after what runs there.
+#: The same for the process around a user's sandbox (`sandbox.py`). The monitor in there looks after what runs there.
 SANDBOX = -3
 _SETTLED_S = 0.5
 _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
@@ -66,8 +66,8 @@ class SpawnedProcess:
 
     def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
         self.key = key
-        self.slot = slot  #: -1: no spool and no scratch folder of its own
-        self.keep_scratch = ""  #: where its scratch folder goes; empty = to the trash
+        self.slot = slot  #: -1: no spool and no scratch directory of its own
+        self.keep_scratch = ""  #: where its scratch directory goes; empty = to the trash
         self.output_paths = output_paths  #: where spooled output goes; empty = it went to a file of the user's choice
         self.pid = 0
         self.started_at = 0.0
@@ -172,8 +172,8 @@ class SpawnedProcess:
             process_tree.send(pid, own, number)
 
 
-class SlotFolders:
-    """Spools and scratch folders below the agent's folder."""
+class SlotDirectories:
+    """Spools and scratch directories below the agent's directory."""
 
     def __init__(self, root: str, output_limit_bytes: int) -> None:
         self.output_limit_bytes = output_limit_bytes
@@ -183,8 +183,8 @@ class SlotFolders:
         self._open: dict[int, list[int]] = {}
         self._scratch_ready: set[int] = set()  #: slots with an empty one
         self._trashed = 0
-        for folder in (self.spool, self.scratch, self.trash):
-            os.makedirs(folder, mode=0o700, exist_ok=True)
+        for directory in (self.spool, self.scratch, self.trash):
+            os.makedirs(directory, mode=0o700, exist_ok=True)
 
     def spools(self, slot: int) -> list[int]:
         """Returns the two open spool files of a slot, empty."""
@@ -200,7 +200,7 @@ class SlotFolders:
         return pair
 
     def scratch_of(self, slot: int, inputs: str = "") -> str:
-        """Returns the scratch folder of a slot, existing and empty; `inputs`: that folder, which it becomes."""
+        """Returns the scratch directory of a slot, existing and empty; `inputs`: that directory, which it becomes."""
         path = f"{self.scratch}/{slot}"
         if slot not in self._scratch_ready:
             self._move_away(path)  # a monitor that was killed has left it, or it could not be moved before
@@ -257,14 +257,14 @@ class SlotFolders:
         return fd
 
     def _renew_scratch(self, slot: int, keep: str) -> None:
-        """Makes the scratch folder of a slot a new one; what is in it goes to `keep`, or to the trash."""
+        """Makes the scratch directory of a slot a new one; what is in it goes to `keep`, or to the trash."""
         if slot in self._scratch_ready:
             self._scratch_ready.discard(slot)  # whatever fails below: who gets it next looks at it first
             if not self._move_away(f"{self.scratch}/{slot}", keep):
                 self._scratch_ready.add(slot)
 
     def _move_away(self, path: str, keep: str = "") -> bool:
-        """Moves what is at a path away, unless it is an empty folder. Returns whether nothing is there any more."""
+        """Moves what is at a path away, unless it is an empty directory. Returns whether nothing is there any more."""
         try:
             if not os.path.islink(path) and not mounts.begins_at(path) and not os.listdir(path):
                 return False
@@ -277,7 +277,7 @@ class SlotFolders:
         try:
             os.rename(path, target)
         except PermissionError:
-            os.chmod(path, 0o700)  # a folder that must not be written cannot be moved either
+            os.chmod(path, 0o700)  # a directory that must not be written cannot be moved either
             os.rename(path, target)
         return True
 
@@ -286,7 +286,7 @@ class Spawner:
     """Starts processes with `posix_spawn`, which is fast and runs none of our code in the child. What may hang before
     it has become its program is started by a fork of the monitor instead (`fork_exec.py`)."""
 
-    def __init__(self, slots: SlotFolders, groups: ControlGroups) -> None:
+    def __init__(self, slots: SlotDirectories, groups: ControlGroups) -> None:
         self.slots = slots
         self.groups = groups
         self.resolver = ProgramResolver()
@@ -338,7 +338,7 @@ class Spawner:
     def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int]) -> None:
         try:
             if submit_directory.SUBMIT_DIR_ID in request.environment:
-                request, process.in_submit_dir = self._with_folder(request, None)
+                request, process.in_submit_dir = self._with_directory(request, None)
             program = self.resolver.resolve(request, opened, None)
             process.started_at = time.time()
             process.pid = self._posix_spawn(program, request.terminal)
@@ -352,8 +352,8 @@ class Spawner:
             process.started_at = time.time()
             process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
 
-    def _with_folder(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
-        """Returns the request with its folder, and whether its job was submitted there. Errors: MayHang."""
+    def _with_directory(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
+        """Returns the request with its directory, and whether its job was submitted there. Errors: MayHang."""
         cwd, environment = submit_directory.choose(request.environment, request.cwd, self.resolver.mounts, messages)
         return request._replace(cwd=cwd, environment=environment), cwd != request.cwd
 
@@ -371,7 +371,7 @@ class Spawner:
         """Resolves the program in the process that is to become it, with its descriptors. Errors: SpawnError."""
         self.resolver.mounts.trust()
         if submit_directory.SUBMIT_DIR_ID in request.environment:
-            request, messages.in_submit_dir = self._with_folder(request, messages)
+            request, messages.in_submit_dir = self._with_directory(request, messages)
         numbers = iter(given)
         streams = tuple(next(numbers) if isinstance(stream, int) else stream for stream in request.streams)
         with told():

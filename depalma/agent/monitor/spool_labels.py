@@ -1,4 +1,4 @@
-"""Notes beside the spools of a slot whose they are: a person's monitor dies together with her tasks, and the agent has
+"""Notes beside the spools of a slot whose they are: a user's monitor dies together with her tasks, and the agent has
 to keep their output (`agent/sandboxes/leftover_output.py`). Standard library only."""
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ LABEL_ENDING, LABEL_BYTES = ".attempt", 64
 
 
 class SpoolLabels:
-    """The labels in one folder of spools."""
+    """The labels in one directory of spools."""
 
     def __init__(self, spool: str) -> None:
         self._spool = spool

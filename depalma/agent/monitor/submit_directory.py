@@ -1,6 +1,6 @@
-"""Finds out whether this host shares the folder from which a job was submitted. Standard library only.
+"""Finds out whether this host shares the directory from which a job was submitted. Standard library only.
 
-It is asked by the process that is about to enter the folder: inside the task's sandbox, and where it may hang.
+It is asked by the process that is about to enter the directory: inside the task's sandbox, and where it may hang.
 """
 
 from __future__ import annotations
@@ -17,28 +17,28 @@ SUBMIT_DIR, SUBMIT_DIR_ID = b"DEPALMA_SUBMIT_DIR", b"DEPALMA_SUBMIT_DIR_ID"
 def choose(
     given: dict[bytes, bytes], scratch: str, mounts: Mounts, messages: ChildMessages | None
 ) -> tuple[str, dict[bytes, bytes]]:
-    """Returns the working folder, and the environment that names it. Errors: MayHang."""
+    """Returns the working directory, and the environment that names it. Errors: MayHang."""
     environment = dict(given)
-    folder, identity = os.fsdecode(environment.get(SUBMIT_DIR, b"")), environment.pop(SUBMIT_DIR_ID)
-    mounts.check(folder)
+    directory, identity = os.fsdecode(environment.get(SUBMIT_DIR, b"")), environment.pop(SUBMIT_DIR_ID)
+    mounts.check(directory)
     if messages is not None:
-        messages.say(f"entering the working folder {folder}")
-    if _is_shared(folder, identity):
-        return folder, environment
+        messages.say(f"entering the working directory {directory}")
+    if _is_shared(directory, identity):
+        return directory, environment
     for name in environment.keys() & {SUBMIT_DIR, b"SLURM_SUBMIT_DIR"}:
         environment[name] = os.fsencode(scratch)
     return scratch, environment
 
 
-def _is_shared(folder: str, identity: bytes) -> bool:
+def _is_shared(directory: str, identity: bytes) -> bool:
     """An equal path proves nothing, and disks made from one image have equal inodes: there it is older, though."""
     try:
         inode, changed_at = map(int, identity.split(b":"))
-        fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)  # unlike `stat`, this asks Landlock and the NFS server
+        fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)  # unlike `stat`, this asks Landlock and the NFS server
         try:
             found = os.fstat(fd)
         finally:
             os.close(fd)
     except (OSError, ValueError):
         return False
-    return found.st_ino == inode and found.st_ctime >= changed_at and os.access(folder, os.W_OK | os.X_OK)
+    return found.st_ino == inode and found.st_ctime >= changed_at and os.access(directory, os.W_OK | os.X_OK)

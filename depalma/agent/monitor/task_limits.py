@@ -20,7 +20,8 @@ from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 
 #: Time between two checks of a task.
 LOOK_S = 0.1
-#: Each check measures so many entries of a scratch folder, and the next one goes on: a large folder must delay nothing.
+#: Each check measures so many entries of a scratch directory, and the next one goes on: a large directory must delay
+#: nothing.
 _ENTRIES = 500
 #: A process that grows faster than the checks notice gets no memory beyond this.
 _HEADROOM_BYTES = 256 * 1024 * 1024
@@ -79,7 +80,7 @@ def rlimits(limits: TaskLimits, group: TaskGroup) -> list[tuple[int, tuple[int, 
     if limits.cpu_s:
         soft = math.ceil(limits.cpu_s)  # of each process; the sum is checked
         found.append((resource.RLIMIT_CPU, (soft, soft + 5)))
-    if limits.memory_bytes and "memory" not in group.folders:
+    if limits.memory_bytes and "memory" not in group.directories:
         most = 2 * limits.memory_bytes + _HEADROOM_BYTES
         found.append((resource.RLIMIT_DATA, (most, most)))
     return found
@@ -128,10 +129,10 @@ class LimitWatch:
 
     def _measured(self, pids: Callable[[], list[int]]) -> LimitExceeded | None:
         """Checks the limits that no control group applies."""
-        limits, folders = self.limits, self.group.folders
-        memory = bool(limits.memory_bytes) and "memory" not in folders
-        processes = bool(limits.processes) and "pids" not in folders
-        cpu = bool(limits.cpu_s) and "cpu" not in folders
+        limits, directories = self.limits, self.group.directories
+        memory = bool(limits.memory_bytes) and "memory" not in directories
+        processes = bool(limits.processes) and "pids" not in directories
+        cpu = bool(limits.cpu_s) and "cpu" not in directories
         if not (memory or processes or cpu):
             return None
         living = pids()
@@ -181,9 +182,9 @@ class LimitWatch:
         return self.limits.exceeded("scratch_limit") if self._walked_bytes > self.limits.scratch_bytes else None
 
 
-def _sizes(folder: str) -> Iterator[int]:
-    """Yields the disk space of each entry below a folder; links are not followed."""
-    pending = [folder]
+def _sizes(directory: str) -> Iterator[int]:
+    """Yields the disk space of each entry below a directory; links are not followed."""
+    pending = [directory]
     seen: set[tuple[int, int]] = set()
     while pending:
         try:

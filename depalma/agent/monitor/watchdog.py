@@ -5,7 +5,7 @@ What it guarantees:
 - When something is left a moment after the lease has expired (both are stopped, or one is and the other is dead), that
   is killed too.
 
-It finds the processes by their marks (`process_tree.strays`), as the next agent of the folder would, and
+It finds the processes by their marks (`process_tree.strays`), as the next agent of the directory would, and
 everything below those and below the monitor. It decides nothing else and reports nothing. `agent/watchdog_link.py`
 starts it so that it does not look like the other two: whoever kills those by name does not match it. Standard library
 only.
@@ -38,7 +38,7 @@ _PR_SET_NAME = 15
 
 
 class Watchdog:
-    """Guards the tasks of one agent process. `pipe`: from the agent; `root`: its folder."""
+    """Guards the tasks of one agent process. `pipe`: from the agent; `root`: its directory."""
 
     def __init__(self, pipe: int, root: str, agent: int) -> None:
         self._pipe = pipe
@@ -59,7 +59,7 @@ class Watchdog:
                 self._kill_strays(lambda: True)
                 return  # the end of this process releases the lock
             if self._is_followed():
-                return  # the next agent of the folder has the lock, and has killed what was left
+                return  # the next agent of the directory has the lock, and has killed what was left
             self._kill_if_expired()  # the monitor may be stopped
             time.sleep(_LOOK_S)
 
@@ -120,7 +120,7 @@ class Watchdog:
     # ------------------------------------------------------------ the lock that agent and monitor share
 
     def _lock(self) -> int:
-        """Returns the lock of the folder; -1 if another process has it. Without a folder nobody can have it."""
+        """Returns the lock of the directory; -1 if another process has it. Without a directory nobody can have it."""
         try:
             handle = os.open(os.path.join(self._root, "lock"), os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -161,10 +161,10 @@ def _first_line(handle: int) -> bytes:
 
 
 def main() -> None:
-    """Entry: the pipe is standard input; its first line says where the package is, the folder and the agent."""
+    """Entry: the pipe is standard input; its first line says where the package is, the directory and the agent."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    ctypes.CDLL(None).prctl(_PR_SET_NAME, b"task-warden", 0, 0, 0)
+    ctypes.CDLL(None).prctl(_PR_SET_NAME, b"task-watchdog", 0, 0, 0)
     where = json.loads(_first_line(0))
     sys.path.insert(0, where["package"])
     import depalma.agent.monitor.process_tree  # noqa: F401  now: the files of the package may be replaced later

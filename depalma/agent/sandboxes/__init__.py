@@ -1,1 +1,1 @@
-"""Keeps the tasks of different people apart: a sandbox, a monitor and a folder for each."""
+"""Keeps the tasks of different users apart: a sandbox, a monitor and a directory for each."""

@@ -16,7 +16,7 @@ _FIRST_LINE = b"#!/usr/bin/python3 -IS\n"
 def write(file: Path) -> None:
     """Writes the helper as one program: a zip archive of its three modules. Errors: OSError."""
     members = {"__main__.py": f"from {run_as.__name__} import main\n\nmain()\n"}
-    members |= {f"{folder}/__init__.py": "" for folder in ("depalma", "depalma/agent", "depalma/agent/monitor")}
+    members |= {f"{directory}/__init__.py": "" for directory in ("depalma", "depalma/agent", "depalma/agent/monitor")}
     for module in (run_as, lifeline, namespaces):
         members[module.__name__.replace(".", "/") + ".py"] = Path(str(module.__file__)).read_text(encoding="utf-8")
     with file.open("wb") as stream:

@@ -1,4 +1,4 @@
-"""Says what is in a person's sandbox: which paths are hidden, read-only or hers, and which variables are passed on."""
+"""Says what is in a user's sandbox: which paths are hidden, read-only or hers, and which variables are passed on."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
 from depalma.agent.monitor.spawner import SANDBOX
 from depalma.config import ClusterConfig, secrets_folder
 
-#: The agent's variables that people's tasks inherit: where software is, and how it behaves. Any other may be a key.
+#: The agent's variables that users' tasks inherit: where software is, and how it behaves. Any other may be a key.
 _INHERITED = re.compile(
     r"\w*PATH|(CUDA|JAVA|R|ROCM)_HOME|VIRTUAL_ENV|CONDA_PREFIX|LANG|LANGUAGE|LC_\w+|TZ|PYTHON[A-Z0-9]+|\w+_NUM_THREADS"
     r"|\w+_VISIBLE_DEVICES|SSL_CERT_(FILE|DIR)|DEPALMA_(DEPLOYED|MASTERS|NO_CGROUPS)"
@@ -27,26 +27,26 @@ _NO_ENVIRONMENT = -(1 << 40)
 
 
 def inherited_variables() -> dict[str, str]:
-    """Returns what the tasks of people get of the agent's environment."""
+    """Returns what the tasks of users get of the agent's environment."""
     return {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)}
 
 
-def contexts_folder() -> Path:
+def contexts_directory() -> Path:
     """Returns where `depalmactl` keeps the tokens of the agent's account."""
     return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")) / "depalma"
 
 
 class Sandboxes:
-    """Describes the sandboxes of the agent with the folder `root` and the cluster file `file`."""
+    """Describes the sandboxes of the agent with the directory `root` and the cluster file `file`."""
 
     def __init__(self, root: Path, config: ClusterConfig, file: Path) -> None:
         self._root = root
         self._config = config
         self._file = file.absolute()
 
-    def request(self, key: int, person: str) -> SpawnRequest:
-        """Returns what makes the agent's monitor start a person's sandbox."""
-        settings, own = self._config.settings, self._root / "people" / person
+    def request(self, key: int, user: str) -> SpawnRequest:
+        """Returns what makes the agent's monitor start a user's sandbox."""
+        settings, own = self._config.settings, self._root / "people" / user
         paths: list[tuple[Path | str, str]] = [
             *((path, READ) for path in (*_software(), str(self._file))),
             *((path, HIDDEN) for path in _homes()),
@@ -57,10 +57,10 @@ class Sandboxes:
             *((path, OWN) for path in (own / "work", own / "home")),
         ]
         variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
-        variables |= {sandbox.FOLDER: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}
+        variables |= {sandbox.DIRECTORY: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}
         python = [sys.executable, "-I", "-S"]
         wanted = sandbox.SandboxRequest(
-            person,
+            user,
             settings.run_as == "person",
             [(os.path.abspath(os.path.expanduser(path)), access) for path, access in paths],
             [*python, depalma.monitor.__file__, str(settings.output_limit_bytes)],
@@ -72,15 +72,16 @@ class Sandboxes:
             (own / "log").unlink()
         return SpawnRequest(key, argv, _NO_ENVIRONMENT, extra, "", ("", f">{own}/log"), SANDBOX, has_descriptor=True)
 
-    def last_words(self, person: str) -> str:
-        """Returns why a person's sandbox has not started."""
-        return tail(self._root / "people" / person / "log").strip().rpartition("\n")[2] or "its sandbox did not answer"
+    def last_words(self, user: str) -> str:
+        """Returns why a user's sandbox has not started."""
+        return tail(self._root / "people" / user / "log").strip().rpartition("\n")[2] or "its sandbox did not answer"
 
     def _secrets(self) -> list[Path | str]:
-        """Returns what stays hidden even inside a shared folder."""
+        """Returns what stays hidden even inside a shared directory."""
         config = self._config
-        found: list[Path | str] = [self._root, secrets_folder(self._file, config), contexts_folder()]
-        found += ["~/.ssh", "~/.local/state/depalma", "/run/user"]  # the account's folder there comes with each login
+        found: list[Path | str] = [self._root, secrets_folder(self._file, config), contexts_directory()]
+        # the account's directory there comes with each login
+        found += ["~/.ssh", "~/.local/state/depalma", "/run/user"]
         found += [os.environ.get(name, "") for name in ("DEPALMA_TOKEN_FILE", "SSH_AUTH_SOCK", "XDG_RUNTIME_DIR")]
         found += [master.dir for master in config.masters] + [host.dir for host in config.hosts]
         if is_local_cluster(config):
@@ -94,7 +95,7 @@ def is_local_cluster(config: ClusterConfig) -> bool:
 
 
 def _homes() -> list[str]:
-    """Returns the account's home folder: who can write there decides what the account runs next."""
+    """Returns the account's home directory: who can write there decides what the account runs next."""
     try:
         return ["~", pwd.getpwuid(os.getuid()).pw_dir]
     except KeyError:
@@ -102,12 +103,12 @@ def _homes() -> list[str]:
 
 
 def _software() -> list[str]:
-    """Returns the folders of the agent's Python, its packages and its programs."""
+    """Returns the directories of the agent's Python, its packages and its programs."""
     python = os.path.dirname(os.path.dirname(getattr(sys, "_base_executable", sys.executable)))
     packages = sys.path if sys.flags.safe_path else sys.path[1:]  # the first is merely where the agent was started
-    programs = [folder for name in ("PATH", "LD_LIBRARY_PATH") for folder in os.environ.get(name, "").split(":")]
+    programs = [directory for name in ("PATH", "LD_LIBRARY_PATH") for directory in os.environ.get(name, "").split(":")]
     found = [sys.prefix, sys.base_prefix, python, os.path.dirname(depalma.__file__), *packages, *programs]
-    for above, name in (os.path.split(folder.rstrip("/")) for folder in programs):
+    for above, name in (os.path.split(directory.rstrip("/")) for directory in programs):
         if name in ("shims", "condabin"):  # pyenv and conda: the programs themselves are elsewhere in there
             found.append(above)
         elif name == "bin":  # not all that is beside it: ~/.local and ~/.cargo also have keys

@@ -11,29 +11,29 @@ import re
 import stat
 from pathlib import Path
 
-from depalma.agent.files.agent_directory import move, opened_folder, read_slice, remove_tree
+from depalma.agent.files.agent_directory import move, opened_directory, read_slice, remove_tree
 from depalma.agent.monitor.spool_labels import LABEL_BYTES, LABEL_ENDING
 
 _FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err)")
 
 
 def keep_left_output(own: Path, output: Path) -> None:
-    """Moves output from the folder of a person to the agent's folder `output`, as far as it can."""
+    """Moves output from the directory of a user to the agent's directory `output`, as far as it can."""
     try:
         jobs = set(os.listdir(own / "jobs"))
     except OSError:
         return
     # Spools first: a monitor that still lives moves files from there to output/.
-    with contextlib.suppress(OSError), opened_folder(f"{own}/work/spool") as spool:
+    with contextlib.suppress(OSError), opened_directory(f"{own}/work/spool") as spool:
         for label in Path(spool).glob(f"*{LABEL_ENDING}"):
             job, _, attempt = _text_of(label).partition("/")
             for ending in (".out", ".err") if job in jobs else ():
                 _keep(label.with_suffix(ending), own / "taken", output / job, attempt + ending)
-    with contextlib.suppress(OSError), opened_folder(f"{own}/work/output") as ended:
+    with contextlib.suppress(OSError), opened_directory(f"{own}/work/output") as ended:
         for job in jobs:
-            with contextlib.suppress(OSError), opened_folder(f"{ended}/{job}") as folder:
-                for name in os.listdir(folder):
-                    _keep(Path(folder, name), own / "taken", output / job, name)
+            with contextlib.suppress(OSError), opened_directory(f"{ended}/{job}") as directory:
+                for name in os.listdir(directory):
+                    _keep(Path(directory, name), own / "taken", output / job, name)
 
 
 def _text_of(label: Path) -> str:
@@ -43,7 +43,7 @@ def _text_of(label: Path) -> str:
         return ""
 
 
-def _keep(source: Path, between: Path, folder: Path, name: str) -> None:
+def _keep(source: Path, between: Path, directory: Path, name: str) -> None:
     """The file is looked at half way, where no task can exchange it for a link any more."""
     with contextlib.suppress(OSError):
         move(str(source), str(between))
@@ -51,7 +51,7 @@ def _keep(source: Path, between: Path, folder: Path, name: str) -> None:
         if stat.S_ISDIR(found.st_mode):
             remove_tree(between)
         elif stat.S_ISREG(found.st_mode) and found.st_size and _FILE.fullmatch(name):
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            between.rename(folder / name)
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            between.rename(directory / name)
     with contextlib.suppress(OSError):
         between.unlink()

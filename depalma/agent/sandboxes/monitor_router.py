@@ -1,6 +1,6 @@
-"""Lets the agent talk to its own monitor and to those in people's sandboxes as if they were one.
+"""Lets the agent talk to its own monitor and to those in users' sandboxes as if they were one.
 
-A sandbox is a process of the agent's own monitor, which so holds the lease for all. It is started with a person's
+A sandbox is a process of the agent's own monitor, which so holds the lease for all. It is started with a user's
 first process, and ended when she has had none for a while.
 """
 
@@ -32,18 +32,18 @@ log = logging.getLogger(__name__)
 _FIRST_KEY = -(1 << 40)
 #: In the agent's pings, of which there is one a second.
 _SILENT_PINGS, _IDLE_PINGS = 30, 300
-_KEY, _SLOT, _PERSON = (1 + SpawnRequest._fields.index(name) for name in ("key", "slot", "person"))
+_KEY, _SLOT, _USER = (1 + SpawnRequest._fields.index(name) for name in ("key", "slot", "person"))
 _ERROR = ProcessExit._fields.index("error")
 _CANNOT_START = 126 << 8
 
 
 class _Sandbox:
-    """The monitor of one person."""
+    """The monitor of one user."""
 
     connection: MonitorConnection
 
-    def __init__(self, person: str, key: int) -> None:
-        self.person = person
+    def __init__(self, user: str, key: int) -> None:
+        self.person = user
         self.key = key  #: by which the agent's own monitor knows it
         self.ready = False
         self.keys: dict[int, None] = {}  #: of its processes
@@ -62,7 +62,7 @@ class _Slot:
 
 
 class MonitorRouter(MonitorLink):
-    """A `MonitorLink` that starts the processes of a person in her sandbox."""
+    """A `MonitorLink` that starts the processes of a user in her sandbox."""
 
     def __init__(
         self, sandboxes: Sandboxes, on_messages: Callable[[list[Message]], None], on_death: Callable[[], None]
@@ -71,7 +71,7 @@ class MonitorRouter(MonitorLink):
         self._sandboxes = sandboxes
         self._deliver = on_messages
         self._keys = itertools.count(_FIRST_KEY, -1)
-        self._by_person: dict[str, _Sandbox] = {}
+        self._by_user: dict[str, _Sandbox] = {}
         self._by_key: dict[int, _Sandbox] = {}  #: by its own key, and by those of its processes
         self._environments: dict[int, Message] = {}
         self._standing: set[Message] = set()  #: what holds for all processes, and so for a new sandbox
@@ -81,9 +81,9 @@ class MonitorRouter(MonitorLink):
         #: Questions to all, by name and number of the answer: the agent's number, and who has answered what.
         self._answers: dict[tuple[str, int], tuple[int, dict[_Sandbox | None, Any]]] = {}
 
-    def has_sandbox(self, person: str) -> bool:
-        """Returns whether a person's sandbox runs."""
-        return person in self._by_person
+    def has_sandbox(self, user: str) -> bool:
+        """Returns whether a user's sandbox runs."""
+        return user in self._by_user
 
     # ------------------------------------------------------------ to the monitors
 
@@ -105,21 +105,21 @@ class MonitorRouter(MonitorLink):
                 self._send_to(self._by_key.get(key), message)
             case ("recall", executor, number) if number in self._slots:
                 self._recall(executor, number)
-            case ("ping" | "trees" as name, number) if self._by_person and message != ("ping", 0):
+            case ("ping" | "trees" as name, number) if self._by_user and message != ("ping", 0):
                 self._ask_all(name, number)
             case _:
                 super().send(message, *fds)
                 self._tell_sandboxes(message)
 
     def _ask_all(self, name: str, number: int) -> None:
-        asked = [None, *(sandbox for sandbox in self._by_person.values() if sandbox.keys)]
+        asked = [None, *(sandbox for sandbox in self._by_user.values() if sandbox.keys)]
         own_number = next(self._keys)  # the agent may use one number for several questions
         self._answers["pong" if name == "ping" else name, own_number] = number, dict.fromkeys(asked)
         for sandbox in asked:
             self._send_to(sandbox, (name, own_number))
 
     def _tell_sandboxes(self, message: Message) -> None:
-        sandboxes = list(self._by_person.values())
+        sandboxes = list(self._by_user.values())
         match message:
             case ("environment", number, None):
                 self._environments.pop(number, None)
@@ -144,7 +144,7 @@ class MonitorRouter(MonitorLink):
                 self._forget_all()
             case _:
                 return
-        for sandbox in self._by_person.values():
+        for sandbox in self._by_user.values():
             sandbox.connection.send(message)
 
     def _send_to(self, sandbox: _Sandbox | None, message: Message, *fds: int) -> None:
@@ -154,16 +154,16 @@ class MonitorRouter(MonitorLink):
             sandbox.connection.send(message, *fds)
 
     def _send_held(self, slot: _Slot) -> None:
-        while slot.held and (not slot.sent or slot.held[0][_PERSON] == slot.person):
+        while slot.held and (not slot.sent or slot.held[0][_USER] == slot.person):
             message = slot.held.popleft()
-            slot.person = message[_PERSON]
+            slot.person = message[_USER]
             slot.sent += 1
             self._slot_of[message[_KEY]] = slot
             self._spawn(message)
 
     def _spawn(self, message: Message, *fds: int) -> None:
         _, key, _, environment = message[:4]
-        self._send_to(self._place(key, message[_PERSON], environment), message, *fds)
+        self._send_to(self._place(key, message[_USER], environment), message, *fds)
 
     def _exec(self, request: ExecRequest, fds: tuple[int, ...]) -> None:
         if request.terminal:  # a sandbox has other terminals
@@ -179,7 +179,7 @@ class MonitorRouter(MonitorLink):
         slot = self._slots[number]
         self._recalled.setdefault(executor, []).extend(message[_KEY] for message in slot.held)
         slot.held.clear()
-        sandbox = self._by_person.get(slot.person) if slot.sent else None
+        sandbox = self._by_user.get(slot.person) if slot.sent else None
         if sandbox is not None:
             sandbox.recalls.append(executor)
         self._send_to(sandbox, ("recall", executor, number))
@@ -187,16 +187,16 @@ class MonitorRouter(MonitorLink):
     def flush(self) -> None:
         """Sends what is queued."""
         super().flush()
-        for sandbox in list(self._by_person.values()):
+        for sandbox in list(self._by_user.values()):
             sandbox.connection.flush()
 
     # ------------------------------------------------------------ sandboxes
 
-    def _place(self, key: int, person: str, environment: int | None = None) -> _Sandbox | None:
-        """Returns the sandbox for a new process, which knows its environment then; None without a person."""
-        if not person:
+    def _place(self, key: int, user: str, environment: int | None = None) -> _Sandbox | None:
+        """Returns the sandbox for a new process, which knows its environment then; None without a user."""
+        if not user:
             return None
-        sandbox = self._by_key[key] = self._by_person.get(person) or self._open(person)
+        sandbox = self._by_key[key] = self._by_user.get(user) or self._open(user)
         sandbox.keys[key] = None
         sandbox.idle_pings = 0
         if environment in self._environments and environment not in sandbox.environments:
@@ -204,12 +204,12 @@ class MonitorRouter(MonitorLink):
             sandbox.connection.send(self._environments[environment])
         return sandbox
 
-    def _open(self, person: str) -> _Sandbox:
-        sandbox = self._by_person[person] = _Sandbox(person, next(self._keys))
+    def _open(self, user: str) -> _Sandbox:
+        sandbox = self._by_user[user] = _Sandbox(user, next(self._keys))
         self._by_key[sandbox.key] = sandbox
         near, far = socket.socketpair()
         sandbox.connection = MonitorConnection(near, partial(self._receive, sandbox), partial(self._kill, sandbox))
-        super().send(("spawn", *self._sandboxes.request(sandbox.key, person)), far.detach())
+        super().send(("spawn", *self._sandboxes.request(sandbox.key, user)), far.detach())
         for message in (("lease", math.inf), *self._standing):  # the lease is held outside, where no task reaches
             sandbox.connection.send(message)
         return sandbox
@@ -221,7 +221,7 @@ class MonitorRouter(MonitorLink):
             log.error("the monitor of %s does not answer: it is killed", sandbox.person)
             self._kill(sandbox)
         elif sandbox.idle_pings > _IDLE_PINGS:
-            del self._by_person[sandbox.person]
+            del self._by_user[sandbox.person]
             self._kill(sandbox)
 
     def _kill(self, sandbox: _Sandbox) -> None:
@@ -238,8 +238,8 @@ class MonitorRouter(MonitorLink):
             # Nobody vouches that its tasks are dead, so none is reported: that would let it run again.
             self._deliver([("lost", f"the sandbox of {sandbox.person} was killed")])
             return
-        if self._by_person.get(sandbox.person) is sandbox:
-            del self._by_person[sandbox.person]
+        if self._by_user.get(sandbox.person) is sandbox:
+            del self._by_user[sandbox.person]
         status, error = int(signal.SIGKILL), f"the monitor of {sandbox.person}'s tasks on this host died"
         if not sandbox.ready:
             why = end.error or self._sandboxes.last_words(sandbox.person)
@@ -255,7 +255,7 @@ class MonitorRouter(MonitorLink):
         for sandbox in self._by_key.values():
             sandbox.connection.close()
             sandbox.keys.clear()
-        for known in (self._by_person, self._by_key, self._environments, self._slots, self._slot_of, self._recalled):
+        for known in (self._by_user, self._by_key, self._environments, self._slots, self._slot_of, self._recalled):
             known.clear()
         for _, answers in self._answers.values():
             for gone in answers.keys() - {None}:
@@ -286,7 +286,7 @@ class MonitorRouter(MonitorLink):
                     sandbox.ready, sandbox.silent_pings = True, 0
                 case _:
                     self._deliver([message])
-        if self._by_person or sandbox is not None:
+        if self._by_user or sandbox is not None:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def _exits(self, sandbox: _Sandbox | None, ends: list[tuple[Any, ...]]) -> None:
@@ -326,7 +326,7 @@ class MonitorRouter(MonitorLink):
 def _explained(fields: tuple[Any, ...]) -> ProcessExit:
     """Adds a likely cause to the end of a process that could not start because of a path."""
     end = ProcessExit(*fields)
-    if end.status == _CANNOT_START and end.error.startswith(("working folder", "/")):
+    if end.status == _CANNOT_START and end.error.startswith(("working directory", "/")):
         return end._replace(error=f"{end.error} (the agent's home is hidden, except settings.shared_folders)")
     return end
 

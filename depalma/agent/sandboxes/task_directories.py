@@ -1,14 +1,14 @@
-"""The folders in which tasks work: the agent's own for jobs of the shared token, and one for each person.
+"""The directories in which tasks work: the agent's own for jobs of the shared token, and one for each user.
 
 ```
-people/NAME/work/     like the agent's folder: spool/ scratch/ trash/ output/ staged/ blobs/; and tmp/
+people/NAME/work/     like the agent's directory: spool/ scratch/ trash/ output/ staged/ blobs/; and tmp/
 people/NAME/given/    read-only for her: blobs/ (hard links of those of her jobs), large arguments
 people/NAME/jobs/     hidden from her: an empty file for each of her jobs here (leftover_output.py)
 people/NAME/home/     HOME of her tasks; it stays
 ```
 
 Her tasks may put a link anywhere in `work/`, to make the agent read or remove what they cannot. So the agent reaches
-its folders by descriptors from before the first task, follows no link in them, and moves out what it wants to read.
+its directories by descriptors from before the first task, follows no link in them, and moves out what it wants to read.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files.agent_directory import move, opened_folder, remove_tree
+from depalma.agent.files.agent_directory import move, opened_directory, remove_tree
 from depalma.agent.files.staging import name_of
 from depalma.agent.sandboxes.leftover_output import keep_left_output
 from depalma.model import AttemptRef
@@ -35,8 +35,8 @@ _PARTS = ("spool", "scratch", "trash", "output", "staged", "blobs/out")
 _numbers = itertools.count()
 
 
-class TaskFolder:
-    """The agent's own folder: nothing has to be moved in or out."""
+class TaskDirectory:
+    """The agent's own directory: nothing has to be moved in or out."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -53,18 +53,18 @@ class TaskFolder:
         """Brings here the input files, code and data of an attempt. Errors: OSError."""
 
     def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
-        """Moves the result, output and output files of an ended attempt to their places in the agent's folder."""
+        """Moves the result, output and output files of an ended attempt to their places in the agent's directory."""
 
     def collect_slot(self, slot: str) -> None:
-        """Does the same with the spools and the scratch folder of a worker that is gone."""
+        """Does the same with the spools and the scratch directory of a worker that is gone."""
 
 
-class PersonFolder(TaskFolder):
-    """The folder of one person. Errors: OSError."""
+class UserDirectory(TaskDirectory):
+    """The directory of one user. Errors: OSError."""
 
-    def __init__(self, root: Path, person: str) -> None:
+    def __init__(self, root: Path, user: str) -> None:
         super().__init__(root)
-        self._own = root / "people" / person
+        self._own = root / "people" / user
         self.path, self.given = f"{self._own}/work", self._own / "given"
         self._blobs: set[str] = set()
         self._jobs: set[int] = set()
@@ -74,7 +74,7 @@ class PersonFolder(TaskFolder):
         with contextlib.suppress(FileExistsError):
             os.symlink(self.given / "blobs", f"{self.path}/blobs/cache")
         with contextlib.ExitStack() as opened:
-            self._parts = {part: opened.enter_context(opened_folder(f"{self.path}/{part}")) for part in _PARTS}
+            self._parts = {part: opened.enter_context(opened_directory(f"{self.path}/{part}")) for part in _PARTS}
             self._opened = opened.pop_all()
         self.spool, self.scratch = Path(self._parts["spool"]), self._parts["scratch"]
 
@@ -89,7 +89,7 @@ class PersonFolder(TaskFolder):
         if attempt.job.id not in self._jobs:
             os.close(os.open(f"{self._own}/jobs/{attempt.job.id}", os.O_CREAT, 0o600))
             self._jobs.add(attempt.job.id)
-        for digest in (*attempt.argument.own_code, *attempt.argument.attached):
+        for digest in (*attempt.argument.user_code, *attempt.argument.attached):
             self.blob(digest)
         if attempt.job.spec.inputs is not None:
             name = name_of(attempt.ref)
@@ -103,11 +103,11 @@ class PersonFolder(TaskFolder):
             self._take("staged", f"{name_of(ref)}.done", stat.S_ISDIR)
         if wrote:
             job, task, attempt = ref
-            with contextlib.suppress(OSError), opened_folder(f"{self._parts['output']}/{job}") as folder:
+            with contextlib.suppress(OSError), opened_directory(f"{self._parts['output']}/{job}") as directory:
                 with contextlib.suppress(FileExistsError):
                     os.mkdir(f"{self._root}/output/{job}", 0o700)
                 for name in (f"{task}.{attempt}.out", f"{task}.{attempt}.err"):
-                    self._move_out(f"{folder}/{name}", f"{self._root}/output/{job}/{name}", stat.S_ISREG)
+                    self._move_out(f"{directory}/{name}", f"{self._root}/output/{job}/{name}", stat.S_ISREG)
 
     def collect_slot(self, slot: str) -> None:
         self._take("spool", f"{slot}.out", stat.S_ISREG)
@@ -118,7 +118,7 @@ class PersonFolder(TaskFolder):
         self._move_out(f"{self._parts[part]}/{name}", f"{self._root}/{part}/{name}", is_wanted)
 
     def _move_out(self, source: str, target: str, is_wanted: Callable[[int], bool]) -> None:
-        """Moves a file or folder out. It is looked at half way, where no task can exchange it any more."""
+        """Moves a file or directory out. It is looked at half way, where no task can exchange it any more."""
         between = f"{self._own}/taken"
         try:
             move(source, between)
@@ -164,14 +164,14 @@ class PersonFolder(TaskFolder):
         return True
 
 
-class TaskFolders:
-    """The folders of all people who have tasks here. `people_only`: nothing may run under the agent's account."""
+class TaskDirectories:
+    """The directories of all users who have tasks here. `users_only`: nothing may run under the agent's account."""
 
-    def __init__(self, root: Path, *, people_only: bool = False) -> None:
-        self._people_only = people_only
+    def __init__(self, root: Path, *, users_only: bool = False) -> None:
+        self._users_only = users_only
         self._root = root
-        self._shared = TaskFolder(root)
-        self._of_people: dict[str, PersonFolder] = {}
+        self._shared = TaskDirectory(root)
+        self._of_users: dict[str, UserDirectory] = {}
         for own in root.glob("people/*"):
             keep_left_output(own, root / "output")
             for part in ("work", "given", "jobs"):
@@ -179,34 +179,34 @@ class TaskFolders:
 
     def keep_left_output(self) -> None:
         """Keeps what has been printed in the sandboxes, all of which are dead or about to be."""
-        for person in self._of_people:
-            keep_left_output(self._root / "people" / person, self._root / "output")
+        for user in self._of_users:
+            keep_left_output(self._root / "people" / user, self._root / "output")
 
-    def of(self, person: str) -> TaskFolder:
-        """Returns the folder that a person has; without one, that of the agent."""
-        return self._of_people.get(person, self._shared)
+    def of(self, user: str) -> TaskDirectory:
+        """Returns the directory that a user has; without one, that of the agent."""
+        return self._of_users.get(user, self._shared)
 
-    def prepare(self, person: str) -> TaskFolder:
-        """Returns the folder for a new process of a person, made if need be. Errors: OSError, if none may start."""
-        if not person:
-            if self._people_only:
+    def prepare(self, user: str) -> TaskDirectory:
+        """Returns the directory for a new process of a user, made if need be. Errors: OSError, if none may start."""
+        if not user:
+            if self._users_only:
                 raise PermissionError("this host runs tasks under their owners' accounts: submit with a personal token")
             return self._shared
-        if person not in self._of_people:
-            if not _NAME.fullmatch(person):
-                raise OSError(f"{person!r} is not the name of a person")
-            self._of_people[person] = PersonFolder(self._root, person)
-        return self._of_people[person]
+        if user not in self._of_users:
+            if not _NAME.fullmatch(user):
+                raise OSError(f"{user!r} is not the name of a user")
+            self._of_users[user] = UserDirectory(self._root, user)
+        return self._of_users[user]
 
     def sweep(self, attempts: Iterable[LocalAttempt], has_sandbox: Callable[[str], bool]) -> None:
-        """Clears away what these attempts do not need, and the folders of people who have nothing here any more."""
-        if not self._of_people:
+        """Clears away what these attempts do not need, and the directories of users who have nothing here any more."""
+        if not self._of_users:
             return
         live: dict[str, set[AttemptRef]] = {}
         for attempt in attempts:
             live.setdefault(attempt.job.template.person, set()).add(attempt.ref)
-        for person, folder in list(self._of_people.items()):
-            if person in live or has_sandbox(person):
-                folder.sweep(live.get(person, set()))
-            elif folder.remove():
-                del self._of_people[person]
+        for user, directory in list(self._of_users.items()):
+            if user in live or has_sandbox(user):
+                directory.sweep(live.get(user, set()))
+            elif directory.remove():
+                del self._of_users[user]

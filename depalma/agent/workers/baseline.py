@@ -49,7 +49,7 @@ class Baseline:
         self._children: set[int] = set()
         self._descriptor = _free_descriptor()
         self._tasks = 0
-        self._spoiled = ""  #: what the running task has changed for good
+        self._tainted = ""  #: what the running task has changed for good
         self._watch_imports()
 
     def end_task(self) -> str:
@@ -62,7 +62,7 @@ class Baseline:
             faulthandler.cancel_dump_traceback_later()
             self._own.clear_caches()  # what these two let go of may close its files, or print
             script_classes.put_back()
-            return setting or children or self._spoiled or self._threads_left()
+            return setting or children or self._tainted or self._threads_left()
         except BaseException as error:  # it may have broken anything, and its signal handlers may still raise
             return _broken_by(error)
 
@@ -109,7 +109,7 @@ class Baseline:
 
         def watched(name: str, *rest: Any) -> Any:
             # What another thread imports cannot be told from what the task does meanwhile: it counts as a change.
-            if name in sys.modules or self._spoiled or _thread.get_ident() != main_thread:
+            if name in sys.modules or self._tainted or _thread.get_ident() != main_thread:
                 return find_and_load(name, *rest)
             machinery["_find_and_load"] = find_and_load
             try:
@@ -126,8 +126,8 @@ class Baseline:
     def _importing(self) -> Iterator[None]:
         """Has what happens in the block join the baseline, but not what the task has done before."""
         settings: list[Any] = []
-        with self._or_spoiled():
-            self._spoiled = self._module_state()
+        with self._or_tainted():
+            self._tainted = self._module_state()
             settings = self._settings.read()
         threads, children = _thread._count(), _children()
         set_by_task, self._environment.changed = self._environment.changed, {}
@@ -138,7 +138,7 @@ class Baseline:
             self._environment.changed = set_by_task
             self._threads += _thread._count() - threads
             self._children |= _children() - children
-            with self._or_spoiled():
+            with self._or_tainted():
                 self._accept_import(settings, read)
                 self._on_import()
 
@@ -153,15 +153,15 @@ class Baseline:
             self._libraries.accept()  # pickling may have imported more
         mixed = self._settings.accept_since(settings)
         self._generators.find()
-        self._spoiled = self._spoiled or mixed or (f"a module that has read {min(inputs)}" if inputs else "")
+        self._tainted = self._tainted or mixed or (f"a module that has read {min(inputs)}" if inputs else "")
 
     @contextmanager
-    def _or_spoiled(self) -> Iterator[None]:
+    def _or_tainted(self) -> Iterator[None]:
         """No import of a task fails because the worker could not look at the process."""
         try:
             yield
         except Exception as error:
-            self._spoiled = _broken_by(error)
+            self._tainted = _broken_by(error)
 
 
 def _broken_by(error: BaseException) -> str:

@@ -1,6 +1,6 @@
-"""The fork server: a process that has imported what the tasks of a person and environment need, and forks workers.
+"""The fork server: a process that has imported what the tasks of a user and environment need, and forks workers.
 
-Started by file name as `forkserver.py FOLDER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
+Started by file name as `forkserver.py DIRECTORY CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
 agent as descriptor 3. A worker is forked twice, so that it becomes a child of the monitor, which is told by the agent.
 """
 

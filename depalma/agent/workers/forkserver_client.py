@@ -41,7 +41,7 @@ _BUSY_S = 0.5
 
 
 class _Imports:
-    """What the workers of one person and environment had to import, in order."""
+    """What the workers of one user and environment had to import, in order."""
 
     def __init__(self) -> None:
         self.libraries: dict[str, None] = {}  #: modules that are not part of a code tree
@@ -220,8 +220,8 @@ class ForkServerClients:
             else:
                 _, number, pid, start = message
                 handle = server.asked.pop(number)
-                person = (server.worker_key.person,) if server.worker_key.person else ()
-                self._link.send(("adopt", handle.key, pid, start, *person))
+                user = (server.worker_key.person,) if server.worker_key.person else ()
+                self._link.send(("adopt", handle.key, pid, start, *user))
                 self._repeat(handle)
                 self._link.flush()
 

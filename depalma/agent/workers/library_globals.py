@@ -55,7 +55,7 @@ class LibraryGlobals:
         self._changes.add(sys.modules, urgent=True)
 
     def public_ones_are_untouched(self) -> bool:
-        """Returns whether the modules that people import themselves are as at the last call."""
+        """Returns whether the modules that users import themselves are as at the last call."""
         return not self._changes.any_urgent_changed()
 
     def accept(self) -> list[str]:

@@ -50,7 +50,7 @@ class Preloader:
     def _import(self, name: str, package: str) -> bool:
         """Returns whether this process may still fork."""
         descriptors, modules = os.listdir("/proc/self/fd"), len(sys.modules)
-        with randomness_used() as chance, variables_read() as variables:
+        with randomness_used() as rng, variables_read() as variables:
             try:
                 importlib.import_module(name)
             except BaseException:  # user code; the task that needs it will import it, and see why it fails
@@ -61,7 +61,7 @@ class Preloader:
         if package not in sys.modules:  # if parts of it are left, the next import would not bind them to it
             return not any(each.startswith(f"{package}.") for each in sys.modules)
         if not is_own(getattr(sys.modules.get(name), "__dict__", {})):
-            for module in list(sys.modules.values())[modules:] if chance else ():
+            for module in list(sys.modules.values())[modules:] if rng else ():
                 note_numpy_generators(vars(module).values() if type(module) is ModuleType else ())
             return True  # libraries reckon with forks
-        return not (chance or variables & OF_A_TASK or os.listdir("/proc/self/fd") != descriptors)
+        return not (rng or variables & OF_A_TASK or os.listdir("/proc/self/fd") != descriptors)

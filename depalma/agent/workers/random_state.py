@@ -30,7 +30,7 @@ def note_numpy_generators(values: Iterable[Any]) -> None:
     kind = getattr(sys.modules.get("numpy.random"), "Generator", None)
     for bits in [value.bit_generator for value in values if type(value) is kind]:
         entropy = getattr(getattr(bits, "_seed_seq", None), "entropy", None)
-        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; people's seeds are short
+        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; users' seeds are short
             _unseeded_of_numpy[id(bits)] = bits
 
 

@@ -1,9 +1,9 @@
 """The process that runs Python functions, task after task, for one key (`core/worker_key.py`).
 
-Started by file name as `worker.py FOLDER NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
-agent as descriptor 3. One message is one task, with its job if that is new here, and the next one is read only after
-the answer to the one before. So what the agent can take back from the socket has not started, and of the messages that
-were read all but the last are answered: a crash costs exactly one task. A worker that cannot clean up after a task
+Started by file name as `worker.py DIRECTORY NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to
+the agent as descriptor 3. One message is one task, with its job if that is new here, and the next one is read only
+after the answer to the one before. So what the agent can take back from the socket has not started, and of the messages
+that were read all but the last are answered: a crash costs exactly one task. A worker that cannot clean up after a task
 (`baseline.py`) answers and ends.
 
 It imports little, because each worker pays for that; cloudpickle only when a value needs it.
@@ -65,8 +65,8 @@ class WorkerTask(NamedTuple):
     argument: bytes | None
     path: str  #: the file with the argument, if it is large
     item: int  #: its place in that file; -1 = all of it
-    inputs: str  #: a folder that becomes the scratch folder
-    keep_scratch: str  #: where the scratch folder goes at the end; empty = to the trash
+    inputs: str  #: a directory that becomes the scratch directory
+    keep_scratch: str  #: where the scratch directory goes at the end; empty = to the trash
     gpus: str  #: as CUDA_VISIBLE_DEVICES names them
     variables: dict[str, str]
     job_key: int  #: of the `WorkerJob`
@@ -77,7 +77,7 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
-        self.own_code, self.unforkable, self.of_person, self.has_one_task = rest
+        self.user_code, self.unforkable, self.of_user, self.has_one_task = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self._function: Callable[..., Any] | None = None
 
@@ -124,7 +124,7 @@ class Worker:
         self._task_variables: dict[str, str] = {}  #: of the last task
         self._trashed = 0
         self._left_files = False  #: the last task did
-        #: a time in the past: while the scratch folder has it, it is empty, which spares listing it
+        #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._newest = newest_module()
         self._isolated: IsolatedTasks | None = None
@@ -134,7 +134,7 @@ class Worker:
         self._environment = Environment()
 
     def serve(self) -> None:
-        """Runs tasks until the agent closes the socket, or one has spoiled this process."""
+        """Runs tasks until the agent closes the socket, or one has tainted this process."""
         self._say()
         buffer = memoryview(bytearray(_MESSAGE_BYTES))  # `recv` would map and unmap so much for each message
         while True:
@@ -158,7 +158,7 @@ class Worker:
         job = self.jobs[task.job_key]
         if task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
-        spoiled, took_s, baseline = "", 0.0, None
+        tainted, took_s, baseline = "", 0.0, None
         if problem := self._enter(job) if self._entered is not job else "":
             ending: tuple[Any, ...] = (None, "", 0, problem, None, None, "", None)
         elif job.limits:
@@ -168,14 +168,14 @@ class Worker:
             if os.getpid() != self.pid:
                 os._exit(0)  # the function forked, and its child came back here
             took_s, baseline = time() - started, self._baseline
-            spoiled = baseline.end_task() if baseline is not None else ""
+            tainted = baseline.end_task() if baseline is not None else ""
             ending = (*packed, None, None, "", self._usage.since(cpu_s) if took_s > _MEASURED_S else None)
         wrote = self._keep_output(task)
         self._tell_modules()
         self._say(*task[:3], *ending, started, time(), wrote, self._left_files)
-        if baseline is not None and (spoiled := spoiled or baseline.restore(took_s)):
-            self._say("spoiled", task.job, spoiled[:200])
-        if spoiled or problem:
+        if baseline is not None and (tainted := tainted or baseline.restore(took_s)):
+            self._say("tainted", task.job, tainted[:200])
+        if tainted or problem:
             return False
         if os.access(f"{self.spool}.visited", os.F_OK):
             self._await_exec_sessions()
@@ -198,7 +198,7 @@ class Worker:
         return not package
 
     def _await_exec_sessions(self) -> None:
-        """Waits until what users ran inside the last task is gone: the next one starts alone, in an empty folder."""
+        """Waits until what users ran inside the last task is gone: the next one starts alone, in an empty directory."""
         while os.path.exists(f"{self.spool}.visited"):
             sleep(0.002)  # the agent knows that the task has ended, and kills them
         self._renew_scratch("")
@@ -270,7 +270,7 @@ class Worker:
             if self._task_variables:
                 self._environment.replace(self._task_variables, {})
             self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
-            loading.enter(self.root, job.own_code, of_person=job.of_person)
+            loading.enter(self.root, job.user_code, of_user=job.of_user)
         except (OSError, ValueError) as error:
             return f"the environment or the code of the task cannot be set up: {error!r}"
         self._entered, self._task_variables = job, {}
@@ -280,7 +280,7 @@ class Worker:
         return ""
 
     def _enter_task(self, task: WorkerTask, job: WorkerJob) -> None:
-        """Sets the variables and the working folder of a task."""
+        """Sets the variables and the working directory of a task."""
         environment, variables = self._environment, task.variables
         environment.set(b"DEPALMA_TASK_INDEX", b"%d" % task.task)
         environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
@@ -293,7 +293,7 @@ class Worker:
         try:
             os.chdir(job.cwd or self.scratch)
         except OSError as error:
-            raise RuntimeError(f"working folder {job.cwd or self.scratch}: {error.strerror}") from None
+            raise RuntimeError(f"working directory {job.cwd or self.scratch}: {error.strerror}") from None
 
     def _pack(self, data: bytes) -> tuple[bytes | None, str, int]:
         """Returns a pickled result, or where it was put if it is large. Errors: OSError."""
@@ -330,7 +330,7 @@ class Worker:
                     continue
             except (OSError, ValueError):
                 pass  # the function has closed it, or the disk is full
-            spool, folder = f"{self.spool}.{_STREAM_NAMES[number]}", f"{self.root}/output/{task.job}"
+            spool, directory = f"{self.spool}.{_STREAM_NAMES[number]}", f"{self.root}/output/{task.job}"
             with suppress(OSError):
                 size_bytes = os.stat(spool).st_size
                 if size_bytes > self.output_limit_bytes:
@@ -338,8 +338,8 @@ class Worker:
 
                     shorten(spool, self.output_limit_bytes)
                 if size_bytes:
-                    os.makedirs(folder, mode=0o700, exist_ok=True)
-                    os.rename(spool, f"{folder}/{task.task}.{task.attempt}.{_STREAM_NAMES[number]}")
+                    os.makedirs(directory, mode=0o700, exist_ok=True)
+                    os.rename(spool, f"{directory}/{task.task}.{task.attempt}.{_STREAM_NAMES[number]}")
                     wrote = True
             self._renew_spool(number)
         self._left_files = self._renew_scratch(task.keep_scratch)
@@ -355,7 +355,7 @@ class Worker:
         os.set_inheritable(number, True)
 
     def _renew_scratch(self, keep: str) -> bool:
-        """Gives the next task an empty folder; returns whether this one had to go to `keep`, or to the trash."""
+        """Gives the next task an empty directory; returns whether this one had to go to `keep`, or to the trash."""
         try:
             found = os.lstat(self.scratch)
             if found.st_mtime_ns == self._empty_at_ns and found.st_mode & 0o700 == 0o700:
@@ -449,7 +449,7 @@ def new_modules(since: str) -> list[tuple[str, str]]:
 
 
 def main() -> None:
-    """Entry: `worker.py FOLDER NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`."""
+    """Entry: `worker.py DIRECTORY NUMBER CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`."""
     root, number, code_dir, output_bytes, result_bytes = sys.argv[1:6]
     prepare(code_dir)
     sock = socket.socket(fileno=3)

@@ -16,7 +16,7 @@ from depalma.agent.monitor.task_limits import TaskLimits
 from depalma.agent.workers.worker import WorkerTask
 from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.output_tail import OutputTail
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 
 _BUFFER_BYTES = 1024 * 1024
 _MESSAGE_BYTES = 262_144
@@ -45,7 +45,7 @@ class WorkerHandle:
         self.imported: set[str] = set()  #: modules, as far as is known
         self._imports: list[tuple[list[str], list[str]]] = []
         self.unforkable: set[str] = set()  #: packages of which it has found that out
-        self.spoiled: tuple[int, str] | None = None  #: why it ends: the job, and what its task has changed
+        self.tainted: tuple[int, str] | None = None  #: why it ends: the job, and what its task has changed
         self.key = 0  #: the monitor's name for it
         self.jobs: dict[int, None] = {}  #: the last few jobs that it was told about
         self.sent: dict[AttemptRef, None] = {}  #: sent and not answered, oldest first
@@ -109,8 +109,8 @@ class WorkerHandle:
                 if record[0] == "unforkable":
                     self.unforkable.update(map(str, record[1]))
                     continue
-                if record[0] == "spoiled":
-                    self.spoiled = int(record[1]), str(record[2])
+                if record[0] == "tainted":
+                    self.tainted = int(record[1]), str(record[2])
                     continue
                 report = self._report(record)
                 del self.sent[report.job, report.task, report.attempt]  # it must not answer for the tasks of others
@@ -132,7 +132,7 @@ class WorkerHandle:
         return Report(
             job, task, attempt, outcome, status if error else 0, number, error, result, begin, end,
             self.worker_key.code_index, self.code_digest, code, None, OutputTail() if wrote else None, usage,
-            FolderReport(is_due=True) if left else None,
+            DirectoryReport(is_due=True) if left else None,
         )  # fmt: skip
 
     def close(self) -> None:
@@ -145,20 +145,20 @@ def job_message(
     job: LocalJob,
     function_path: str,
     environment: dict[str, str],
-    folder: Path,
-    own_code: tuple[str, ...],
+    directory: Path,
+    user_code: tuple[str, ...],
     unforkable: set[str],
 ) -> tuple[Any, ...]:
-    """Returns the arguments of a `WorkerJob`; if the first is large, a file in `folder` stands for it."""
+    """Returns the arguments of a `WorkerJob`; if the first is large, a file in `directory` stands for it."""
     spec = job.spec
     inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
     limits = tuple(limits_of(spec)) if is_isolated(spec) else ()
     shared = (job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
-    rest = own_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
+    rest = user_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
     data = marshal.dumps(shared)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
         return shared, rest
-    path = folder / f"job.{job.key}"
+    path = directory / f"job.{job.key}"
     path.with_name("job.new").write_bytes(data)
     path.with_name("job.new").rename(path)  # another worker may be reading it
     return str(path), rest

@@ -1,4 +1,4 @@
-"""/v1/agent: agents connect here, and a supervisor reports here that its agent died and its tasks were killed."""
+"""/v1/agent: agents connect here, and a monitor reports here that its agent died and its tasks were killed."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import AgentGone, Empty
 from depalma.model import Report
 from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES
-from depalma.state.handlers.validation import bad_name
+from depalma.state.handlers.validation import name_problem
 
 _GONE = BodyDecoder(AgentGone)
 _record = msgspec.msgpack.Decoder(tuple[Report, ...])
@@ -21,7 +21,7 @@ _record = msgspec.msgpack.Decoder(tuple[Report, ...])
 async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     """Serves an agent's connection until it ends."""
     host = request.headers.get(HOST_HEADER, "")
-    if bad_name(HOST_HEADER, host) is not None:
+    if name_problem(HOST_HEADER, host) is not None:
         raise bad_field(HOST_HEADER, host, "the host's name, as a request header")
     api.authentication.check_host(request, host)
     # Frames are small and many: compressing them would cost the leader more than it saves on a local network.
@@ -35,9 +35,9 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def gone(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records a supervisor's report that an agent and all its tasks are dead, so that they run elsewhere at once."""
+    """Records a monitor's report that an agent and all its tasks are dead, so that they run elsewhere at once."""
     lost: AgentGone = _GONE.decode(request, await api.body(request))
-    wrong = bad_name("host", lost.host)
+    wrong = name_problem("host", lost.host)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     api.authentication.check_host(request, lost.host)
@@ -55,7 +55,8 @@ async def gone(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/agent", Right.AGENT, connect, Mode.LEADER, "Connect an agent (WebSocket)", other_statuses=(101,)),
-    Route("POST", "/v1/agent/gone", Right.AGENT, gone, Mode.WRITE, "Report that an agent and all its tasks are dead",
-          body=_GONE, returns=Empty),
+    Route("GET", "/v1/agent", Permission.AGENT, connect, Mode.LEADER, "Connect an agent (WebSocket)",
+          other_statuses=(101,)),
+    Route("POST", "/v1/agent/gone", Permission.AGENT, gone, Mode.WRITE,
+          "Report that an agent and all its tasks are dead", body=_GONE, returns=Empty),
 )  # fmt: skip

@@ -13,7 +13,7 @@ from depalma.api.context import Api
 from depalma.api.permissions import check_job
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Handler, Mode, Right, Route
+from depalma.api.route import Handler, Mode, Permission, Route
 from depalma.jobarchive.archive import ArchivePaused, ArchiveStatus
 from depalma.jobarchive.peers import KEEP_PATH, RECORDS_PATH, KeepAnswer, KeepRequest, RecordsRequest
 from depalma.jobarchive.record import Record
@@ -57,8 +57,8 @@ def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Await
             job = await _find(api, forgotten.job)
         served = SERVED.get()
         served.archived = job
-        if served.right is not Right.VIEW:
-            check_job(api.caller, served.right, job)
+        if served.permission is not Permission.VIEW:
+            check_job(api.caller, served.permission, job)
         return await archived(api, request, job)
 
     return handler
@@ -127,9 +127,9 @@ async def records(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/archive", Right.VIEW, status, Mode.LOCAL, "The archive of finished jobs of this master",
+    Route("GET", "/v1/archive", Permission.VIEW, status, Mode.LOCAL, "The archive of finished jobs of this master",
           returns=ArchiveStatus),
-    Route("POST", KEEP_PATH, Right.MASTER, keep, Mode.LOCAL, "Archive jobs", body=_KEEP, returns=KeepAnswer),
-    Route("POST", RECORDS_PATH, Right.MASTER, records, Mode.LOCAL, "Give archived jobs", body=_RECORDS,
+    Route("POST", KEEP_PATH, Permission.MASTER, keep, Mode.LOCAL, "Archive jobs", body=_KEEP, returns=KeepAnswer),
+    Route("POST", RECORDS_PATH, Permission.MASTER, records, Mode.LOCAL, "Give archived jobs", body=_RECORDS,
           returns=list[Record]),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""/v1/attachments: what a client has to upload before it submits calls with own code or large data."""
+"""/v1/attachments: what a client has to upload before it submits calls with user code or large data."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import check_digest
 from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
@@ -50,6 +50,6 @@ def _agents_take_attachments(state: ClusterState) -> bool:
 
 
 ROUTES = (
-    Route("POST", "/v1/attachments", Right.SUBMIT, missing, Mode.WRITE, "Ask which blobs of a submission are missing",
-          body=_ASKED, returns=AttachmentsMissing),
+    Route("POST", "/v1/attachments", Permission.SUBMIT, missing, Mode.WRITE,
+          "Ask which blobs of a submission are missing", body=_ASKED, returns=AttachmentsMissing),
 )  # fmt: skip

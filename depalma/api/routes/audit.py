@@ -10,7 +10,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import integer, query_integer, query_moment
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.audit.log import BLOCK_PATH, FILES_PATH, AuditQuery
 from depalma.model.users import AuditPage
 
@@ -51,8 +51,8 @@ async def _reply(api: Api, request: web.Request, reading: Awaitable[object]) -> 
 
 
 ROUTES = (
-    Route("GET", "/v1/audit", Right.ADMIN, search, Mode.READ, "Read the audit record, oldest first",
+    Route("GET", "/v1/audit", Permission.ADMIN, search, Mode.READ, "Read the audit log, oldest first",
           query=READ_QUERY | {"after", "since", "until", "person", "action", "limit"}, returns=AuditPage),
-    Route("POST", FILES_PATH, Right.MASTER, files, Mode.LOCAL, "List the files of the audit record"),
-    Route("POST", BLOCK_PATH + "/{index}", Right.MASTER, block, Mode.LOCAL, "Give entries of the audit record"),
+    Route("POST", FILES_PATH, Permission.MASTER, files, Mode.LOCAL, "List the files of the audit log"),
+    Route("POST", BLOCK_PATH + "/{index}", Permission.MASTER, block, Mode.LOCAL, "Give entries of the audit log"),
 )  # fmt: skip

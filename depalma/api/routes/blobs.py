@@ -10,7 +10,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BODY_TIMEOUT_S, check_encoding, query_choice, too_large
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
 from depalma.blobs.service import TAKES_ATTACHMENTS
@@ -86,14 +86,14 @@ async def _read_on(request: web.Request) -> AsyncIterator[bytes]:
 
 
 def _routes(path: str, public: bool) -> tuple[Route, ...]:
-    right = Right.BLOBS if public else Right.MASTER
+    permission = Permission.BLOBS if public else Permission.MASTER
     scope = "a majority of masters" if public else "this master"
     return (
-        Route("PUT", path, right, put if public else put_here, Mode.LOCAL, f"Store a blob on {scope}", raw_body=True,
-              returns=BlobStored, status=201, other_statuses=(200,)),
-        Route("GET", path, right, get if public else get_here, Mode.LOCAL, "Read a blob (supports ranges)",
+        Route("PUT", path, permission, put if public else put_here, Mode.LOCAL, f"Store a blob on {scope}",
+              raw_body=True, returns=BlobStored, status=201, other_statuses=(200,)),
+        Route("GET", path, permission, get if public else get_here, Mode.LOCAL, "Read a blob (supports ranges)",
               query=frozenset({"check"}) if public else frozenset(), other_statuses=(206, 304)),
-        Route("HEAD", path, right, get if public else get_here, Mode.LOCAL, "Check whether a blob exists"),
+        Route("HEAD", path, permission, get if public else get_here, Mode.LOCAL, "Check whether a blob exists"),
     )  # fmt: skip
 
 

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.master_status import ask_status, own_status
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.hosts import view_of
 from depalma.api.schemas import Health, MasterStatus, Overview, RatesView
 from depalma.leader.known_masters import known_masters
@@ -104,11 +104,12 @@ async def ready(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/overview", Right.VIEW, overview, Mode.READ, "Show a summary of the cluster", query=READ_QUERY,
-          returns=Overview),
-    Route("GET", "/healthz", Right.ANYBODY, healthy, Mode.LOCAL, "Check that the master is running", returns=Health),
-    Route("GET", "/readyz", Right.ANYBODY, ready, Mode.LOCAL, "Check that the master can serve requests",
+    Route("GET", "/v1/overview", Permission.VIEW, overview, Mode.READ, "Show a summary of the cluster",
+          query=READ_QUERY, returns=Overview),
+    Route("GET", "/healthz", Permission.ANYBODY, healthy, Mode.LOCAL, "Check that the master is running",
+          returns=Health),
+    Route("GET", "/readyz", Permission.ANYBODY, ready, Mode.LOCAL, "Check that the master can serve requests",
           returns=Health, other_statuses=(503,)),
-    Route("GET", "/internal/status", Right.MASTER, status, Mode.LOCAL, "Status of this master, for the other masters",
-          returns=MasterStatus),
+    Route("GET", "/internal/status", Permission.MASTER, status, Mode.LOCAL,
+          "Status of this master, for the other masters", returns=MasterStatus),
 )  # fmt: skip

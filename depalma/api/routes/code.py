@@ -7,7 +7,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import (
     CodeAdded,
     CodeList,
@@ -28,7 +28,7 @@ from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_d
 from depalma.security.joining import is_signed
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AppendCode
-from depalma.state.handlers.validation import bad_name
+from depalma.state.handlers.validation import name_problem
 from depalma.state.hosts import Host
 from depalma.state.queries.views import code_view
 
@@ -38,14 +38,14 @@ _ADD, _ROLLBACK, _RUN, _RETRY = (
     BodyDecoder(CommandToRun),
     BodyDecoder(HostsToRetry),
 )
-#: Far more than any requirements file that people write.
+#: Far more than any requirements file that users write.
 _MAX_REQUIREMENTS_BYTES = 1024 * 1024
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Appends to the code log; the blobs of code and requirements must have been uploaded before."""
     wanted: CodeToAdd = _ADD.decode(request, await api.body(request))
-    wrong = bad_name("name", wanted.name)
+    wrong = name_problem("name", wanted.name)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     if wanted.kind not in ARCHIVE_KINDS:
@@ -144,10 +144,10 @@ def _signature(api: Api, host: Host, index: int) -> str:
     given = host.acknowledgements.get(index) if index <= host.code_index else None
     if not given:
         return "none"
-    right = is_signed(
+    permission = is_signed(
         api.services.secrets, api.state.revocations, host.name, index, api.state.tree_digest(index), given
     )
-    return "valid" if right else "invalid"
+    return "valid" if permission else "invalid"
 
 
 async def status(api: Api, request: web.Request) -> web.StreamResponse:
@@ -182,19 +182,20 @@ def _entry(api: Api, index: int) -> CodeEntry:
 
 
 ROUTES = (
-    Route("POST", "/v1/code", Right.SUBMIT, add, Mode.WRITE, "Append to the code log", body=_ADD, returns=CodeAdded,
-          status=201),
-    Route("POST", "/v1/code/rollback", Right.ADMIN, rollback, Mode.WRITE,
-          "Append an entry that restores an earlier code tree", body=_ROLLBACK, returns=CodeAdded, status=201),
-    Route("POST", "/v1/code/run", Right.ADMIN, run, Mode.WRITE, "Append a command that every host runs once", body=_RUN,
+    Route("POST", "/v1/code", Permission.SUBMIT, add, Mode.WRITE, "Append to the code log", body=_ADD,
           returns=CodeAdded, status=201),
-    Route("POST", "/v1/code/retry", Right.ADMIN, retry, Mode.WRITE, "Make hosts retry the entry at which they failed",
-          body=_RETRY, returns=Retried),
-    Route("GET", "/v1/code", Right.VIEW, listing, Mode.READ, "List the code log", query=READ_QUERY, returns=CodeList),
-    Route("GET", "/v1/code/status", Right.VIEW, status, Mode.READ, "Show every host's code index", query=READ_QUERY,
-          returns=CodeStatus),
-    Route("GET", "/v1/code/{index}", Right.VIEW, show, Mode.READ, "Show an entry, or wait until all live hosts have it",
-          query=READ_QUERY | {"until"}, returns=CodeView),
-    Route("GET", "/v1/code/{index}/hosts", Right.VIEW, acknowledgements, Mode.READ,
+    Route("POST", "/v1/code/rollback", Permission.ADMIN, rollback, Mode.WRITE,
+          "Append an entry that restores an earlier code tree", body=_ROLLBACK, returns=CodeAdded, status=201),
+    Route("POST", "/v1/code/run", Permission.ADMIN, run, Mode.WRITE, "Append a command that every host runs once",
+          body=_RUN, returns=CodeAdded, status=201),
+    Route("POST", "/v1/code/retry", Permission.ADMIN, retry, Mode.WRITE,
+          "Make hosts retry the entry at which they failed", body=_RETRY, returns=Retried),
+    Route("GET", "/v1/code", Permission.VIEW, listing, Mode.READ, "List the code log", query=READ_QUERY,
+          returns=CodeList),
+    Route("GET", "/v1/code/status", Permission.VIEW, status, Mode.READ, "Show every host's code index",
+          query=READ_QUERY, returns=CodeStatus),
+    Route("GET", "/v1/code/{index}", Permission.VIEW, show, Mode.READ,
+          "Show an entry, or wait until all live hosts have it", query=READ_QUERY | {"until"}, returns=CodeView),
+    Route("GET", "/v1/code/{index}/hosts", Permission.VIEW, acknowledgements, Mode.READ,
           "Show each host's acknowledgement of an entry", query=READ_QUERY, returns=HostAcknowledgements),
 )  # fmt: skip

@@ -11,7 +11,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_flag, query_integer, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.leader.change_notifier import ANY
 from depalma.leader.task_failures import with_failures
 from depalma.model.views import EventPage
@@ -81,6 +81,6 @@ def _moved(api: Api, after: int, led: bool) -> bool:
 
 
 ROUTES = (
-    Route("GET", "/v1/events", Right.VIEW, events, Mode.READ, "Read events after an index, or stream them",
+    Route("GET", "/v1/events", Permission.VIEW, events, Mode.READ, "Read events after an index, or stream them",
           query=READ_QUERY | {"after", "limit", "follow"}, returns=EventPage, endless=wants_stream),
 )  # fmt: skip

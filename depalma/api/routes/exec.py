@@ -12,7 +12,7 @@ from msgspec import Struct
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, plain_key
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
 from depalma.leader.exec_sessions import COME_WITHIN_S, ExecRequest
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
@@ -101,8 +101,8 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs/{job}/exec", Right.ENTER, start, Mode.WRITE,
+    Route("POST", "/v1/jobs/{job}/exec", Permission.ENTER, start, Mode.WRITE,
           "Request an exec session: a command, or a shell, in a running task", body=_EXEC, returns=ExecGranted),
-    Route("GET", "/v1/exec/{visit}", Right.ENTER, connect, Mode.LEADER, "Connect to an exec session (WebSocket)",
+    Route("GET", "/v1/exec/{visit}", Permission.ENTER, connect, Mode.LEADER, "Connect to an exec session (WebSocket)",
           other_statuses=(101,)),
 )  # fmt: skip

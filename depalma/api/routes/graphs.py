@@ -8,12 +8,12 @@ from msgspec import Struct
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import prepare_spec
 from depalma.model import JobSpec
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import SubmitGraph
-from depalma.state.handlers.graphs import bad_graph, check_acyclic
+from depalma.state.handlers.graphs import check_acyclic, graph_problem
 
 
 class GraphToSubmit(Struct, frozen=True, forbid_unknown_fields=True):
@@ -30,7 +30,7 @@ _GRAPH = BodyDecoder(GraphToSubmit)
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates all jobs of a graph, or none."""
     wanted: GraphToSubmit = _GRAPH.decode(request, await api.body(request))
-    wrong = bad_graph(wanted.jobs) or check_acyclic(wanted.jobs)
+    wrong = graph_problem(wanted.jobs) or check_acyclic(wanted.jobs)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     specs = tuple([await prepare_spec(spec, api.services.blobs) for spec in wanted.jobs])
@@ -43,6 +43,6 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/graphs", Right.SUBMIT, submit, Mode.WRITE, "Submit jobs that depend on each other, all or none",
-          body=_GRAPH, returns=GraphCreated, status=201),
+    Route("POST", "/v1/graphs", Permission.SUBMIT, submit, Mode.WRITE,
+          "Submit jobs that depend on each other, all or none", body=_GRAPH, returns=GraphCreated, status=201),
 )  # fmt: skip

@@ -10,9 +10,9 @@ from depalma.api.context import Api, now
 from depalma.api.permissions import check_job
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
-from depalma.api.routes.users import known_person, require_people_known
+from depalma.api.routes.users import known_person, require_users_known
 from depalma.api.schemas import (
     DrainToBegin,
     GroupChanged,
@@ -38,13 +38,13 @@ from depalma.state.commands import (
     RemoveHost,
     SetGroup,
     SetHost,
-    SetHostPerson,
+    SetHostUser,
     SetOwner,
     UndrainHost,
     UnpauseHost,
 )
 from depalma.state.handlers.groups import members
-from depalma.state.handlers.validation import bad_range
+from depalma.state.handlers.validation import range_problem
 from depalma.state.hosts import Host
 from depalma.state.queries.views import host_view
 
@@ -142,7 +142,7 @@ async def processes(api: Api, request: web.Request) -> web.StreamResponse:
     text = request.query.get("job")
     job = find_job(api, text).id if text is not None else None
     if job is not None:
-        check_job(api.caller, Right.OUTPUT, api.state.jobs[job])
+        check_job(api.caller, Permission.OUTPUT, api.state.jobs[job])
     host = find_host(api, request.query["host"]).name if "host" in request.query else ""
     found, missing = await api.services.sessions.queries.processes(job, ASK_S, host)
     return api.reply(request, Processes(tuple(found), tuple(missing)))
@@ -177,7 +177,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
             SetHost(key, name, now(), wanted.groups, *numbers, labels, dropped, wanted.resources)
         )
     if wanted.person is not None and api.state.people.by_name:
-        applied = await api.execute(SetHostPerson(key, name, wanted.person, now()))
+        applied = await api.execute(SetHostUser(key, name, wanted.person, now()))
     return _host(api, request, name, applied)
 
 
@@ -209,7 +209,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: DrainToBegin = _DRAIN.decode(request, await api.body(request) or b"{}")
     deadline_at = None
     if wanted.deadline_s is not None:
-        if wrong := bad_range("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
+        if wrong := range_problem("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
             raise Problem(wrong.code, wrong.message)
         deadline_at = now() + wanted.deadline_s
     applied = await api.execute(DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by))
@@ -223,12 +223,12 @@ async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def pause(api: Api, request: web.Request) -> web.StreamResponse:
-    """Has a host make way as if its owner were there."""
+    """Evicts a host's tasks as if its owner were there."""
     name = request.match_info["host"]
     wanted: PauseToBegin = _PAUSE.decode(request, await api.body(request) or b"{}")
-    if wrong := bad_range("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
+    if wrong := range_problem("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
         raise Problem(wrong.code, wrong.message)
-    await require_people_known(api)
+    await require_users_known(api)
     at = now()
     until = None if wanted.for_s is None else at + wanted.for_s
     return _host(api, request, name, await api.execute(PauseHost(idempotency_key(request), name, until, at, wanted.by)))
@@ -237,7 +237,7 @@ async def pause(api: Api, request: web.Request) -> web.StreamResponse:
 async def unpause(api: Api, request: web.Request) -> web.StreamResponse:
     """Ends the pause that a host got through the masters."""
     name = request.match_info["host"]
-    await require_people_known(api)
+    await require_users_known(api)
     return _host(api, request, name, await api.execute(UnpauseHost(idempotency_key(request), name, now())))
 
 
@@ -292,38 +292,42 @@ def _group_changed(api: Api, request: web.Request, name: str, applied: Applied) 
 
 
 ROUTES = (
-    Route("GET", "/v1/hosts", Right.VIEW, listing, Mode.READ, "List the hosts", query=READ_QUERY, returns=HostList),
-    Route("GET", "/v1/hosts/{host}", Right.VIEW, show, Mode.READ, "Show a host, or wait until it is drained",
+    Route("GET", "/v1/hosts", Permission.VIEW, listing, Mode.READ, "List the hosts", query=READ_QUERY,
+          returns=HostList),
+    Route("GET", "/v1/hosts/{host}", Permission.VIEW, show, Mode.READ, "Show a host, or wait until it is drained",
           query=READ_QUERY | {"until"}, returns=HostView),
-    Route("GET", "/v1/groups", Right.VIEW, groups, Mode.READ, "List the groups", query=READ_QUERY, returns=GroupList),
-    Route("GET", "/v1/groups/{group}", Right.VIEW, group, Mode.READ, "Show a group", query=READ_QUERY,
+    Route("GET", "/v1/groups", Permission.VIEW, groups, Mode.READ, "List the groups", query=READ_QUERY,
+          returns=GroupList),
+    Route("GET", "/v1/groups/{group}", Permission.VIEW, group, Mode.READ, "Show a group", query=READ_QUERY,
           returns=GroupView),
-    Route("GET", "/v1/load", Right.VIEW, load, Mode.READ, "Show the load of hosts, now or also of the last minutes",
+    Route("GET", "/v1/load", Permission.VIEW, load, Mode.READ,
+          "Show the load of hosts, now or also of the last minutes",
           query=READ_QUERY | {"host", "history"}, returns=LoadList),
-    Route("GET", "/v1/ps", Right.OUTPUT, processes, Mode.READ,
+    Route("GET", "/v1/ps", Permission.OUTPUT, processes, Mode.READ,
           "Show the processes of tasks, as their hosts report them", query=READ_QUERY | {"job", "host"},
           returns=Processes),
-    Route("POST", "/v1/hosts", Right.ADMIN, add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView, status=201),
-    Route("PATCH", "/v1/hosts/{host}", Right.ADMIN, change, Mode.WRITE,
-          "Change groups, labels, priority, slots, GPUs or the person of a host", body=_CHANGE, returns=HostView),
-    Route("DELETE", "/v1/hosts/{host}", Right.ADMIN, remove, Mode.WRITE, "Remove a host",
+    Route("POST", "/v1/hosts", Permission.ADMIN, add, Mode.WRITE, "Add a host", body=_ADD, returns=HostView,
+          status=201),
+    Route("PATCH", "/v1/hosts/{host}", Permission.ADMIN, change, Mode.WRITE,
+          "Change groups, labels, priority, slots, GPUs or the user of a host", body=_CHANGE, returns=HostView),
+    Route("DELETE", "/v1/hosts/{host}", Permission.ADMIN, remove, Mode.WRITE, "Remove a host",
           query=frozenset({"force", "by"}), returns=HostRemoval),
-    Route("POST", "/v1/hosts/{host}/drain", Right.HOST, drain, Mode.WRITE, "Stop giving work to a host", body=_DRAIN,
+    Route("POST", "/v1/hosts/{host}/drain", Permission.HOST, drain, Mode.WRITE, "Stop giving work to a host",
+          body=_DRAIN, returns=HostView),
+    Route("POST", "/v1/hosts/{host}/undrain", Permission.HOST, undrain, Mode.WRITE, "Give a host work again",
           returns=HostView),
-    Route("POST", "/v1/hosts/{host}/undrain", Right.HOST, undrain, Mode.WRITE, "Give a host work again",
-          returns=HostView),
-    Route("POST", "/v1/hosts/{host}/pause", Right.HOST, pause, Mode.WRITE, "Have the tasks of a host make way at once",
+    Route("POST", "/v1/hosts/{host}/pause", Permission.HOST, pause, Mode.WRITE, "Evict the tasks of a host at once",
           body=_PAUSE, returns=HostView),
-    Route("POST", "/v1/hosts/{host}/unpause", Right.HOST, unpause, Mode.WRITE, "End the pause of a host",
+    Route("POST", "/v1/hosts/{host}/unpause", Permission.HOST, unpause, Mode.WRITE, "End the pause of a host",
           returns=HostView),
-    Route("PATCH", "/v1/hosts/{host}/owner", Right.HOST, set_owner, Mode.WRITE, "Change the owner policy of a host",
-          body=_OWNER, returns=HostView),
-    Route("DELETE", "/v1/hosts/{host}/owner", Right.HOST, reset_owner, Mode.WRITE, "Remove the owner policy of a host",
-          returns=HostView),
-    Route("PUT", "/v1/groups/{group}", Right.ADMIN, set_group, Mode.WRITE, "Set the hosts of a group", body=_HOSTS,
+    Route("PATCH", "/v1/hosts/{host}/owner", Permission.HOST, set_owner, Mode.WRITE,
+          "Change the owner policy of a host", body=_OWNER, returns=HostView),
+    Route("DELETE", "/v1/hosts/{host}/owner", Permission.HOST, reset_owner, Mode.WRITE,
+          "Remove the owner policy of a host", returns=HostView),
+    Route("PUT", "/v1/groups/{group}", Permission.ADMIN, set_group, Mode.WRITE, "Set the hosts of a group", body=_HOSTS,
           returns=GroupChanged),
-    Route("POST", "/v1/groups/{group}/hosts", Right.ADMIN, add_to_group, Mode.WRITE, "Add hosts to a group",
+    Route("POST", "/v1/groups/{group}/hosts", Permission.ADMIN, add_to_group, Mode.WRITE, "Add hosts to a group",
           body=_HOSTS, returns=GroupChanged),
-    Route("DELETE", "/v1/groups/{group}", Right.ADMIN, remove_group, Mode.WRITE,
+    Route("DELETE", "/v1/groups/{group}", Permission.ADMIN, remove_group, Mode.WRITE,
           "Remove hosts from a group, or the whole group", query=frozenset({"force", "hosts"}), returns=GroupChanged),
 )  # fmt: skip

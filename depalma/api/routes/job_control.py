@@ -12,7 +12,7 @@ from depalma.api.context import Api, now
 from depalma.api.master_status import require_known
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.state.commands import (
     AnyCommand,
     HoldJobs,
@@ -29,7 +29,7 @@ from depalma.state.handlers.dependents import cancelled_waiters
 MAX_JOBS = 10_000
 
 
-class JobsToSteer(Struct, frozen=True, forbid_unknown_fields=True):
+class JobsToControl(Struct, frozen=True, forbid_unknown_fields=True):
     jobs: tuple[int, ...]
     by: str = ""
 
@@ -54,21 +54,21 @@ class JobsChanged(Struct, frozen=True):
     changed: list[int]  #: the others were like this already, or have ended
 
 
-T = TypeVar("T", JobsToSteer, JobsToSuspend, JobsToSet)
-_STEER = BodyDecoder(JobsToSteer)
+T = TypeVar("T", JobsToControl, JobsToSuspend, JobsToSet)
+_CONTROL = BodyDecoder(JobsToControl)
 _SUSPEND = BodyDecoder(JobsToSuspend)
 _SET = BodyDecoder(JobsToSet)
 
 
 async def hold(api: Api, request: web.Request) -> web.StreamResponse:
     """Holds jobs: their queued tasks do not start."""
-    wanted = checked(_STEER.decode(request, await api.body(request)))
+    wanted = checked(_CONTROL.decode(request, await api.body(request)))
     return await _done(api, request, HoldJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def release(api: Api, request: web.Request) -> web.StreamResponse:
     """Releases held jobs."""
-    wanted = checked(_STEER.decode(request, await api.body(request)))
+    wanted = checked(_CONTROL.decode(request, await api.body(request)))
     return await _done(api, request, ReleaseJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
@@ -81,13 +81,13 @@ async def suspend(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def resume(api: Api, request: web.Request) -> web.StreamResponse:
     """Resumes suspended jobs."""
-    wanted = checked(_STEER.decode(request, await api.body(request)))
+    wanted = checked(_CONTROL.decode(request, await api.body(request)))
     return await _done(api, request, ResumeJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     """Queues failed tasks again."""
-    wanted = checked(_STEER.decode(request, await api.body(request)))
+    wanted = checked(_CONTROL.decode(request, await api.body(request)))
     kind = await retry_kind(api, wanted.jobs)
     return await _done(api, request, kind(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
@@ -130,15 +130,16 @@ async def _done(api: Api, request: web.Request, command: AnyCommand) -> web.Stre
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs/hold", Right.STEER, hold, Mode.WRITE, "Hold jobs", body=_STEER, returns=JobsChanged),
-    Route("POST", "/v1/jobs/release", Right.STEER, release, Mode.WRITE, "Release held jobs", body=_STEER,
+    Route("POST", "/v1/jobs/hold", Permission.CONTROL, hold, Mode.WRITE, "Hold jobs", body=_CONTROL,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/suspend", Right.STEER, suspend, Mode.WRITE, "Suspend running jobs", body=_SUSPEND,
+    Route("POST", "/v1/jobs/release", Permission.CONTROL, release, Mode.WRITE, "Release held jobs", body=_CONTROL,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/resume", Right.STEER, resume, Mode.WRITE, "Resume suspended jobs", body=_STEER,
+    Route("POST", "/v1/jobs/suspend", Permission.CONTROL, suspend, Mode.WRITE, "Suspend running jobs", body=_SUSPEND,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/retry", Right.STEER, retry, Mode.WRITE, "Run failed tasks of jobs again", body=_STEER,
+    Route("POST", "/v1/jobs/resume", Permission.CONTROL, resume, Mode.WRITE, "Resume suspended jobs", body=_CONTROL,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/set", Right.STEER, change, Mode.WRITE, "Change priority, name or tags of jobs", body=_SET,
-          returns=JobsChanged),
+    Route("POST", "/v1/jobs/retry", Permission.CONTROL, retry, Mode.WRITE, "Run failed tasks of jobs again",
+          body=_CONTROL, returns=JobsChanged),
+    Route("POST", "/v1/jobs/set", Permission.CONTROL, change, Mode.WRITE, "Change priority, name or tags of jobs",
+          body=_SET, returns=JobsChanged),
 )  # fmt: skip

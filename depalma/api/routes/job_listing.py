@@ -19,7 +19,7 @@ from depalma.accounting import AccountingPage, JobUse
 from depalma.api.context import Api, now
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import JobList
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.search import JobQuery
@@ -139,8 +139,8 @@ _LIST_QUERY = frozenset({"state", "tag", "name", "user", "all", "since", "until"
 _USE_QUERY = frozenset({"tag", "name", "user", "state", "since", "until", "unfinished", "limit", "before"}) | READ_QUERY
 
 ROUTES = (
-    Route("GET", "/v1/jobs", Right.VIEW, jobs, Mode.READ, "List jobs, newest first", query=_LIST_QUERY,
+    Route("GET", "/v1/jobs", Permission.VIEW, jobs, Mode.READ, "List jobs, newest first", query=_LIST_QUERY,
           returns=JobList),
-    Route("GET", "/v1/accounting", Right.VIEW, accounting, Mode.READ, "Show what jobs used, newest first",
+    Route("GET", "/v1/accounting", Permission.VIEW, accounting, Mode.READ, "Show what jobs used, newest first",
           query=_USE_QUERY, returns=AccountingPage),
 )  # fmt: skip

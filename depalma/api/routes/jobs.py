@@ -8,7 +8,7 @@ from depalma.api.context import Api, now
 from depalma.api.permissions import permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
 from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
@@ -23,12 +23,12 @@ from depalma.scheduler.forecast import start_lines
 from depalma.scheduler.foreign_load import busy_lines
 from depalma.scheduler.preemption import ending_lines
 from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
-from depalma.state.handlers.validation import bad_spec
+from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import why as explain_waiting
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view
-from depalma.state.queue.dependencies import bad_jobs_after
+from depalma.state.queue.dependencies import jobs_after_problem
 
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)
@@ -75,14 +75,14 @@ async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tupl
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job would start, without submitting it."""
     spec = permitted_spec(_SPEC.decode(request, await api.body(request)), api.caller, request)
-    if wrong := bad_spec(spec):
+    if wrong := spec_problem(spec):
         raise Problem(wrong.code, wrong.message)
     if not -1 <= spec.code_index <= api.state.code_index:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
     await services.barrier()
     spec = spec_as_stored(spec, api.state)
-    if wrong := bad_jobs_after(api.state, spec):
+    if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
     return api.reply(request, trial(api.state, services.free_capacity(), services.rates.mean_s, spec, now()))
 
@@ -166,18 +166,18 @@ async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamRe
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs", Right.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
+    Route("POST", "/v1/jobs", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job", body=_SPEC, returns=JobCreated,
           status=201),
-    Route("POST", "/v1/trials", Right.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
+    Route("POST", "/v1/trials", Permission.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
           body=_SPEC, returns=TrialView),
-    Route("POST", "/v1/jobs/cancel", Right.STEER, cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL,
+    Route("POST", "/v1/jobs/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL,
           returns=JobsCancelled),
-    Route("GET", "/v1/jobs/{job}", Right.VIEW, or_archived(show, show_archived), Mode.READ,
+    Route("GET", "/v1/jobs/{job}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,
           "Show a job, or wait for it", query=READ_QUERY | {"until"}, returns=JobView),
-    Route("POST", "/v1/jobs/{job}/tasks", Right.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job", body=_ADD,
-          returns=TasksAdded),
-    Route("POST", "/v1/jobs/{job}/close", Right.STEER, close, Mode.WRITE, "Close an open job: it gets no more tasks",
-          returns=Empty),
-    Route("GET", "/v1/jobs/{job}/explain", Right.VIEW, or_archived(why, why_archived), Mode.READ,
+    Route("POST", "/v1/jobs/{job}/tasks", Permission.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job",
+          body=_ADD, returns=TasksAdded),
+    Route("POST", "/v1/jobs/{job}/close", Permission.CONTROL, close, Mode.WRITE,
+          "Close an open job: it gets no more tasks", returns=Empty),
+    Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
           "Explain the state of a job", query=READ_QUERY, returns=Lines),
 )  # fmt: skip

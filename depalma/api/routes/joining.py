@@ -15,19 +15,19 @@ from aiohttp import WSMsgType, web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, read_body
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import InvitationToMake, Invited
 from depalma.config import ClusterConfig, HostConfig, MasterConfig, Settings
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import ConfigError, Rejected
 from depalma.leader.known_masters import known_masters, urls
-from depalma.security.certificates import AUTHORITY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, Authority, member_file
+from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, member_file
 from depalma.security.joining import (
     CertificateAnswer,
     CertificateRequest,
     JoinAnswer,
     JoinRequest,
-    authority_hash,
+    ca_hash,
     hash_of,
 )
 from depalma.security.pem_files import read_pem
@@ -50,7 +50,7 @@ _joining: set[object] = set()
 async def invite(api: Api, request: web.Request) -> web.StreamResponse:
     """Lets one machine join, once. The cluster only gets the hash of the secret."""
     wanted: InvitationToMake = _INVITE.decode(request, await api.body(request))
-    bundle = await authority_bundle(api)
+    bundle = await ca_bundle(api)
     at = now()
     command = InviteHost(idempotency_key(request), wanted.secret_hash, wanted.host, at + wanted.valid_s, at, wanted.by)
     applied = await api.execute(command)
@@ -63,7 +63,7 @@ async def invite(api: Api, request: web.Request) -> web.StreamResponse:
             expires_at=kept.expires_at if kept else at + wanted.valid_s,
             cluster=config.cluster,
             masters=list(urls(api.state, config).values()),
-            authority_sha256=authority_hash(bundle),
+            authority_sha256=ca_hash(bundle),
         ),
         status=201,
         version=applied.version,
@@ -71,17 +71,17 @@ async def invite(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def authority(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the certificates of the cluster's authority, which are public."""
-    return web.Response(body=await authority_bundle(api), content_type="application/x-pem-file")
+    """Returns the certificates of the cluster's CA, which are public."""
+    return web.Response(body=await ca_bundle(api), content_type="application/x-pem-file")
 
 
-async def authority_bundle(api: Api) -> bytes:
-    """Returns the present contents of the authority file, which may be replaced while masters run."""
-    file = api.services.secrets.folder / AUTHORITY_FILE
+async def ca_bundle(api: Api) -> bytes:
+    """Returns the present contents of the CA file, which may be replaced while masters run."""
+    file = api.services.secrets.folder / CA_FILE
     try:
         return (await asyncio.to_thread(read_pem, file)).encode()
     except OSError as error:
-        raise Problem("no_authority", f"this master cannot read its {AUTHORITY_FILE}: {error.strerror}") from error
+        raise Problem("no_authority", f"this master cannot read its {CA_FILE}: {error.strerror}") from error
 
 
 async def join(api: Api, request: web.Request) -> web.StreamResponse:
@@ -137,23 +137,27 @@ async def join_by_tls(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def renew_certificate(api: Api, request: web.Request) -> web.StreamResponse:
     """Issues a new certificate to a host that proves itself by the old one, or by its token if that has expired."""
-    host = api.authentication.proven_host(request)
+    host = api.authentication.authenticated_host(request)
     if not host or request.scheme != "https":
         raise Problem("tls_needed", f"{request.path} needs https, and is for hosts that joined with a string")
     if host not in api.state.hosts:
         raise Problem("not_authorised", f"host {host} was removed from the cluster")
     asked: CertificateRequest = _RENEW.decode(request, await api.body(request))
     made = await host_certificate(api, host, asked.certificate_request)
-    authority_now = (await authority_bundle(api)).decode()
-    return api.reply(request, CertificateAnswer(certificate=made, authority=authority_now))
+    ca_now = (await ca_bundle(api)).decode()
+    return api.reply(request, CertificateAnswer(certificate=made, authority=ca_now))
 
 
 async def host_certificate(api: Api, host: str, request: str) -> str:
     """Returns a new certificate for a host, signed in another thread. Errors: Problem."""
-    folder, cluster = api.services.secrets.folder, api.services.config.cluster
+    directory, cluster = api.services.secrets.folder, api.services.config.cluster
 
     def sign() -> str:
-        return Authority.load(folder, HOSTS_FILE, HOSTS_KEY_FILE).sign_host(cluster, host, request.encode()).decode()
+        return (
+            CertificateAuthority.load(directory, HOSTS_FILE, HOSTS_KEY_FILE)
+            .sign_host(cluster, host, request.encode())
+            .decode()
+        )
 
     try:
         return await asyncio.to_thread(sign)
@@ -175,9 +179,9 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
         await api.services.barrier()
         if secret_hash not in api.state.invitations:
             return JoinAnswer(problem="the cluster has no such invitation; make another: depalmactl host invite")
-        bundle = await authority_bundle(api)
+        bundle = await ca_bundle(api)
         host, certificate = api.state.invitations[secret_hash].host, ""
-        # Made before the invitation is used up, so that a failure does not spend it. Older clusters have no authority
+        # Made before the invitation is used up, so that a failure does not spend it. Older clusters have no CA
         # for hosts.
         if join_request.certificate_request and (api.services.secrets.folder / HOSTS_KEY_FILE).exists():
             certificate = await host_certificate(api, host, join_request.certificate_request)
@@ -220,14 +224,14 @@ def _config_for(api: Api, host: str) -> ClusterConfig:
 
 
 ROUTES = (
-    Route("POST", "/v1/invitations", Right.ADMIN, invite, Mode.WRITE, "Invite a machine to join as a host, once",
+    Route("POST", "/v1/invitations", Permission.ADMIN, invite, Mode.WRITE, "Invite a machine to join as a host, once",
           body=_INVITE, returns=Invited, status=201),
-    Route("GET", "/v1/authority", Right.ANYBODY, authority, Mode.LOCAL,
-          "Show the certificates of the cluster's authority (PEM)", media="application/x-pem-file"),
-    Route("GET", "/v1/join", Right.ANYBODY, join, Mode.LEADER, "Join with an invitation (TLS inside a WebSocket)",
+    Route("GET", "/v1/authority", Permission.ANYBODY, authority, Mode.LOCAL,
+          "Show the certificates of the cluster's CA (PEM)", media="application/x-pem-file"),
+    Route("GET", "/v1/join", Permission.ANYBODY, join, Mode.LEADER, "Join with an invitation (TLS inside a WebSocket)",
           other_statuses=(101,)),
-    Route("POST", "/v1/join", Right.ANYBODY, join_by_tls, Mode.LEADER, "Join with an invitation, by https",
+    Route("POST", "/v1/join", Permission.ANYBODY, join_by_tls, Mode.LEADER, "Join with an invitation, by https",
           media="application/json"),
-    Route("POST", "/v1/agent/certificate", Right.AGENT, renew_certificate, Mode.LOCAL,
+    Route("POST", "/v1/agent/certificate", Permission.AGENT, renew_certificate, Mode.LOCAL,
           "Renew the certificate of an agent", body=_RENEW, returns=CertificateAnswer),
 )  # fmt: skip

@@ -8,7 +8,7 @@ from msgspec import Struct
 from depalma.api.context import Api
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 
 
 class LeaseToRenew(Struct, frozen=True, forbid_unknown_fields=True):
@@ -38,6 +38,6 @@ async def renew(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/agent/lease", Right.AGENT, renew, Mode.LEADER, "Renew the lease of a connected agent",
+    Route("POST", "/v1/agent/lease", Permission.AGENT, renew, Mode.LEADER, "Renew the lease of a connected agent",
           body=_BODY, returns=LeaseRenewed),
 )  # fmt: skip

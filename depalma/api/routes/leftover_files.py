@@ -7,20 +7,20 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_choice, query_integer
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
 from depalma.api.routes.jobs import find_job
 from depalma.api.routes.logs import ASK_S, MAX_LOG_BYTES
 from depalma.api.routes.tasks import find_task, no_logs
 from depalma.event_loop import in_slices
-from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX, JobFolders
+from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX, JobDirectories
 from depalma.state.queries.views import task_view
-from depalma.state.queries.working_directories import folders_of
+from depalma.state.queries.working_directories import directories_of
 
 
 async def folders(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows where the tasks of a job run, and what they have left."""
-    return api.reply(request, await in_slices(folders_of(find_job(api, request.match_info["job"]))))
+    return api.reply(request, await in_slices(directories_of(find_job(api, request.match_info["job"]))))
 
 
 async def read(api: Api, request: web.Request) -> web.StreamResponse:
@@ -43,8 +43,8 @@ async def read(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/jobs/{job}/folders", Right.OUTPUT, folders, Mode.READ,
-          "Show where tasks ran and what they left", query=READ_QUERY, returns=JobFolders),
-    Route("GET", "/v1/tasks/{task}/left-files", Right.OUTPUT, or_archived(read, no_logs), Mode.READ,
-          "Read the files left in a scratch folder", query=READ_QUERY | {"part", "attempt", "offset"}),
+    Route("GET", "/v1/jobs/{job}/folders", Permission.OUTPUT, folders, Mode.READ,
+          "Show where tasks ran and what they left", query=READ_QUERY, returns=JobDirectories),
+    Route("GET", "/v1/tasks/{task}/left-files", Permission.OUTPUT, or_archived(read, no_logs), Mode.READ,
+          "Read the files left in a scratch directory", query=READ_QUERY | {"part", "attempt", "offset"}),
 )  # fmt: skip

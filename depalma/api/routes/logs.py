@@ -11,7 +11,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_choice, query_integer, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
 from depalma.api.routes.tasks import find_task, no_logs
 from depalma.blobs.service import UnknownBlob
@@ -190,6 +190,6 @@ def _host_of(view: TaskView, attempt: int) -> str:
 _LOG_QUERY = READ_QUERY | {"stream", "attempt", "offset", "limit"}
 
 ROUTES = (
-    Route("GET", "/v1/tasks/{task}/logs", Right.OUTPUT, or_archived(logs, no_logs), Mode.READ, "Read output of a task",
-          query=_LOG_QUERY),
+    Route("GET", "/v1/tasks/{task}/logs", Permission.OUTPUT, or_archived(logs, no_logs), Mode.READ,
+          "Read output of a task", query=_LOG_QUERY),
 )  # fmt: skip

@@ -6,7 +6,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.model.mail import MAIL_WEBHOOK
 
 
@@ -23,6 +23,6 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/mail", Right.VIEW, status, Mode.READ, "Show whether mail is sent", query=READ_QUERY,
+    Route("GET", "/v1/mail", Permission.VIEW, status, Mode.READ, "Show whether mail is sent", query=READ_QUERY,
           returns=MailStatus),
 )  # fmt: skip

@@ -16,7 +16,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import Empty
 from depalma.config import Secrets, load_secrets
 from depalma.consensus import tls
@@ -24,8 +24,8 @@ from depalma.errors import ConfigError
 from depalma.model import MasterAddress
 from depalma.model.identity import MasterCertificate
 from depalma.security import preissued_certificates, secret_files
-from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, Authority, CertificateFiles
-from depalma.security.cross_signing import authorities_in
+from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, CertificateFiles
+from depalma.security.cross_signing import cas_in
 from depalma.security.secret_files import NewSecrets
 from depalma.security.tokens import master_token
 from depalma.security.trust import verifying
@@ -62,13 +62,13 @@ def _own_certificate(api: Api) -> MasterCertificate:
     files = CertificateFiles.of(services.secrets.folder, services.config.cluster, services.master_id)
     expires_at = now() + services.replica.certificate_seconds_left()
     try:
-        until, authorities = (
+        until, cas = (
             preissued_certificates.lasts_until(files.member.read_bytes()),
-            authorities_in(files.authority_pem()),
+            cas_in(files.ca_pem()),
         )
     except (OSError, ValueError):
-        until, authorities = 0.0, []
-    hashes = tuple(hashlib.sha256(each).hexdigest() for each in authorities)
+        until, cas = 0.0, []
+    hashes = tuple(hashlib.sha256(each).hexdigest() for each in cas)
     return MasterCertificate(services.master_id, expires_at, max(until, expires_at), hashes)
 
 
@@ -99,23 +99,27 @@ async def replace(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, Empty())
 
 
-def _install(files: dict[str, bytes], folder: Path, cluster: str, master_id: str) -> Secrets:
+def _install(files: dict[str, bytes], directory: Path, cluster: str, master_id: str) -> Secrets:
     """Writes the files if the master could start with them. Errors: ConfigError, OSError."""
-    with tempfile.TemporaryDirectory(dir=folder, prefix=".trial-") as made:
+    with tempfile.TemporaryDirectory(dir=directory, prefix=".trial-") as made:
         trial = Path(made)
         for name in secret_files.files_of_master(master_id):
-            if name in files or (folder / name).exists():
+            if name in files or (directory / name).exists():
                 (trial / name).touch(0o600)
-                (trial / name).write_bytes(files[name] if name in files else (folder / name).read_bytes())
+                (trial / name).write_bytes(files[name] if name in files else (directory / name).read_bytes())
         secrets = load_secrets(trial, master_id)
         tls.load(CertificateFiles.of(trial, cluster, master_id), master_id)
         if files.keys() & {HOSTS_FILE, HOSTS_KEY_FILE}:
-            Authority.load(trial, HOSTS_FILE, HOSTS_KEY_FILE)
-    secret_files.replace_files(folder, files)
-    return msgspec.structs.replace(secrets, folder=folder)
+            CertificateAuthority.load(trial, HOSTS_FILE, HOSTS_KEY_FILE)
+    secret_files.replace_files(directory, files)
+    return msgspec.structs.replace(secrets, folder=directory)
 
 
 ROUTES = (
-    Route("GET", _PATH, Right.MASTER, show, Mode.LOCAL, "Show this master's certificate", returns=MasterCertificate),
-    Route("PUT", _PATH, Right.MASTER, replace, Mode.LOCAL, "Replace secrets of this master", body=_NEW, returns=Empty),
+    Route(
+        "GET", _PATH, Permission.MASTER, show, Mode.LOCAL, "Show this master's certificate", returns=MasterCertificate
+    ),
+    Route(
+        "PUT", _PATH, Permission.MASTER, replace, Mode.LOCAL, "Replace secrets of this master", body=_NEW, returns=Empty
+    ),
 )

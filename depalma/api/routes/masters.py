@@ -10,7 +10,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.cluster import master_views
 from depalma.api.schemas import LeaderView, MasterList, MasterPlace, MasterPlaces, MasterToAdd, MasterToMove
 from depalma.consensus import Member, MembershipRefused
@@ -20,7 +20,7 @@ from depalma.model import MasterAddress
 from depalma.model.hosts import host_and_port
 from depalma.state.commands import ChangeMasters, encode
 from depalma.state.commands.origin import with_origin
-from depalma.state.handlers.validation import bad_name
+from depalma.state.handlers.validation import name_problem
 
 #: How long one request waits for a joining master to catch up; the client repeats it.
 MOST_WAIT_S = 10.0
@@ -38,7 +38,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a master that was started with `--join`; returns when it is a member. Repeating the request is harmless."""
     wanted: MasterToAdd = _ADD.decode(request, await api.body(request))
-    wrong = bad_name("id", wanted.id)
+    wrong = name_problem("id", wanted.id)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     if not 0 <= wanted.wait_s <= MOST_WAIT_S:
@@ -160,13 +160,14 @@ def _places(api: Api) -> MasterPlaces:
 _LIST_QUERY = frozenset({"consistency"})  #: no `wait` and `index`: the list does not belong to one version of the state
 
 ROUTES = (
-    Route("GET", "/v1/masters", Right.VIEW, listing, Mode.LOCAL, "List the masters", query=_LIST_QUERY,
+    Route("GET", "/v1/masters", Permission.VIEW, listing, Mode.LOCAL, "List the masters", query=_LIST_QUERY,
           returns=MasterList),
-    Route("POST", "/v1/masters", Right.ADMIN, add, Mode.WRITE, "Add a master that was started with --join", body=_ADD,
-          returns=MasterPlaces, status=201),
-    Route("PATCH", "/v1/masters/{master}", Right.ADMIN, move, Mode.WRITE, "Change the address of a master", body=_MOVE,
+    Route("POST", "/v1/masters", Permission.ADMIN, add, Mode.WRITE, "Add a master that was started with --join",
+          body=_ADD, returns=MasterPlaces, status=201),
+    Route("PATCH", "/v1/masters/{master}", Permission.ADMIN, move, Mode.WRITE, "Change the address of a master",
+          body=_MOVE, returns=MasterPlaces),
+    Route("DELETE", "/v1/masters/{master}", Permission.ADMIN, remove, Mode.WRITE, "Remove a master",
           returns=MasterPlaces),
-    Route("DELETE", "/v1/masters/{master}", Right.ADMIN, remove, Mode.WRITE, "Remove a master", returns=MasterPlaces),
-    Route("POST", "/v1/masters/{master}/transfer", Right.ADMIN, transfer, Mode.WRITE,
+    Route("POST", "/v1/masters/{master}/transfer", Permission.ADMIN, transfer, Mode.WRITE,
           "Transfer leadership to this master", returns=LeaderView),
 )  # fmt: skip

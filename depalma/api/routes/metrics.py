@@ -10,7 +10,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.event_loop_lag import BOUNDS_S, EventLoopLag
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.model.health import failed_check
 from depalma.model.views import BackupView
 
@@ -103,5 +103,7 @@ def _add_stalls(lines: list[str], lag: EventLoopLag) -> None:
 
 
 ROUTES = (
-    Route("GET", "/metrics", Right.VIEW, metrics, Mode.LOCAL, "Prometheus metrics of this master", media="text/plain"),
+    Route(
+        "GET", "/metrics", Permission.VIEW, metrics, Mode.LOCAL, "Prometheus metrics of this master", media="text/plain"
+    ),
 )

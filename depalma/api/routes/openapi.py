@@ -13,7 +13,7 @@ from aiohttp import web
 import depalma
 from depalma.api.context import Api
 from depalma.api.problems import ProblemView
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 
 _BYTES = {"schema": {"type": "string", "format": "binary"}}
 _SCHEMAS = {"application/octet-stream": _BYTES, "application/json": {"schema": {"type": "object"}}}
@@ -46,7 +46,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "summary": route.summary,
-        "description": f"For {route.right.who}. Answered {route.mode.value}.",
+        "description": f"For {route.permission.who}. Answered {route.mode.value}.",
         "parameters": _parameters(route),
         "responses": {
             **{str(status): _response(route, status, schema_of) for status in (route.status, *route.other_statuses)},
@@ -59,7 +59,7 @@ def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
         operation["requestBody"] = {"required": True, "content": content}
     elif route.raw_body:
         operation["requestBody"] = {"required": True, "content": {"application/octet-stream": _BYTES}}
-    if not route.right.roles:
+    if not route.permission.roles:
         operation["security"] = []
     return operation
 
@@ -90,5 +90,7 @@ async def openapi(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/openapi.json", Right.VIEW, openapi, Mode.LOCAL, "Show this document", media="application/json"),
+    Route(
+        "GET", "/v1/openapi.json", Permission.VIEW, openapi, Mode.LOCAL, "Show this document", media="application/json"
+    ),
 )

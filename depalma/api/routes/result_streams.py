@@ -17,7 +17,7 @@ from depalma.api.context import Api
 from depalma.api.permissions import check_job
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.services import Services
 from depalma.leader.change_notifier import LEADER
 from depalma.model.wire import (
@@ -268,7 +268,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     # Without it, a new leader could report a job as unknown that it has not applied yet.
     await api.services.barrier()
     for known in filter(None, map(api.state.jobs.get, cursors)):
-        check_job(api.caller, Right.OUTPUT, known)
+        check_job(api.caller, Permission.OUTPUT, known)
     session = wanted.session and api.caller.scoped(wanted.session)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
     response.enable_chunked_encoding()
@@ -288,7 +288,7 @@ ROUTES = (
     Route(
         "POST",
         "/v1/results",
-        Right.OUTPUT,
+        Permission.OUTPUT,
         stream,
         Mode.LEADER,
         "Stream results as tasks end (frames of wire.py)",

@@ -11,8 +11,8 @@ from depalma.api.context import Api, now
 from depalma.api.master_status import require_known
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_flag, read_body
-from depalma.api.route import PUBLIC_BODY_BYTES, READ_QUERY, Mode, Right, Route
-from depalma.api.routes.joining import authority_bundle, host_certificate
+from depalma.api.route import PUBLIC_BODY_BYTES, READ_QUERY, Mode, Permission, Route
+from depalma.api.routes.joining import ca_bundle, host_certificate
 from depalma.api.routes.master_secrets import certificate_of
 from depalma.leader.known_masters import known_masters
 from depalma.leader.renamed_hosts import doubled
@@ -59,10 +59,10 @@ async def credentials(api: Api, request: web.Request) -> web.StreamResponse:
     certificate = ""
     if _proven(api, asked).identity.joined and asked.certificate_request:
         certificate = await host_certificate(api, asked.host, asked.certificate_request)
-    authority = (await authority_bundle(api)).decode()
+    ca = (await ca_bundle(api)).decode()
     joined = _proven(api, asked).identity.joined  # again: it may have been revoked meanwhile
     token = api.authentication.token_of(asked.host) if joined else api.authentication.common_token()
-    return api.reply(request, CredentialsAnswer(token, authority, certificate))
+    return api.reply(request, CredentialsAnswer(token, ca, certificate))
 
 
 def _proven(api: Api, asked: CredentialsRequest) -> Host:
@@ -100,10 +100,10 @@ def _has_key(api: Api, host: Host) -> bool:
 
 
 ROUTES = (
-    Route("GET", "/v1/trust", Right.VIEW, trust, Mode.READ, "Show certificates, revoked hosts and clones",
+    Route("GET", "/v1/trust", Permission.VIEW, trust, Mode.READ, "Show certificates, revoked hosts and clones",
           query=READ_QUERY, returns=TrustView),
-    Route("POST", "/v1/hosts/{host}/revoke", Right.ADMIN, revoke, Mode.WRITE, "Shut a stolen host out",
+    Route("POST", "/v1/hosts/{host}/revoke", Permission.ADMIN, revoke, Mode.WRITE, "Shut a stolen host out",
           query=frozenset({"force"}), returns=HostRevoked),
-    Route("POST", "/v1/agent/credentials", Right.ANYBODY, credentials, Mode.WRITE,
+    Route("POST", "/v1/agent/credentials", Permission.ANYBODY, credentials, Mode.WRITE,
           "Fetch the credentials of a host with its host key", body=_CREDENTIALS, returns=CredentialsAnswer),
 )  # fmt: skip

@@ -11,14 +11,14 @@ from msgspec.structs import replace
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_spec
 from depalma.leader.timers import zone_of
 from depalma.model import JobSpec, ScheduleView
 from depalma.model.cron import BadCron, parse, portable
 from depalma.state.commands import AddSchedule, RemoveSchedule
-from depalma.state.handlers.schedules import bad_schedule
+from depalma.state.handlers.schedules import schedule_problem
 from depalma.state.queries.views import command_of
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         idempotency_key(request), wanted.name, wanted.job, wanted.cron, wanted.zone, at, at, wanted.catch_up,
         wanted.overlap, wanted.by,
     )  # fmt: skip
-    wrong = bad_schedule(command)
+    wrong = schedule_problem(command)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
     try:
@@ -115,12 +115,12 @@ def _view(schedule: Schedule) -> ScheduleView:
 
 
 ROUTES = (
-    Route("POST", "/v1/schedules", Right.SUBMIT, add, Mode.WRITE, "Submit a job at fixed times", body=_ADD,
+    Route("POST", "/v1/schedules", Permission.SUBMIT, add, Mode.WRITE, "Submit a job at fixed times", body=_ADD,
           returns=ScheduleView, status=201),
-    Route("GET", "/v1/schedules", Right.VIEW, listing, Mode.READ, "List schedules", query=READ_QUERY,
+    Route("GET", "/v1/schedules", Permission.VIEW, listing, Mode.READ, "List schedules", query=READ_QUERY,
           returns=ScheduleList),
-    Route("GET", "/v1/schedules/{schedule}", Right.VIEW, show, Mode.READ, "Show a schedule", query=READ_QUERY,
+    Route("GET", "/v1/schedules/{schedule}", Permission.VIEW, show, Mode.READ, "Show a schedule", query=READ_QUERY,
           returns=ScheduleView),
-    Route("DELETE", "/v1/schedules/{schedule}", Right.STEER, remove, Mode.WRITE, "Remove a schedule; its jobs stay",
-          returns=Empty),
+    Route("DELETE", "/v1/schedules/{schedule}", Permission.CONTROL, remove, Mode.WRITE,
+          "Remove a schedule; its jobs stay", returns=Empty),
 )  # fmt: skip

@@ -7,10 +7,10 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty, LimitToSet, OrderChange, QuotaToSet, ShareToSet
 from depalma.model.policy_views import LimitView, OrderView, QuotaView, ShareView
-from depalma.state.commands import SetLimit, SetOrder, SetQuota, SetShare
+from depalma.state.commands import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.queue.concurrency_limits import KINDS
 from depalma.state.queue.quotas import Amounts
 from depalma.state.queue.resource_requests import shown
@@ -56,7 +56,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the settings of fair share."""
     wanted: OrderChange = _ORDER.decode(request, await api.body(request))
-    applied = await api.execute(SetOrder(idempotency_key(request), now(), wanted.half_life_s, wanted.age_s))
+    applied = await api.execute(SetSchedulingPolicy(idempotency_key(request), now(), wanted.half_life_s, wanted.age_s))
     return api.reply(request, Empty(), version=applied.version)
 
 
@@ -107,16 +107,18 @@ async def set_share(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/order", Right.VIEW, show, Mode.READ, "Show limits, shares and ageing", query=READ_QUERY,
+    Route("GET", "/v1/order", Permission.VIEW, show, Mode.READ, "Show limits, shares and ageing", query=READ_QUERY,
           returns=OrderView),
-    Route("PATCH", "/v1/order", Right.ADMIN, change, Mode.WRITE, "Change the half-life of usage, and ageing",
+    Route("PATCH", "/v1/order", Permission.ADMIN, change, Mode.WRITE, "Change the half-life of usage, and ageing",
           body=_ORDER, returns=Empty),
-    Route("PUT", "/v1/limits/{kind}/{name}", Right.ADMIN, set_limit, Mode.WRITE,
+    Route("PUT", "/v1/limits/{kind}/{name}", Permission.ADMIN, set_limit, Mode.WRITE,
           "Limit the tasks of a tag, a user or a group", body=_LIMIT, returns=Empty),
-    Route("DELETE", "/v1/limits/{kind}/{name}", Right.ADMIN, remove_limit, Mode.WRITE, "Remove a limit", returns=Empty),
-    Route("PUT", "/v1/quotas/{kind}/{name}", Right.ADMIN, set_quota, Mode.WRITE,
+    Route("DELETE", "/v1/limits/{kind}/{name}", Permission.ADMIN, remove_limit, Mode.WRITE, "Remove a limit",
+          returns=Empty),
+    Route("PUT", "/v1/quotas/{kind}/{name}", Permission.ADMIN, set_quota, Mode.WRITE,
           "Limit the resources that tasks of a tag, a user or a group use together", body=_QUOTA, returns=Empty),
-    Route("DELETE", "/v1/quotas/{kind}/{name}", Right.ADMIN, remove_quota, Mode.WRITE, "Remove a quota", returns=Empty),
-    Route("PUT", "/v1/shares/{user}", Right.ADMIN, set_share, Mode.WRITE, "Set the weight of a user", body=_SHARE,
+    Route("DELETE", "/v1/quotas/{kind}/{name}", Permission.ADMIN, remove_quota, Mode.WRITE, "Remove a quota",
+          returns=Empty),
+    Route("PUT", "/v1/shares/{user}", Permission.ADMIN, set_share, Mode.WRITE, "Set the weight of a user", body=_SHARE,
           returns=Empty),
 )  # fmt: skip

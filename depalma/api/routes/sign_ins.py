@@ -14,7 +14,7 @@ from depalma.api.context import Api, now
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, read_body
-from depalma.api.route import PUBLIC_BODY_BYTES, Mode, Right, Route
+from depalma.api.route import PUBLIC_BODY_BYTES, Mode, Permission, Route
 from depalma.security.tokens import token_hash
 
 CODE_VALID_S = 120.0
@@ -75,8 +75,8 @@ async def redeem(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("POST", "/v1/sign-ins", Right.VIEW, begin, Mode.WRITE, "Make a code with which a browser signs in, once",
+    Route("POST", "/v1/sign-ins", Permission.VIEW, begin, Mode.WRITE, "Make a code with which a browser signs in, once",
           returns=SignInCode, status=201),
-    Route("POST", "/v1/sign-ins/redeem", Right.ANYBODY, redeem, Mode.WRITE,
+    Route("POST", "/v1/sign-ins/redeem", Permission.ANYBODY, redeem, Mode.WRITE,
           "Exchange a code for a token of twelve hours", body=_REDEEM, returns=SignedIn),
 )  # fmt: skip

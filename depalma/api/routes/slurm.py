@@ -6,7 +6,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 
 
 class SlurmSettings(Struct, frozen=True):
@@ -21,6 +21,6 @@ async def settings(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/slurm", Right.VIEW, settings, Mode.READ, "Show how Slurm's directives are translated",
+    Route("GET", "/v1/slurm", Permission.VIEW, settings, Mode.READ, "Show how Slurm's directives are translated",
           query=READ_QUERY, returns=SlurmSettings),
 )  # fmt: skip

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.consensus import SnapshotFailed
 from depalma.consensus.snapshot_format import SnapshotReader
 
@@ -67,7 +67,7 @@ ROUTES = (
     Route(
         "GET",
         "/v1/snapshot",
-        Right.ADMIN,
+        Permission.ADMIN,
         snapshot,
         Mode.LEADER,
         "Save the whole state as a file for `snapshot restore`",

@@ -14,7 +14,7 @@ from aiohttp import WSMsgType, web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import checked_key
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.jobs import add_to, create
 from depalma.api.schemas import TasksToAdd
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
@@ -86,6 +86,6 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", SUBMISSIONS_PATH, Right.SUBMIT, connect, Mode.LEADER, "Submit jobs and tasks (WebSocket)",
+    Route("GET", SUBMISSIONS_PATH, Permission.SUBMIT, connect, Mode.LEADER, "Submit jobs and tasks (WebSocket)",
           other_statuses=(101,)),
 )  # fmt: skip

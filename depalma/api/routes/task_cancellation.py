@@ -11,7 +11,7 @@ from depalma.api.context import Api, now
 from depalma.api.master_status import require_known
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.state.commands import CancelTasks
 
 #: Tasks of one request.
@@ -55,6 +55,6 @@ def _parsed(text: str) -> tuple[int, int]:
 
 
 ROUTES = (
-    Route("POST", "/v1/tasks/cancel", Right.STEER, cancel, Mode.WRITE, "Cancel single tasks", body=_CANCEL,
+    Route("POST", "/v1/tasks/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel single tasks", body=_CANCEL,
           returns=TasksCancelled),
 )  # fmt: skip

@@ -9,7 +9,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import archive_line, or_archived, output_gone, result_gone
 from depalma.api.routes.blobs import send_file
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
@@ -121,12 +121,12 @@ async def no_logs(api: Api, request: web.Request, job: Job) -> web.StreamRespons
 _LIST_QUERY = READ_QUERY | {"state", "after", "limit"}
 
 ROUTES = (
-    Route("GET", "/v1/jobs/{job}/tasks", Right.VIEW, or_archived(of_job, of_archived), Mode.READ,
+    Route("GET", "/v1/jobs/{job}/tasks", Permission.VIEW, or_archived(of_job, of_archived), Mode.READ,
           "List tasks of a job, by index", query=_LIST_QUERY, returns=TaskList),
-    Route("GET", "/v1/tasks/{task}", Right.VIEW, or_archived(show, show_archived), Mode.READ,
+    Route("GET", "/v1/tasks/{task}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,
           "Show a task, or wait for its end", query=READ_QUERY | {"until"}, returns=TaskView),
-    Route("GET", "/v1/tasks/{task}/explain", Right.VIEW, or_archived(why, why_archived), Mode.READ,
+    Route("GET", "/v1/tasks/{task}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
           "Explain the state of a task", query=READ_QUERY, returns=Lines),
-    Route("GET", "/v1/tasks/{task}/result", Right.OUTPUT, or_archived(result, no_result), Mode.READ,
+    Route("GET", "/v1/tasks/{task}/result", Permission.OUTPUT, or_archived(result, no_result), Mode.READ,
           "Read the result bytes of a task", query=READ_QUERY, other_statuses=(206, 304)),
 )  # fmt: skip

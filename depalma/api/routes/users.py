@@ -1,4 +1,4 @@
-"""/v1/users and /v1/whoami: people, their roles and their tokens."""
+"""/v1/users and /v1/whoami: users, their roles and their tokens."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from depalma.api.master_status import master_statuses, require_known
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.consensus import ConsensusError
 from depalma.model.users import VALID_S, Identity, NewToken, TokenView, UserRemoval, UserView
 from depalma.security.tokens import personal_token, token_hash
 from depalma.state.commands import (
-    AddPerson,
     AddToken,
+    AddUser,
     CommandRejected,
     NoteTokenUses,
-    RemovePerson,
+    RemoveUser,
     RevokeTokens,
-    SetPerson,
+    SetUser,
 )
-from depalma.state.handlers.users import TOKEN_ID, bad_person_name, find_person, schedules_of
-from depalma.state.users import Person
+from depalma.state.handlers.users import TOKEN_ID, find_user, schedules_of, user_name_problem
+from depalma.state.users import User
 
 log = logging.getLogger(__name__)
 
@@ -78,24 +78,24 @@ async def whoami(api: Api, request: web.Request) -> web.StreamResponse:
         expires_at=caller.expires_at,
         others=caller.others,
         submits_for=caller.submits_for,
-        hosts=_hosts_by_person(api).get(caller.name, ()) if caller.is_in_person else (),
+        hosts=_hosts_by_user(api).get(caller.name, ()) if caller.is_in_person else (),
         has_people=bool(api.state.people.by_name),
     )
     return api.reply(request, identity)
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists the people by name; for all but administrators, only the caller."""
-    uses, hosts = await _latest_uses(api), _hosts_by_person(api)
-    people = [person for name, person in sorted(api.state.people.by_name.items()) if _is_in_charge(api, name)]
-    return api.reply(request, UserList([_view(person, hosts, uses) for person in people]))
+    """Lists the users by name; for all but administrators, only the caller."""
+    uses, hosts = await _latest_uses(api), _hosts_by_user(api)
+    users = [user for name, user in sorted(api.state.people.by_name.items()) if _is_in_charge(api, name)]
+    return api.reply(request, UserList([_view(user, hosts, uses) for user in users]))
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
-    """Adds a person; the response has their first token."""
+    """Adds a user; the response has their first token."""
     wanted: UserToAdd = _ADD.decode(request, await api.body(request))
     key, name = idempotency_key(request), await _name_for_log(api, wanted.name)
-    command = AddPerson(key, name, wanted.role, wanted.submits_for, *_token_fields(api, key, wanted.valid_s))
+    command = AddUser(key, name, wanted.role, wanted.submits_for, *_token_fields(api, key, wanted.valid_s))
     return await _give_token(api, request, command)
 
 
@@ -114,41 +114,41 @@ def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, 
     return token_id, token_hash(personal_token(api.services.secrets.raft_secret, token_id, key)), at + valid_s, at
 
 
-async def _give_token(api: Api, request: web.Request, command: AddPerson | AddToken) -> web.StreamResponse:
+async def _give_token(api: Api, request: web.Request, command: AddUser | AddToken) -> web.StreamResponse:
     applied = await api.execute(command)
     token_id = f"{applied.value:012x}"  # of the first request, if this one repeats it
-    person = api.state.people.by_token.get(token_id)
-    if person is None or person.name != command.name:
+    user = api.state.people.by_token.get(token_id)
+    if user is None or user.name != command.name:
         raise Problem(
             "rejected", "this Idempotency-Key was used for a token that is revoked or another's; take a new one"
         )
     token = personal_token(api.services.secrets.raft_secret, token_id, command.request)
-    expires_at = person.tokens[token_id].expires_at
-    made = NewToken(name=person.name, role=person.role, id=token_id, token=token, expires_at=expires_at)
+    expires_at = user.tokens[token_id].expires_at
+    made = NewToken(name=user.name, role=user.role, id=token_id, token=token, expires_at=expires_at)
     return api.reply(request, made, status=201, version=applied.version)
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
-    """Changes the role of a person, or for whom they submit."""
+    """Changes the role of a user, or for whom they submit."""
     wanted: UserChange = _CHANGE.decode(request, await api.body(request))
     name = await _name_for_log(api, request.match_info["user"])
-    applied = await api.execute(SetPerson(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
-    view = _view(known_person(api, name), _hosts_by_person(api), api.authentication.used_at)
+    applied = await api.execute(SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
+    view = _view(known_person(api, name), _hosts_by_user(api), api.authentication.used_at)
     return api.reply(request, view, version=applied.version)
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a person; the response names their jobs, which go on, and their schedules, which are gone."""
+    """Removes a user; the response names their jobs, which go on, and their schedules, which are gone."""
     name = await _name_for_log(api, request.match_info["user"])
     schedules = schedules_of(api.state, name)
-    applied = await api.execute(RemovePerson(idempotency_key(request), name, now()))
+    applied = await api.execute(RemoveUser(idempotency_key(request), name, now()))
     jobs = (job for job in api.state.jobs.values() if name in (job.spec.user, job.submitted_by) and not job.is_final)
     left = UserRemoval(tuple(job.id for job in jobs), schedules)
     return api.reply(request, left, version=applied.version)
 
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
-    """Revokes one token of a person, or all."""
+    """Revokes one token of a user, or all."""
     name, token_id = request.match_info["user"], request.query.get("id")
     if not _is_in_charge(api, name):
         raise refusal("you may revoke only your own tokens; ask an administrator")
@@ -165,47 +165,47 @@ def _is_in_charge(api: Api, name: str) -> bool:
 
 
 async def _name_for_log(api: Api, name: str) -> str:
-    """Returns the name, if a command about that person may be proposed. Errors: Problem."""
-    if wrong := bad_person_name("name", name):
+    """Returns the name, if a command about that user may be proposed. Errors: Problem."""
+    if wrong := user_name_problem("name", name):
         raise Problem(wrong.code, wrong.message)
-    await require_people_known(api)
+    await require_users_known(api)
     return name
 
 
-async def require_people_known(api: Api) -> None:
-    """Returns if the masters know the commands about people and their hosts. Errors: Problem old_masters."""
+async def require_users_known(api: Api) -> None:
+    """Returns if the masters know the commands about users and their hosts. Errors: Problem old_masters."""
     if not api.state.people.by_name:  # later, a master that does not answer must not delay a revocation
-        await require_known(api, AddPerson)
+        await require_known(api, AddUser)
 
 
-def _hosts_by_person(api: Api) -> dict[str, tuple[str, ...]]:
+def _hosts_by_user(api: Api) -> dict[str, tuple[str, ...]]:
     found: dict[str, list[str]] = {}
     for host in api.state.hosts.values():
         found.setdefault(host.person, []).append(host.name)
-    return {person: tuple(hosts) for person, hosts in found.items()}
+    return {user: tuple(hosts) for user, hosts in found.items()}
 
 
-def known_person(api: Api, name: str, field: str = "name") -> Person:
-    """Returns the person of a name. Errors: Problem unknown_user, bad_field."""
-    person = find_person(api.state, name, field)
-    if isinstance(person, CommandRejected):
-        raise Problem(person.code, person.message)
-    return person
+def known_person(api: Api, name: str, field: str = "name") -> User:
+    """Returns the user of a name. Errors: Problem unknown_user, bad_field."""
+    user = find_user(api.state, name, field)
+    if isinstance(user, CommandRejected):
+        raise Problem(user.code, user.message)
+    return user
 
 
-def _view(person: Person, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, float]) -> UserView:
+def _view(user: User, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, float]) -> UserView:
     tokens = tuple(
         TokenView(
             id=one.id, created_at=one.created_at, expires_at=one.expires_at, used_at=uses.get(one.id, one.used_at)
         )
-        for one in person.tokens.values()
+        for one in user.tokens.values()
     )
     return UserView(
-        name=person.name,
-        role=person.role,
-        submits_for=person.submits_for,
-        hosts=hosts.get(person.name, ()),
-        created_at=person.created_at,
+        name=user.name,
+        role=user.role,
+        submits_for=user.submits_for,
+        hosts=hosts.get(user.name, ()),
+        created_at=user.created_at,
         tokens=tokens,
     )
 
@@ -218,8 +218,8 @@ async def _latest_uses(api: Api) -> dict[str, float]:
     uses: dict[str, float] = {}
     for status in await master_statuses(api):
         for token_id, at in status.token_uses.items():
-            person = api.state.people.by_token.get(token_id)
-            if person is not None and at > uses.get(token_id, person.tokens[token_id].used_at or 0.0):
+            user = api.state.people.by_token.get(token_id)
+            if user is not None and at > uses.get(token_id, user.tokens[token_id].used_at or 0.0):
                 uses[token_id] = at
     return uses
 
@@ -243,17 +243,17 @@ async def keep_noting_uses(api: Api) -> None:
 
 
 ROUTES = (
-    Route("GET", "/v1/whoami", Right.VIEW, whoami, Mode.READ, "Show what the token stands for", query=READ_QUERY,
+    Route("GET", "/v1/whoami", Permission.VIEW, whoami, Mode.READ, "Show what the token stands for", query=READ_QUERY,
           returns=Identity),
-    Route("GET", "/v1/users", Right.SELF, listing, Mode.READ, "List people and their tokens", query=READ_QUERY,
+    Route("GET", "/v1/users", Permission.SELF, listing, Mode.READ, "List users and their tokens", query=READ_QUERY,
           returns=UserList),
-    Route("POST", "/v1/users", Right.ADMIN, add, Mode.WRITE, "Add a person; the token is shown only once", body=_ADD,
+    Route("POST", "/v1/users", Permission.ADMIN, add, Mode.WRITE, "Add a user; the token is shown only once", body=_ADD,
           returns=NewToken, status=201),
-    Route("PATCH", "/v1/users/{user}", Right.ADMIN, change, Mode.WRITE, "Change the rights of a person", body=_CHANGE,
-          returns=UserView),
-    Route("DELETE", "/v1/users/{user}", Right.ADMIN, remove, Mode.WRITE, "Remove a person", returns=UserRemoval),
-    Route("POST", "/v1/users/{user}/tokens", Right.ADMIN, add_token, Mode.WRITE,
+    Route("PATCH", "/v1/users/{user}", Permission.ADMIN, change, Mode.WRITE, "Change the permissions of a user",
+          body=_CHANGE, returns=UserView),
+    Route("DELETE", "/v1/users/{user}", Permission.ADMIN, remove, Mode.WRITE, "Remove a user", returns=UserRemoval),
+    Route("POST", "/v1/users/{user}/tokens", Permission.ADMIN, add_token, Mode.WRITE,
           "Make a further token; it is shown only once", body=_TOKEN, returns=NewToken, status=201),
-    Route("DELETE", "/v1/users/{user}/tokens", Right.SELF, revoke, Mode.WRITE, "Revoke one token of a person, or all",
-          query=frozenset({"id"}), returns=TokensRevoked),
+    Route("DELETE", "/v1/users/{user}/tokens", Permission.SELF, revoke, Mode.WRITE,
+          "Revoke one token of a user, or all", query=frozenset({"id"}), returns=TokensRevoked),
 )  # fmt: skip

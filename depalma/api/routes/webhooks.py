@@ -10,7 +10,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import (
     Empty,
     WebhookChange,
@@ -142,18 +142,18 @@ async def test(api: Api, request: web.Request) -> web.StreamResponse:
 
 _BY = frozenset({"by"})
 ROUTES = (
-    Route("GET", "/v1/webhooks", Right.ADMIN, listing, Mode.READ, "List the webhooks", query=READ_QUERY,
+    Route("GET", "/v1/webhooks", Permission.ADMIN, listing, Mode.READ, "List the webhooks", query=READ_QUERY,
           returns=WebhookList),
-    Route("GET", "/v1/webhooks/{webhook}", Right.ADMIN, show, Mode.READ, "Show a webhook and its deliveries",
+    Route("GET", "/v1/webhooks/{webhook}", Permission.ADMIN, show, Mode.READ, "Show a webhook and its deliveries",
           query=READ_QUERY, returns=WebhookView),
-    Route("POST", "/v1/webhooks", Right.ADMIN, add, Mode.WRITE, "Add a webhook; its secret is shown only once",
+    Route("POST", "/v1/webhooks", Permission.ADMIN, add, Mode.WRITE, "Add a webhook; its secret is shown only once",
           body=_ADD, returns=WebhookSaved, status=201),
-    Route("PATCH", "/v1/webhooks/{webhook}", Right.ADMIN, change, Mode.WRITE, "Change a webhook", body=_CHANGE,
+    Route("PATCH", "/v1/webhooks/{webhook}", Permission.ADMIN, change, Mode.WRITE, "Change a webhook", body=_CHANGE,
           returns=WebhookSaved),
-    Route("DELETE", "/v1/webhooks/{webhook}", Right.ADMIN, remove, Mode.WRITE, "Remove a webhook", query=_BY,
+    Route("DELETE", "/v1/webhooks/{webhook}", Permission.ADMIN, remove, Mode.WRITE, "Remove a webhook", query=_BY,
           returns=Empty),
-    Route("POST", "/v1/webhooks/{webhook}/replay", Right.ADMIN, replay, Mode.WRITE,
+    Route("POST", "/v1/webhooks/{webhook}/replay", Permission.ADMIN, replay, Mode.WRITE,
           "Deliver messages again, from an id on", body=_REPLAY, returns=WebhookView),
-    Route("POST", "/v1/webhooks/{webhook}/test", Right.ADMIN, test, Mode.WRITE, "Deliver a test event", query=_BY,
+    Route("POST", "/v1/webhooks/{webhook}/test", Permission.ADMIN, test, Mode.WRITE, "Deliver a test event", query=_BY,
           returns=WebhookTested),
 )  # fmt: skip

@@ -1,1 +1,2 @@
-"""Routes of the API whose answers stay small however large the cluster is: for the page, `depalmactl` and programs."""
+"""Routes of the API whose answers stay small however large the cluster is: for the web UI, `depalmactl` and
+programs."""

@@ -13,7 +13,7 @@ from typing import Any, get_args
 from aiohttp import web
 
 from depalma.api.context import Api
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.hosts import find_host
 from depalma.api.views.caches import CACHES
 from depalma.api.views.job_search import job_rows
@@ -37,7 +37,7 @@ def _sorted_names(names: tuple[str, ...]) -> list[str]:
 
 
 def by_name(names: Iterable[str]) -> list[str]:
-    """Returns names as people sort them, ws2 before ws10; do not change the list."""
+    """Returns names as users sort them, ws2 before ws10; do not change the list."""
     return _sorted_names(tuple(names))
 
 
@@ -110,8 +110,8 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
     hosts = _hosts(api)
     if group := query.get("group"):
         hosts = [host for host in hosts if group in host.groups]
-    if person := query.get("person"):
-        hosts = [host for host in hosts if host.person == person]
+    if user := query.get("person"):
+        hosts = [host for host in hosts if host.person == user]
     if words := text_of(query, "q").lower().split():
         hosts = [host for host in hosts if all(map(_searched(host).__contains__, words))]
     counts = Counter[str]([host.shown_state for host in hosts])
@@ -166,12 +166,12 @@ async def tasks(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/summary", Right.VIEW, summary, Mode.READ, "Show what runs, waits and has failed",
+    Route("GET", "/v1/summary", Permission.VIEW, summary, Mode.READ, "Show what runs, waits and has failed",
           query=READ_QUERY, returns=Summary),
-    Route("GET", "/v1/search/hosts", Right.VIEW, search, Mode.READ, "Find, count and sort hosts",
+    Route("GET", "/v1/search/hosts", Permission.VIEW, search, Mode.READ, "Find, count and sort hosts",
           query=PAGE_QUERY | {"q", "state", "group", "person", "sort"}, returns=HostsFound),
-    Route("GET", "/v1/host-map", Right.VIEW, host_map, Mode.READ, "Show the state and the slots of all hosts",
+    Route("GET", "/v1/host-map", Permission.VIEW, host_map, Mode.READ, "Show the state and the slots of all hosts",
           query=READ_QUERY, returns=HostMap),
-    Route("GET", "/v1/hosts/{host}/tasks", Right.VIEW, tasks, Mode.READ, "List the tasks on a host", query=READ_QUERY,
-          returns=HostTasks),
+    Route("GET", "/v1/hosts/{host}/tasks", Permission.VIEW, tasks, Mode.READ, "List the tasks on a host",
+          query=READ_QUERY, returns=HostTasks),
 )  # fmt: skip

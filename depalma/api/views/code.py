@@ -10,7 +10,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import integer, query_integer
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.views.caches import CACHES
 from depalma.api.views.file_changes import MAX_FILES, archive_changes, file_change
 from depalma.api.views.parameters import PAGE_QUERY, page_of
@@ -77,9 +77,9 @@ async def _changes(api: Api, name: str, old: CodeEntry | None, new: CodeEntry | 
 
 
 ROUTES = (
-    Route("GET", "/v1/code-log", Right.VIEW, log, Mode.READ, "List the code log by pages, newest first",
+    Route("GET", "/v1/code-log", Permission.VIEW, log, Mode.READ, "List the code log by pages, newest first",
           query=PAGE_QUERY, returns=CodePage),
     # Whoever may submit can read the code on a host anyway.
-    Route("GET", "/v1/code/{index}/diff", Right.SUBMIT, diff, Mode.READ, "Show what changed between two code entries",
-          query=READ_QUERY | {"from"}, returns=CodeDiff),
+    Route("GET", "/v1/code/{index}/diff", Permission.SUBMIT, diff, Mode.READ,
+          "Show what changed between two code entries", query=READ_QUERY | {"from"}, returns=CodeDiff),
 )  # fmt: skip

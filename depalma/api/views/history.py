@@ -13,7 +13,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, query_integer
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.views.caches import CACHES
 from depalma.api.views.cluster import by_name
 from depalma.api.views.parameters import LAST_MOMENT, number_of, text_of
@@ -214,14 +214,14 @@ async def rows(api: Api, request: web.Request) -> web.StreamResponse:
 _PERIOD = READ_QUERY | {"since", "until"}
 
 ROUTES = (
-    Route("GET", "/v1/history", Right.VIEW, bins, Mode.READ, "Show a period of the cluster's past in bins",
+    Route("GET", "/v1/history", Permission.VIEW, bins, Mode.READ, "Show a period of the cluster's past in bins",
           query=_PERIOD | {"last_s", "bins"}, returns=HistoryBins),
-    Route("GET", "/v1/history/marks", Right.VIEW, marks, Mode.READ, "List what happened to hosts, masters and code",
-          query=_PERIOD | {"host", "kind", "limit"}, returns=MarkPage),
-    Route("GET", "/v1/history/masters", Right.VIEW, masters, Mode.READ, "List terms, fail-overs and snapshots",
+    Route("GET", "/v1/history/marks", Permission.VIEW, marks, Mode.READ,
+          "List what happened to hosts, masters and code", query=_PERIOD | {"host", "kind", "limit"}, returns=MarkPage),
+    Route("GET", "/v1/history/masters", Permission.VIEW, masters, Mode.READ, "List terms, fail-overs and snapshots",
           query=READ_QUERY, returns=MastersHistory),
-    Route("GET", "/v1/history/moment", Right.VIEW, moment, Mode.READ, "Show the cluster as it was at a moment",
+    Route("GET", "/v1/history/moment", Permission.VIEW, moment, Mode.READ, "Show the cluster as it was at a moment",
           query=READ_QUERY | {"at", "host"}, returns=Moment),
-    Route("POST", ROWS_PATH, Right.MASTER, rows, Mode.LOCAL, "Give rows of the history", body=_ROWS,
+    Route("POST", ROWS_PATH, Permission.MASTER, rows, Mode.LOCAL, "Give rows of the history", body=_ROWS,
           returns=HistoryRows),
 )  # fmt: skip

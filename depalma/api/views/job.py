@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.api.context import Api, now
 from depalma.api.request_parsing import query_integer
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.tasks import find_task
 from depalma.api.views.caches import CACHES, JobCache
 from depalma.api.views.call_text import MAX_CHARACTERS, call_text
@@ -100,14 +100,14 @@ async def _argument(reader: FailureReader, job: Job, index: int) -> str:
 
 
 ROUTES = (
-    Route("GET", "/v1/jobs/{job}/map", Right.VIEW, states, Mode.READ, "Count the states of a job's tasks in cells",
+    Route("GET", "/v1/jobs/{job}/map", Permission.VIEW, states, Mode.READ, "Count the states of a job's tasks in cells",
           query=READ_QUERY | {"first", "count", "cells"}, returns=TaskMap),
-    Route("GET", "/v1/jobs/{job}/timeline", Right.VIEW, timeline, Mode.READ, "Show a job's tasks over time, in bins",
-          query=READ_QUERY | {"since", "until", "bins"}, returns=Timeline),
-    Route("GET", "/v1/jobs/{job}/usage", Right.VIEW, usage, Mode.READ, "Show what a job's tasks have used",
+    Route("GET", "/v1/jobs/{job}/timeline", Permission.VIEW, timeline, Mode.READ,
+          "Show a job's tasks over time, in bins", query=READ_QUERY | {"since", "until", "bins"}, returns=Timeline),
+    Route("GET", "/v1/jobs/{job}/usage", Permission.VIEW, usage, Mode.READ, "Show what a job's tasks have used",
           query=READ_QUERY, returns=JobUsage),
-    Route("GET", "/v1/jobs/{job}/failures", Right.OUTPUT, failures, Mode.READ, "Group a job's failures by message",
+    Route("GET", "/v1/jobs/{job}/failures", Permission.OUTPUT, failures, Mode.READ, "Group a job's failures by message",
           query=READ_QUERY, returns=Failures),
-    Route("GET", "/v1/tasks/{task}/argument", Right.OUTPUT, argument, Mode.READ, "Show the argument of a task",
+    Route("GET", "/v1/tasks/{task}/argument", Permission.OUTPUT, argument, Mode.READ, "Show the argument of a task",
           query=READ_QUERY, returns=TaskArgument),
 )  # fmt: skip

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from depalma.api.context import Api, now
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, plain_key, query_flag
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.job_control import retry_kind
 from depalma.api.routes.job_listing import STATES
 from depalma.api.views.caches import CACHES
@@ -92,7 +92,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
-    """Acts on all jobs of a search that the caller may steer."""
+    """Acts on all jobs of a search that the caller may control."""
     wanted: BulkAction = _BULK.decode(request, await api.body(request))
     if wrong := wanted.search.keys() - _FIELDS:
         raise bad_field("search", min(wrong), ", ".join(sorted(_FIELDS)))
@@ -117,7 +117,7 @@ def _select(api: Api, wanted: BulkAction) -> Generator[None, None, tuple[dict[in
         if job.id > wanted.newest:
             break
         if job.id not in without and (not states or job.state() in states) and conditions.fits(state, job):
-            if caller.may_steer(job):
+            if caller.may_control(job):
                 parts.setdefault(job.id // IDS_AT_ONCE, []).append(job.id)
             else:
                 not_allowed += 1
@@ -147,8 +147,8 @@ def _possible(api: Api, wanted: BulkAction, jobs: list[int]) -> tuple[int, ...]:
 
 
 ROUTES = (
-    Route("GET", "/v1/search/jobs", Right.VIEW, search, Mode.READ, "Find, count and sort jobs",
+    Route("GET", "/v1/search/jobs", Permission.VIEW, search, Mode.READ, "Find, count and sort jobs",
           query=PAGE_QUERY | _FIELDS, returns=JobsFound),
-    Route("POST", "/v1/jobs/bulk", Right.STEER, bulk, Mode.WRITE, "Act on all jobs of a search", body=_BULK,
+    Route("POST", "/v1/jobs/bulk", Permission.CONTROL, bulk, Mode.WRITE, "Act on all jobs of a search", body=_BULK,
           returns=BulkOutcome),
 )  # fmt: skip

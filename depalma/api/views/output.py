@@ -9,7 +9,7 @@ from aiohttp import web
 from depalma.api.context import Api
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_choice, query_flag, query_integer
-from depalma.api.route import Mode, Right, Route
+from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
 from depalma.api.routes.logs import MAX_LOG_BYTES, OutputReader
 from depalma.api.routes.tasks import find_task, no_logs
@@ -82,9 +82,9 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
 _QUERY = PAGE_QUERY | {"stream", "attempt"}
 
 ROUTES = (
-    Route("GET", "/v1/tasks/{task}/output", Right.OUTPUT, or_archived(window, no_logs), Mode.READ,
+    Route("GET", "/v1/tasks/{task}/output", Permission.OUTPUT, or_archived(window, no_logs), Mode.READ,
           "Read lines of a task's output, from its end or any other place", query=_QUERY | {"before"},
           returns=OutputWindow),
-    Route("GET", "/v1/tasks/{task}/output/search", Right.OUTPUT, or_archived(search, no_logs), Mode.READ,
+    Route("GET", "/v1/tasks/{task}/output/search", Permission.OUTPUT, or_archived(search, no_logs), Mode.READ,
           "Search a task's output on its host", query=_QUERY | {"q", "case"}, returns=OutputHits),
 )  # fmt: skip

@@ -14,7 +14,7 @@ from depalma import archive
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import query_integer
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.tasks import find_task
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import with_job
@@ -108,10 +108,10 @@ def _damaged(error: archive.ArchiveError) -> Problem:
 
 
 ROUTES = (
-    Route("GET", "/v1/jobs/{job}/files", Right.OUTPUT, of_job, Mode.READ, "List the tasks that have left files",
+    Route("GET", "/v1/jobs/{job}/files", Permission.OUTPUT, of_job, Mode.READ, "List the tasks that have left files",
           query=READ_QUERY | {"after", "limit"}, returns=JobFiles),
-    Route("GET", "/v1/tasks/{task}/files", Right.OUTPUT, of_task, Mode.READ, "List the files that a task has left",
+    Route("GET", "/v1/tasks/{task}/files", Permission.OUTPUT, of_task, Mode.READ, "List the files that a task has left",
           query=READ_QUERY, returns=TaskFiles),
-    Route("GET", "/v1/tasks/{task}/file", Right.OUTPUT, file, Mode.READ, "Read one file that a task has left",
+    Route("GET", "/v1/tasks/{task}/file", Permission.OUTPUT, file, Mode.READ, "Read one file that a task has left",
           query=READ_QUERY | {"name"}),
 )  # fmt: skip

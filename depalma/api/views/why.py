@@ -13,7 +13,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import MAX_INTEGER, integer
-from depalma.api.route import READ_QUERY, Mode, Right, Route
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.views.job_search import job_rows
 from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
 from depalma.event_loop import in_slices
@@ -21,7 +21,7 @@ from depalma.model.job_views import QueuePage, WhyWaiting
 from depalma.scheduler import foreign_load
 from depalma.scheduler.forecast import Forecast, Forecaster
 from depalma.state.cluster_state import ClusterState
-from depalma.state.handlers.validation import bad_spec
+from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import needs_line
 from depalma.state.queries.obstacles import obstacles
@@ -85,7 +85,7 @@ def _tried(job: Job, request: web.Request) -> Job:
         return job
     tried = copy(job)
     tried.change_spec(changes)
-    if wrong := bad_spec(tried.spec):
+    if wrong := spec_problem(tried.spec):
         raise Problem(wrong.code, wrong.message)
     tried.request, tried.queue = request_of(tried.spec, job.code_index), None
     tried.asleep = tried.spec.start_at > now()
@@ -140,8 +140,8 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
 
 
 ROUTES = (
-    Route("GET", "/v1/queue", Right.VIEW, queue, Mode.READ, "List the waiting jobs in the order of their turn",
+    Route("GET", "/v1/queue", Permission.VIEW, queue, Mode.READ, "List the waiting jobs in the order of their turn",
           query=PAGE_QUERY, returns=QueuePage),
-    Route("GET", "/v1/jobs/{job}/why", Right.VIEW, why, Mode.READ, "Say why a job waits, or try other requests",
+    Route("GET", "/v1/jobs/{job}/why", Permission.VIEW, why, Mode.READ, "Say why a job waits, or try other requests",
           query=READ_QUERY | set(_WHAT_IF), returns=WhyWaiting),
 )  # fmt: skip

@@ -20,7 +20,7 @@ from depalma.errors import ConfigError, DepalmaError, NoLeader
 if TYPE_CHECKING:
     from depalma.security.trust import Trust
 
-NEEDS_AUTHORITY = "https needs the certificate of the cluster's authority: give ca=… or --ca, or set DEPALMA_CA"
+NEEDS_CA = "https needs the certificate of the cluster's CA: give ca=… or --ca, or set DEPALMA_CA"
 #: Idle connections kept per master.
 KEPT_PER_MASTER = 8
 #: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
@@ -53,7 +53,7 @@ class HttpConnection:
         if parts.scheme != "https":
             return cls(parts.hostname or "", parts.port or 80, None, timeout_s)
         if trust is None:
-            raise ConfigError(f"{url}: {NEEDS_AUTHORITY}")
+            raise ConfigError(f"{url}: {NEEDS_CA}")
         return cls(parts.hostname or "", parts.port or 443, trust, timeout_s)
 
     def connect(self) -> socket.socket:

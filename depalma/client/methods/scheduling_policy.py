@@ -15,7 +15,7 @@ from depalma.client.specs import JobOptions
 from depalma.model.policy_views import OrderView, TrialView
 
 
-class OrderMethods:
+class SchedulingPolicyMethods:
     """Limits, quotas, shares and ageing."""
 
     @api_method

@@ -1,4 +1,4 @@
-"""Methods of both clients about people, their workstations, and the audit record."""
+"""Methods of both clients about users, their workstations, and the audit log."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from depalma.model import HostView
 from depalma.model.users import VALID_S, AuditPage, AuditView, Identity, NewToken, UserRemoval, UserView
 
 
-class PeopleMethods:
+class UsersMethods:
     """Who may do what, and who did it."""
 
     @api_method
@@ -25,14 +25,14 @@ class PeopleMethods:
 
     @api_method
     def users(self) -> ApiCall[list[UserView]]:
-        """Returns the people with the ids of their tokens; unless you are an administrator, only yourself."""
+        """Returns the users with the ids of their tokens; unless you are an administrator, only yourself."""
         return (yield from listed("/v1/users", "users", UserView))
 
     @api_method
     def add_user(
         self, name: str, *, role: str = "user", valid_s: float = VALID_S, submits_for: Sequence[str] = ()
     ) -> ApiCall[NewToken]:
-        """Adds a person as `viewer`, `user` or `admin`; returns their token, which is not shown again."""
+        """Adds a user as `viewer`, `user` or `admin`; returns their token, which is not shown again."""
         body = {"name": name, "role": role, "valid_s": valid_s, "submits_for": texts("submits_for", submits_for)}
         return msgspec.convert((yield from send("POST", "/v1/users", body)), NewToken)
 
@@ -40,29 +40,29 @@ class PeopleMethods:
     def set_user(
         self, name: str, *, role: str | None = None, submits_for: Sequence[str] | None = None
     ) -> ApiCall[UserView]:
-        """Changes what is given, for all tokens of the person at once."""
+        """Changes what is given, for all tokens of the user at once."""
         body = {"role": role, "submits_for": None if submits_for is None else texts("submits_for", submits_for)}
         return msgspec.convert((yield from send("PATCH", _path(name), body)), UserView)
 
     @api_method
     def remove_user(self, name: str) -> ApiCall[UserRemoval]:
-        """Removes a person with all tokens and schedules; returns those schedules, and their jobs, which go on."""
+        """Removes a user with all tokens and schedules; returns those schedules, and their jobs, which go on."""
         return msgspec.convert((yield from send("DELETE", _path(name), None)), UserRemoval)
 
     @api_method
     def add_token(self, name: str, *, valid_s: float = VALID_S) -> ApiCall[NewToken]:
-        """Returns a further token of a person, which is not shown again; the others stay valid."""
+        """Returns a further token of a user, which is not shown again; the others stay valid."""
         return msgspec.convert((yield from send("POST", f"{_path(name)}/tokens", {"valid_s": valid_s})), NewToken)
 
     @api_method
     def revoke_tokens(self, name: str, token_id: str | None = None) -> ApiCall[list[str]]:
-        """Ends one token of a person, or all, with their open streams and shells; returns the ids."""
+        """Ends one token of a user, or all, with their open streams and shells; returns the ids."""
         answer = yield from send("DELETE", with_query(f"{_path(name)}/tokens", {"id": token_id}), None)
         return list(answer["revoked"])
 
     @api_method
     def pause_host(self, name: str, *, for_s: float | None = None) -> ApiCall[HostView]:
-        """Has the tasks of a host make way as if its owner were there, for a time or until `unpause_host`."""
+        """Evicts the tasks of a host as if its owner were there, for a time or until `unpause_host`."""
         body = {"for_s": for_s, "by": login_name()}
         return msgspec.convert((yield from send("POST", f"/v1/hosts/{segment(name)}/pause", body)), HostView)
 

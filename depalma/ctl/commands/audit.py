@@ -19,7 +19,7 @@ _CSV_COLUMNS = ("index", "at", "person", "proven", "token", "address", "action",
 _COLUMNS = (
     Column("INDEX", lambda row: row["index"], right=True, wide=True),
     Column("TIME", lambda row: moment(row["at"])),
-    Column("PERSON", lambda row: row["person"] and row["person"] + ("" if row["proven"] else " (claimed)")),
+    Column("USER", lambda row: row["person"] and row["person"] + ("" if row["proven"] else " (claimed)")),
     Column("TOKEN", lambda row: row["token"]),
     Column("ADDRESS", lambda row: row["address"]),
     Column("ACTION", lambda row: row["action"]),
@@ -34,7 +34,7 @@ _COLUMNS = (
 )
 @click.option("--since", type=PAST, metavar="TIME", help="From then on: 7d, 03:00, 2026-11-27.")
 @click.option("--until", type=PAST, metavar="TIME", help="Before then.")
-@click.option("--person", metavar="NAME", help="Only what this person did.")
+@click.option("--person", metavar="NAME", help="Only what this user did.")
 @click.option("--action", metavar="TEXT", help="Only actions that begin so: job.cancel, host, user.")
 @click.option(
     "-o", "--output", "output_format", type=click.Choice((*FORMATS, *CSV_FORMATS)), metavar="FORMAT",
@@ -42,7 +42,7 @@ _COLUMNS = (
 )  # fmt: skip
 @click.pass_obj
 def audit(session: CliSession, /, output_format: str | None, **filters: Any) -> None:
-    """Print every change, exec and snapshot of the last year, with time, person, token and address; oldest first.
+    """Print every change, exec and snapshot of the last year, with time, user, token and address; oldest first.
 
     For administrators. The columns are described in docs/operations/users.md.
     """

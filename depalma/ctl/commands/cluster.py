@@ -41,7 +41,7 @@ cluster.add_command(rotate)
     examples=(
         "depalmactl cluster init -f lab.yaml                    # makes what is missing, keeps what is there",
         "depalmactl cluster init -f lab.yaml --renew            # new certificates for all masters",
-        "depalmactl cluster init -f lab.yaml --new-ca           # replaces the authority, step 1 of 3; then --renew",
+        "depalmactl cluster init -f lab.yaml --new-ca           # replaces the CA, step 1 of 3; then --renew",
         "depalmactl cluster init -f lab.yaml --drop-old-ca      # step 3",
     ),
 )
@@ -54,11 +54,11 @@ cluster.add_command(rotate)
     help="The cluster file.",
 )
 @click.option("--renew", is_flag=True, help="Give every master a new certificate and key.")
-@click.option("--new-ca", is_flag=True, help="Make a new authority; the old one stays trusted until --drop-old-ca.")
-@click.option("--drop-old-ca", is_flag=True, help="Trust the newest authority only.")
+@click.option("--new-ca", is_flag=True, help="Make a new CA; the old one stays trusted until --drop-old-ca.")
+@click.option("--drop-old-ca", is_flag=True, help="Trust the newest CA only.")
 @click.pass_obj
 def init(session: CliSession, file: Path, renew: bool, new_ca: bool, drop_old_ca: bool) -> None:
-    """Make the folder of secrets that the cluster file names: tokens, authority, a certificate for each master.
+    """Make the directory of secrets that the cluster file names: tokens, CA, a certificate for each master.
 
     What exists is never overwritten without one of the flags. Running masters notice new certificates by themselves,
     within seconds, and use them for new connections.
@@ -69,21 +69,21 @@ def init(session: CliSession, file: Path, renew: bool, new_ca: bool, drop_old_ca
     from depalma.security import secret_files
 
     wanted = config.load(file)
-    folder = config.secrets_folder(file, wanted)
+    directory = config.secrets_folder(file, wanted)
     addresses = {master.id: master.host for master in wanted.masters}
     ids = list(addresses)
     if new_ca:
-        steps = secret_files.add_new_authority(folder, wanted.cluster)
+        steps = secret_files.add_new_ca(directory, wanted.cluster)
     elif drop_old_ca:
-        steps = secret_files.drop_old_authorities(folder, wanted.cluster, ids)
+        steps = secret_files.drop_old_cas(directory, wanted.cluster, ids)
     elif renew:
-        steps = secret_files.renew(folder, wanted.cluster, ids, addresses)
+        steps = secret_files.renew(directory, wanted.cluster, ids, addresses)
     else:
         # Between machines the API speaks TLS from the first day on, unless the file says otherwise.
         networked = not all(_is_loopback(address) for address in addresses.values())
-        steps = secret_files.prepare(folder, wanted.cluster, ids, addresses=addresses, api_tls=networked)
-    secret_files.sync(folder)
-    _tell(session, folder, steps)
+        steps = secret_files.prepare(directory, wanted.cluster, ids, addresses=addresses, api_tls=networked)
+    secret_files.sync(directory)
+    _tell(session, directory, steps)
     speaks_tls = config.load(file).scheme == "https"
     _advise(session, file, made=any(step.action == "made" for step in steps), new_ca=new_ca, speaks_tls=speaks_tls)
 
@@ -92,8 +92,8 @@ def _is_loopback(address: str) -> bool:
     return address in ("localhost", "::1") or address.startswith("127.")
 
 
-def _tell(session: CliSession, folder: Path, steps: list[FileChange]) -> None:
-    session.narrate(f"{folder}:")
+def _tell(session: CliSession, directory: Path, steps: list[FileChange]) -> None:
+    session.narrate(f"{directory}:")
     rows: list[dict[str, Any]] = [
         {"file": step.file, "action": step.action, "expires_at": step.expires_at} for step in steps
     ]

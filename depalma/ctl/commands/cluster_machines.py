@@ -14,7 +14,7 @@ from depalma.ctl.failures import FAILED
 from depalma.ctl.option_values import Seconds
 from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.session import CliSession
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 
 if TYPE_CHECKING:
     from depalma.deploy.cluster import Deployment, MachineOutcome
@@ -62,7 +62,7 @@ _COLUMNS = (
     "--wheelhouse",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Folder with wheels of all dependencies, for machines without access to a package index.",
+    help="Directory with wheels of all dependencies, for machines without access to a package index.",
 )
 @click.option("--offline", is_flag=True, help="Send all dependencies from here; no machine uses a package index.")
 @click.option("--python", default="", metavar="PATH", help="The Python to try first on the machines (3.11 or newer).")
@@ -104,7 +104,7 @@ def up(
             if any(r.role == "master" and r.did == "started" for o in outcomes for r in o.reports) and not problem:
                 config, secrets = deployment.config, deployment.secrets
                 urls = ",".join(map(config.url, config.masters))
-                ca = f" --ca {secrets / AUTHORITY_FILE}" if config.scheme == "https" else ""
+                ca = f" --ca {secrets / CA_FILE}" if config.scheme == "https" else ""
                 words = f"{config.cluster} {urls} --token-file {secrets / 'token'}{ca}"
                 session.narrate(f"to use it: depalmactl context add {words}")
         _end(outcomes, bool(deployment.cluster_problem))

@@ -98,10 +98,10 @@ def code() -> None:
 @click.argument("path", type=click.Path(exists=True, path_type=Path), metavar="PATH")
 @click.pass_context
 def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Path | None, wait_s: float) -> None:
-    """Add a module file, a package folder or a wheel, and wait until every live host has it.
+    """Add a module file, a package directory or a wheel, and wait until every live host has it.
 
     Prints the code index. Jobs that are submitted from then on run with it. Hosts that lag get it later, before
-    they run such a job; the exit code is 0 all the same, and they are named on stderr. What a folder's
+    they run such a job; the exit code is 0 all the same, and they are named on stderr. What a directory's
     .depalmaignore lists, as a .gitignore does, stays behind.
     """
     session = ctx.find_object(CliSession)
@@ -223,7 +223,7 @@ def _acknowledged(session: CliSession, index: int, wait_s: float) -> dict[str, A
 
 
 def _progress(session: CliSession) -> CodeProgress | None:
-    """Returns a bar for a person who waits at a terminal."""
+    """Returns a bar for a user who waits at a terminal."""
     if session.structured or session.quiet or not sys.stderr.isatty():
         return None
     from depalma.ctl.render.progress import CodeProgress

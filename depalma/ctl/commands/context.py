@@ -44,9 +44,7 @@ def context() -> None:
     ),
 )
 @click.option("--token-file", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="The access token.")
-@click.option(
-    "--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="The cluster's authority, for https."
-)
+@click.option("--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="The cluster's CA, for https.")
 @click.option("--use", is_flag=True, help="Make it the current context.")
 @click.argument("name", type=normalised, metavar="NAME")
 @click.argument("masters", metavar="URL,URL,…")

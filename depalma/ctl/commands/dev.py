@@ -25,7 +25,7 @@ from depalma.errors import ConfigError
 if TYPE_CHECKING:
     from depalma.local import LocalCluster
 
-#: In the cluster's folder: the context that was current before `--detach`, to be current again after `--stop`.
+#: In the cluster's directory: the context that was current before `--detach`, to be current again after `--stop`.
 _PREVIOUS = "previous-context"
 
 
@@ -52,10 +52,14 @@ _PREVIOUS = "previous-context"
     "--slots", type=Whole(1), metavar="N", help="Slots of each host (default: the CPUs, divided by the agents)."
 )
 @click.option(
-    "--dir", "directory", type=click.Path(file_okay=False, path_type=Path), metavar="DIR", help="Folder for its files."
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Directory for its files.",
 )
 @click.option("--detach", is_flag=True, help="Leave it running, and make it the current context.")
-@click.option("--stop", is_flag=True, help="Stop the cluster of this folder.")
+@click.option("--stop", is_flag=True, help="Stop the cluster of this directory.")
 @click.pass_obj
 def dev(
     session: CliSession, masters: str, agents: int, slots: int | None, directory: Path | None, detach: bool, stop: bool
@@ -68,7 +72,7 @@ def dev(
     """
     if detach and stop:
         raise click.UsageError("--detach starts a cluster and --stop ends it; give one of them")
-    folder = (directory or default_folder()).resolve()
+    folder = (directory or default_directory()).resolve()
     if stop:
         _stop(session, folder)
         return
@@ -90,28 +94,28 @@ def dev(
                 _remove_context(name, folder)
 
 
-def default_folder() -> Path:
-    """Returns where a local cluster lives when no folder is given."""
+def default_directory() -> Path:
+    """Returns where a local cluster lives when no directory is given."""
     base = os.environ.get("XDG_STATE_HOME") or ""
     return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "depalma" / "dev"
 
 
-def context_name(folder: Path) -> str:
+def context_name(directory: Path) -> str:
     """Returns the name of the context of a local cluster."""
-    return "dev" if folder == default_folder().resolve() else f"dev-{folder.name}"
+    return "dev" if directory == default_directory().resolve() else f"dev-{directory.name}"
 
 
-def _stop(session: CliSession, folder: Path) -> None:
+def _stop(session: CliSession, directory: Path) -> None:
     from depalma.local import LocalCluster
 
-    cluster = LocalCluster.attach(folder)
+    cluster = LocalCluster.attach(directory)
     number = len(cluster.processes)
     left = cluster.stop()
-    _remove_context(context_name(folder), folder)
+    _remove_context(context_name(directory), directory)
     if session.structured:
-        show_value(session, {"dir": str(folder), "stopped": True, "killed": left}, [], key="dir")
+        show_value(session, {"dir": str(directory), "stopped": True, "killed": left}, [], key="dir")
     else:
-        session.narrate(f"stopped {count(number, 'process')} of {folder}")
+        session.narrate(f"stopped {count(number, 'process')} of {directory}")
 
 
 def _attend(session: CliSession, cluster: LocalCluster) -> None:
@@ -128,17 +132,17 @@ def _attend(session: CliSession, cluster: LocalCluster) -> None:
     show(view)
 
 
-def _tell(session: CliSession, cluster: LocalCluster, folder: Path, name: str, *, detached: bool) -> None:
+def _tell(session: CliSession, cluster: LocalCluster, directory: Path, name: str, *, detached: bool) -> None:
     hosts = [entry.id for entry in cluster.processes if entry.role == "agent"]
     value: dict[str, Any] = {
-        "dir": str(folder),
+        "dir": str(directory),
         "context": name,
         "masters": cluster.masters,
         "token_file": cluster.token_file,
         "processes": [{"role": entry.role, "id": entry.id, "pid": entry.pid} for entry in cluster.processes],
     }
     lines = [
-        ("Folder", folder),
+        ("Directory", directory),
         ("Masters", listed(cluster.masters)),
         ("Hosts", listed(hosts) or "none"),
         ("Token file", cluster.token_file),
@@ -149,7 +153,7 @@ def _tell(session: CliSession, cluster: LocalCluster, folder: Path, name: str, *
     if session.structured:
         return
     chosen = "" if detached else f" --context {name}"
-    at = "" if name == "dev" else f" --dir {folder}"
+    at = "" if name == "dev" else f" --dir {directory}"
     session.narrate("Next:")
     session.narrate(f"  depalmactl{chosen} run -- echo hello")
     session.narrate(f"  depalmactl{chosen} top")
@@ -173,26 +177,26 @@ def _orderly_termination() -> Iterator[None]:
 # ---------------------------------------------------------------- contexts
 
 
-def _add_context(name: str, cluster: LocalCluster, folder: Path, *, use: bool) -> None:
+def _add_context(name: str, cluster: LocalCluster, directory: Path, *, use: bool) -> None:
     from depalma.client import context_file
 
     known = context_file.load()
     if use and known.current not in ("", name):
-        (folder / _PREVIOUS).write_text(known.current)
+        (directory / _PREVIOUS).write_text(known.current)
     entry = context_file.Context(masters=tuple(cluster.masters), token_file=cluster.token_file, ca=cluster.ca)
     context_file.save(known.adding(name, entry, use=use))
 
 
-def _remove_context(name: str, folder: Path) -> None:
+def _remove_context(name: str, directory: Path) -> None:
     """Removes it if it is still this cluster's, and makes the one before it current again."""
     from depalma.client import context_file
 
-    previous = folder / _PREVIOUS
+    previous = directory / _PREVIOUS
     before = previous.read_text().strip() if previous.exists() else ""
     previous.unlink(missing_ok=True)
     known = context_file.load()
     entry = known.contexts.get(name)
-    if entry is None or not Path(entry.token_file).is_relative_to(folder):
+    if entry is None or not Path(entry.token_file).is_relative_to(directory):
         return
     was_current = known.current == name
     known = known.removing(name)

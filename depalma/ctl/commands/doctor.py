@@ -150,13 +150,13 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
             yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
-    yield from isolation_findings(hosts, has_people=_has_people(session), is_local=is_local)
+    yield from isolation_findings(hosts, has_people=_has_users(session), is_local=is_local)
 
 
-def _has_people(session: CliSession) -> bool:
+def _has_users(session: CliSession) -> bool:
     try:
         return bool(session.get("/v1/whoami")["has_people"])
-    except Rejected:  # masters of a release without people
+    except Rejected:  # masters of a release without users
         return False
 
 
@@ -176,9 +176,9 @@ def isolation_findings(hosts: list[dict[str, Any]], *, has_people: bool, is_loca
     ]
     if has_people:
         checks += [
-            (lambda one: not one.method, "fail", "the agent is too old to keep people apart; upgrade it"),
-            (lambda one: one.method == "none", "fail", "people are not kept apart; allow user namespaces there"),
-            (lambda one: one.method == "landlock", "warn", "only Landlock keeps people apart; allow user namespaces"),
+            (lambda one: not one.method, "fail", "the agent is too old to keep users apart; upgrade it"),
+            (lambda one: one.method == "none", "fail", "users are not kept apart; allow user namespaces there"),
+            (lambda one: one.method == "landlock", "warn", "only Landlock keeps users apart; allow user namespaces"),
         ]
     found = [
         Finding(status, "isolation", f"{listed(names, limit=10)}: {words}")

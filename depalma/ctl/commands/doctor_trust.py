@@ -36,7 +36,7 @@ def findings_of(view: dict[str, Any], now: float) -> Iterator[Finding]:
         advice = "remove all but one, or divide it (depalmactl host set HOST --slots N)"
         yield Finding("warn", "identity", f"{listed(names)} are one machine and offer it more than once: {advice}")
     if names := view["without_key"]:
-        advice = "upgrade the agent, or delete a revoked host.key in its folder and restart it"
+        advice = "upgrade the agent, or delete a revoked host.key in its directory and restart it"
         yield Finding("warn", "identity", f"{listed(names, limit=10)} cannot follow a change of secrets: {advice}")
     if names := view["revoked"]:
         yield Finding("ok", "revoked", f"shut out: {listed(names, limit=10)}")
@@ -54,8 +54,8 @@ def _certificates(masters: list[dict[str, Any]], now: float) -> Iterator[Finding
             continue
         text = f"that of {master['master']} is valid until {moment(master['expires_at'])} and {advice}"
         found.append(Finding("fail" if left_s < 30 * _DAY_S else "warn", "certificates", text))
-    if len({authority for master in masters for authority in master["authorities"]}) > 1:
-        found.append(Finding("warn", "certificates", f"an old authority is still trusted; finish with: {_ROTATE}"))
+    if len({ca for master in masters for ca in master["authorities"]}) > 1:
+        found.append(Finding("warn", "certificates", f"an old CA is still trusted; finish with: {_ROTATE}"))
     if masters and not found:
         until = moment(min(master["renews_until"] for master in masters))
         found.append(Finding("ok", "certificates", f"renew by themselves until {until}"))

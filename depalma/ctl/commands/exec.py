@@ -63,7 +63,7 @@ class UserLeft(Exception):
 @click.argument("words", nargs=-1, metavar="[-- CMD ARG…]", type=click.UNPROCESSED)
 @click.pass_obj
 def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, ...], wants_tty: bool | None) -> None:
-    """Run a command, or a shell, on the host of a running task: in its folder, with its variables and its limits.
+    """Run a command, or a shell, on the host of a running task: in its directory, with its variables and its limits.
 
     Without a command, at a terminal, it is an interactive shell (Enter, then ~. leaves one that hangs); otherwise
     /bin/sh reads the commands from stdin. TASK may be left out if only one task of the job runs.

@@ -59,7 +59,7 @@ def _path(name: str, *rest: str) -> str:
 
 
 def _show(session: CliSession, view: Row, message: str) -> None:
-    """Prints the changed host for programs, and one line for people."""
+    """Prints the changed host for programs, and one line for humans."""
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
     session.narrate(f"host {clean(view['name'])}: {message}")

@@ -59,17 +59,17 @@ _DIR = click.option(
     "folder",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="The agent's folder (default: every agent that is found here).",
+    help="The agent's directory (default: every agent that is found here).",
 )
 _REMOTE = click.option("--remote", is_flag=True, help="Ask the masters, even if the agent of HOST is yours and here.")
 _HERE = click.argument("name", metavar="[HOST]", required=False)
 
 
-def _agents(name: str | None, folder: Path | None) -> list[LocalAgent]:
-    """Returns the folders of the agents. Errors: Failure when there is none."""
+def _agents(name: str | None, directory: Path | None) -> list[LocalAgent]:
+    """Returns the directories of the agents. Errors: Failure when there is none."""
     from depalma.files import pause_file
 
-    found = [pause_file.agent_of(folder.absolute())] if folder is not None else pause_file.local_agents()
+    found = [pause_file.agent_of(directory.absolute())] if directory is not None else pause_file.local_agents()
     chosen = [agent for agent in found if name in (None, agent.host)]
     if not chosen:
         there = ", ".join(agent.host for agent in found) or "none"
@@ -78,13 +78,13 @@ def _agents(name: str | None, folder: Path | None) -> list[LocalAgent]:
     return chosen
 
 
-def _remote_host(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> str | None:
-    """Returns the host for which the masters are asked: one whose agent's folder is not ours to write."""
+def _remote_host(session: CliSession, name: str | None, directory: Path | None, remote: bool) -> str | None:
+    """Returns the host for which the masters are asked: one whose agent's directory is not ours to write."""
     from depalma.files import pause_file
 
-    if remote and (name is None or folder is not None):
+    if remote and (name is None or directory is not None):
         raise click.UsageError("--remote needs HOST, and no --dir")
-    if remote or name is None or folder is not None:
+    if remote or name is None or directory is not None:
         return name if remote else None
     if any(agent.host == name and os.access(agent.folder, os.W_OK) for agent in pause_file.local_agents()):
         return None
@@ -130,12 +130,12 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
 @_HERE
 @click.pass_obj
 def pause(session: CliSession, name: str | None, for_s: float | None, folder: Path | None, remote: bool) -> None:
-    """Have the agent on THIS machine make way at once: you need the machine for yourself.
+    """Have the agent on THIS machine evict its tasks at once: you need the machine for yourself.
 
     It works without any master. Tasks get the lowest CPU priority, are suspended, and move elsewhere, when and as the
     owner policy of the host says (`host show`). The pause survives restarts of the agent and of the machine.
 
-    A HOST elsewhere, or under another account, is paused through the masters: by its person or an administrator.
+    A HOST elsewhere, or under another account, is paused through the masters: by its user or an administrator.
     """
     from depalma.files import pause_file
     from depalma.model.owner_policy import HostPause

@@ -22,7 +22,7 @@ _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="
 @click.pass_obj
 def hold(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Start no further task of these jobs until they are released; running tasks go on."""
-    _steer(session, "hold", jobs, "held", "were held or over already")
+    _control(session, "hold", jobs, "held", "were held or over already")
 
 
 @command("release", examples=("depalmactl release 42", "depalmactl release 40-45"))
@@ -30,7 +30,7 @@ def hold(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 @click.pass_obj
 def release(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Release held jobs: after `hold`, or `submit --hold`."""
-    _steer(session, "release", jobs, "released", "were not held")
+    _control(session, "release", jobs, "released", "were not held")
 
 
 @command("suspend", examples=("depalmactl suspend 42", "depalmactl suspend 40-45 --reason 'the file server is full'"))
@@ -43,7 +43,7 @@ def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None
     Suspended tasks keep their memory and their slot on the host; the time does not count towards their time limits. A
     suspended job can be cancelled.
     """
-    _steer(session, "suspend", jobs, "suspended", "were suspended or over already", {"reason": reason})
+    _control(session, "suspend", jobs, "suspended", "were suspended or over already", {"reason": reason})
 
 
 @command("resume", examples=("depalmactl resume 42", "depalmactl resume 40-45"))
@@ -51,7 +51,7 @@ def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None
 @click.pass_obj
 def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Resume suspended jobs."""
-    _steer(session, "resume", jobs, "resumed", "were not suspended")
+    _control(session, "resume", jobs, "resumed", "were not suspended")
 
 
 @command("retry", examples=("depalmactl retry 42", "depalmactl retry last && depalmactl wait last"))
@@ -62,7 +62,7 @@ def retry(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 
     The job keeps its id; each task gets its next attempt and all of its retries. A cancelled job is refused.
     """
-    _steer(session, "retry", jobs, "retried", "have no failed task")
+    _control(session, "retry", jobs, "retried", "have no failed task")
 
 
 @command(
@@ -70,7 +70,7 @@ def retry(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     examples=("depalmactl set 42 --priority 10", "depalmactl set 40-45 --tag exp2 --name sweep"),
 )
 @click.option("--priority", type=int, metavar="N", help="Higher runs first.")
-@click.option("--name", metavar="NAME", help="A name for people.")
+@click.option("--name", metavar="NAME", help="A name for humans.")
 @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags; may be repeated.")
 @click.option("--no-tags", is_flag=True, help="Remove all tags.")
 @_JOBS
@@ -91,10 +91,10 @@ def set_command(
     changes = {"priority": priority, "name": name, "tags": list(tags) if tags or no_tags else None}
     if all(value is None for value in changes.values()):
         raise click.UsageError("nothing to change: give --priority, --name, --tag or --no-tags", ctx)
-    _steer(session, "set", jobs, "changed", "are over", changes)
+    _control(session, "set", jobs, "changed", "are over", changes)
 
 
-def _steer(
+def _control(
     session: CliSession,
     action: str,
     jobs: tuple[list[str], ...],

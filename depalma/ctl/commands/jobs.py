@@ -214,8 +214,8 @@ def show(session: CliSession, target: ids.Target, state: str | None, limit: int 
     limit = limit or (20 if state is None or _is_read_by_person(session) else view["tasks"]["total"])
     tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
     if not session.structured:
-        where = working_directories.folders_of(session, view["id"])
-        place = [("Folder", working_directories.place(where["cwd"], where["submit_dir"]))] if where else []
+        where = working_directories.directories_of(session, view["id"])
+        place = [("Directory", working_directories.place(where["cwd"], where["submit_dir"]))] if where else []
         show_value(session, view, [*_job_lines(view), *place, *_most_used(session, view)], key="id")
         if report := [*failure_report(session, view), *working_directories.notes(view, where)]:
             click.echo("\n".join(["", *report]))
@@ -278,8 +278,8 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ("Finished", moment(task["finished_at"])),
         ("Time", running_time(task)),
         *((title, text(task.get(name))) for title, name, text in _USED),
-        ("Folder", task["folder"] or working_directories.SCRATCH if "folder" in task and _how(task) else None),
-        ("Left files", _left_files(task)),
+        ("Directory", task["folder"] or working_directories.SCRATCH if "folder" in task and _how(task) else None),
+        ("Leftover files", _left_files(task)),
     ]
     show_value(session, task, [line for line in lines if line[1] not in (None, "", "-")], key="id")
     if session.structured or session.output == "name":

@@ -65,7 +65,7 @@ _COLUMNS = (
     Column("USED", lambda row: size(_figure(row, "memory_used_bytes")), right=True, wide=True),
     Column("AVAILABLE", lambda row: size(_figure(row, "memory_available_bytes")), right=True, wide=True),
     Column("SWAP", lambda row: size(_figure(row, "swap_used_bytes")), right=True, wide=True),
-    Column("FOLDER", lambda row: _free(row, "folder"), right=True, wide=True),
+    Column("DIRECTORY", lambda row: _free(row, "folder"), right=True, wide=True),
     Column("ROOT", lambda row: _free(row, "root"), right=True, wide=True),
     Column("READ", lambda row: rate(_figure(row, "disk_read_bytes_per_s")), right=True, wide=True),
     Column("WRITTEN", lambda row: rate(_figure(row, "disk_written_bytes_per_s")), right=True, wide=True),
@@ -119,7 +119,7 @@ def load(session: CliSession, name: str | None, last_s: float | None) -> None:
     """Show the measured load of the hosts: everything that runs there, not only tasks.
 
     CPU is of all CPUs together; FOREIGN is the part of it that no task of the cluster uses. FREE is the room on the
-    disk of the agent's folder.
+    disk of the agent's directory.
     """
     answer = session.get("/v1/load", host=name, history=None if last_s is None else f"{last_s:g}s")
     rows = answer["hosts"]

@@ -67,7 +67,7 @@ def add(
 
 
 @command(
-    "set", examples=("depalmactl master set m2 --host 10.0.0.12       # then start it there, in its moved folder",)
+    "set", examples=("depalmactl master set m2 --host 10.0.0.12       # then start it there, in its moved directory",)
 )
 @click.argument("master_id", metavar="ID")
 @click.option("--host", metavar="HOST", help="Its new name or address.")
@@ -89,7 +89,7 @@ def set_(session: CliSession, master_id: str, host: str | None, port: int | None
 def remove(session: CliSession, master_id: str) -> None:
     """Remove a master. It stops by itself if it runs, and cannot join again by itself.
 
-    If it leads, it hands over first. Its folder is no longer needed.
+    If it leads, it hands over first. Its directory is no longer needed.
     """
     from depalma.client.methods.cluster import ClusterMethods
 

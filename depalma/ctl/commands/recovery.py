@@ -65,8 +65,9 @@ def restore(
 ) -> None:
     """Bring back a cluster of which only a backup is left, and start it on the machines of the cluster file.
 
-    COPY is `settings.backup_dir`, a master's folder `backups`, one backup in them, or a file of `snapshot save`. Lost
-    secrets are taken from it. What happened after it was saved is lost; tasks that had not ended by then run again.
+    COPY is `settings.backup_dir`, a master's directory `backups`, one backup in them, or a file of `snapshot save`.
+    Lost secrets are taken from it. What happened after it was saved is lost; tasks that had not ended by then run
+    again.
     """
 
     from depalma import config
@@ -89,8 +90,8 @@ def restore(
     session.narrate(f"{count(done.requeued, 'task')} that ran will run again; new jobs begin with {done.next_job}")
     if missing := done.masters[0].blobs_missing:
         session.warn(f"the copy lacks {count(len(missing), 'blob')}; tasks that need one will fail and say so")
-    if people := [person.name for person in choice.access.people if person.tokens]:
-        session.narrate(f"tokens are valid for {listed(people, limit=10)}; repeat revocations that the copy missed")
+    if users := [user.name for user in choice.access.people if user.tokens]:
+        session.narrate(f"tokens are valid for {listed(users, limit=10)}; repeat revocations that the copy missed")
     context.invoke(up, file=file, no_autostart=no_autostart, **rest)
 
 

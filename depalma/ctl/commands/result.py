@@ -17,7 +17,7 @@ from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, print_document, print_json, show_rows
 from depalma.ctl.render.text_format import clean, moment
-from depalma.ctl.render.working_directories import tell_folders
+from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
 from depalma.errors import Rejected
@@ -34,7 +34,7 @@ from depalma.errors import Rejected
     ),
 )
 @click.option("--raw", is_flag=True, help="Write the result's bytes (a pickle) as they are; one task only.")
-@click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this new folder.")
+@click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this new directory.")
 @click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
@@ -44,11 +44,12 @@ def result(
 ) -> None:
     """Print what a function returned, one line a task (its repr; for programs, JSON where it can be JSON).
 
-    With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch folders:
+    With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch
+    directories:
     those of one task into DIR, those of several into DIR/INDEX. Nothing is unpickled then.
 
     Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
-    in the current folder too.
+    in the current directory too.
     """
     job, index = target
     number = ids.job_id(session, job)
@@ -61,7 +62,7 @@ def result(
         sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
         sys.stdout.buffer.flush()
         return
-    tell_folders(session, {"id": number})
+    tell_directories(session, {"id": number})
     sys.path.insert(0, os.getcwd())
     values = []
     bad = 0
@@ -79,7 +80,7 @@ def result(
 
 
 def _get_files(
-    session: CliSession, job: int, index: int | None, folder: Path, *, everything: bool, attempt: int | None
+    session: CliSession, job: int, index: int | None, directory: Path, *, everything: bool, attempt: int | None
 ) -> None:
     """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
     from depalma.archive import ArchiveError
@@ -97,7 +98,7 @@ def _get_files(
         wants_left = is_earlier or (task.get("left_files") and (everything or not outputs))
         if not (outputs or wants_left):
             continue
-        target = folder if alone else folder / str(task["index"])
+        target = directory if alone else directory / str(task["index"])
         try:
             if outputs:
                 task_files.unpack(session.ask(f"/v1/blobs/{outputs['digest']}").body, target)
@@ -116,9 +117,9 @@ def _get_files(
         rows.append({"task": task["id"], "folder": str(target)})
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
-        why = "it has left none in a scratch folder" if view["state"] in FINAL else f"the job is {view['state']}"
+        why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
-    columns = (Column("TASK", lambda row: row["task"]), Column("FOLDER", lambda row: row["folder"]))
+    columns = (Column("TASK", lambda row: row["task"]), Column("DIRECTORY", lambda row: row["folder"]))
     show_rows(session, rows, columns, key="task")
     if not is_complete:
         sys.exit(failures.FAILED)

@@ -64,25 +64,25 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
     from depalma.client.methods.cluster import ClusterMethods
     from depalma.deploy import rotation, secret_upkeep
 
-    config, folder = _load(file)
-    with rotation.locked(folder):
-        if unfinished := rotation.interrupted(folder, without=master_id):
-            rotation.carry_out(unfinished, folder, force=True)
-        urls, old_agents = _connect(session, config, folder, without=master_id)
+    config, directory = _load(file)
+    with rotation.locked(directory):
+        if unfinished := rotation.interrupted(directory, without=master_id):
+            rotation.carry_out(unfinished, directory, force=True)
+        urls, old_agents = _connect(session, config, directory, without=master_id)
         url = urls.pop(master_id, "")
         address = urlsplit(url).hostname or config.master(master_id).host
-        planned = rotation.plan(config, folder, urls, all_secrets=True)
+        planned = rotation.plan(config, directory, urls, all_secrets=True)
         if url:
             session.run(ClusterMethods.remove_master(master_id))
         for master in config.masters:
             if master.id == master_id:
-                secret_upkeep.note_revoked(folder, master)
+                secret_upkeep.note_revoked(directory, master)
         hosts = _hosts_at(session, config, master_id, address)
         for name in hosts:
             _revoke_host(session, name)
-        away = rotation.carry_out(planned, folder, force=True)
+        away = rotation.carry_out(planned, directory, force=True)
     session.narrate(f"master {master_id}: revoked")
-    _report(session, folder, sorted(planned.last), [*away, *(name for name in old_agents if name not in hosts)])
+    _report(session, directory, sorted(planned.last), [*away, *(name for name in old_agents if name not in hosts)])
     session.narrate("See what was done since the theft (depalmactl audit), and put another master in its place.")
 
 
@@ -90,32 +90,32 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
     "rotate",
     examples=(
         "depalmactl cluster rotate -f lab.yaml              # ca.key is lost",
-        "depalmactl cluster rotate -f lab.yaml --secrets    # somebody else has the folder of secrets",
+        "depalmactl cluster rotate -f lab.yaml --secrets    # somebody else has the directory of secrets",
     ),
 )
 @_FILE
-@click.option("--secrets", "all_secrets", is_flag=True, help="Also replace the tokens and the authority of hosts.")
+@click.option("--secrets", "all_secrets", is_flag=True, help="Also replace the tokens and the CA of hosts.")
 @click.option("--force", is_flag=True, help="Also if a master is away or agents are too old: they need `cluster up`.")
 @click.pass_obj
 def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> None:
-    """Replace the authority and the masters' certificates while the cluster runs; the old key is not needed.
+    """Replace the CA and the masters' certificates while the cluster runs; the old key is not needed.
 
     Agents and clients follow by themselves, also those that are switched off now.
     """
     from depalma.deploy import rotation
 
-    config, folder = _load(file)
-    with rotation.locked(folder):
-        if unfinished := rotation.interrupted(folder):
-            rotation.carry_out(unfinished, folder, force=force)
-        urls, old_agents = _connect(session, config, folder)
+    config, directory = _load(file)
+    with rotation.locked(directory):
+        if unfinished := rotation.interrupted(directory):
+            rotation.carry_out(unfinished, directory, force=force)
+        urls, old_agents = _connect(session, config, directory)
         if not all_secrets and config.scheme == "http":
-            old_agents = []  # they use no authority
+            old_agents = []  # they use no CA
         if old_agents and not force:
             raise DepalmaError(f"the agents of {listed(old_agents)} are too old to follow; upgrade them, or --force")
-        planned = rotation.plan(config, folder, urls, all_secrets=all_secrets)
-        away = rotation.carry_out(planned, folder, force=force)
-    _report(session, folder, sorted(planned.last), [*away, *old_agents])
+        planned = rotation.plan(config, directory, urls, all_secrets=all_secrets)
+        away = rotation.carry_out(planned, directory, force=force)
+    _report(session, directory, sorted(planned.last), [*away, *old_agents])
 
 
 def _load(file: Path) -> tuple[ClusterConfig, Path]:
@@ -128,18 +128,18 @@ def _load(file: Path) -> tuple[ClusterConfig, Path]:
 
 
 def _connect(
-    session: CliSession, config: ClusterConfig, folder: Path, without: str = ""
+    session: CliSession, config: ClusterConfig, directory: Path, without: str = ""
 ) -> tuple[dict[str, str], list[str]]:
     """Makes the session use the file's cluster. Returns the URLs of its masters, and the hosts with old agents."""
     from depalma.client.contexts import resolve
     from depalma.deploy.secret_upkeep import read_secret
-    from depalma.security.certificates import AUTHORITY_FILE
+    from depalma.security.certificates import CA_FILE
 
     urls = [config.url(master) for master in config.masters if master.id != without]
     if not urls:
         advice = "restore a backup elsewhere, then: depalmactl cluster rotate --secrets"
         raise ConfigError(f"{without} is the only master; {advice}")
-    session.connect_to(resolve(urls, token=read_secret(folder / "token"), ca=folder / AUTHORITY_FILE))
+    session.connect_to(resolve(urls, token=read_secret(directory / "token"), ca=directory / CA_FILE))
     try:
         old_agents = session.get("/v1/trust")["without_key"]
     except Rejected as error:
@@ -167,10 +167,10 @@ def _addresses(name: str) -> set[str]:
         return {name}
 
 
-def _report(session: CliSession, folder: Path, files: list[str], left_behind: list[str]) -> None:
-    session.narrate(f"replaced on the masters and in {folder}: the masters' certificates, {', '.join(files)}")
+def _report(session: CliSession, directory: Path, files: list[str], left_behind: list[str]) -> None:
+    session.narrate(f"replaced on the masters and in {directory}: the masters' certificates, {', '.join(files)}")
     if "token" in files:
-        session.narrate(f"Who uses the shared token needs the new one: {folder / 'token'}")
+        session.narrate(f"Who uses the shared token needs the new one: {directory / 'token'}")
     _warn_left_behind(session, left_behind)
     if session.structured:
         show_value(session, {"replaced": files, "left_behind": left_behind}, [], key="replaced")

@@ -16,7 +16,7 @@ from depalma.ctl.interactive import run_interactive, wants_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import cause, exit_code
 from depalma.ctl.render.text_format import clean
-from depalma.ctl.render.working_directories import tell_folders
+from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.dependency_options import put_after
 from depalma.ctl.spec.job_options import build_spec, spec_options, stage_files
@@ -77,7 +77,7 @@ def attend(session: CliSession, job: int) -> int:
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
     view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)))
-    tell_folders(session, view)
+    tell_directories(session, view)
     if session.structured:
         from depalma.ctl.render.output import show_value
 

@@ -30,7 +30,7 @@ _WRITE_S = 120.0
 _READ_S = 60.0
 
 _FILE = click.Path(dir_okay=False, path_type=Path)
-_FILE_OR_FOLDER = click.Path(path_type=Path)
+_FILE_OR_DIRECTORY = click.Path(path_type=Path)
 _BACKUP_COLUMNS = (
     Column("SAVED", lambda row: moment(row["saved_at"])),
     Column("CLUSTER", lambda row: row["cluster"]),
@@ -72,7 +72,7 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
     """Save everything that was acknowledged up to now, as the leader has it.
 
     FILE gets its name once all of it is on the disk and checked; only you can read it, as it holds arguments and
-    environments of jobs. Without --blobs a restored cluster needs the masters' `blobs` folders.
+    environments of jobs. Without --blobs a restored cluster needs the masters' `blobs` directories.
     """
     if file.exists() and not force:
         raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
@@ -171,13 +171,13 @@ def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> No
     "inspect",
     examples=("depalmactl snapshot inspect lab.snap", "depalmactl snapshot inspect lab.snap -o json | jq .jobs"),
 )
-@click.argument("file", type=_FILE_OR_FOLDER, metavar="FILE")
+@click.argument("file", type=_FILE_OR_DIRECTORY, metavar="FILE")
 @click.pass_obj
 def inspect_command(session: CliSession, file: Path) -> None:
     """Read a whole snapshot and print what it holds; exit code 1 and the reason if it is damaged.
 
-    Also reads the snapshot files in a master's folder `raft`, and the backups that masters save by themselves: of a
-    folder, the newest. Needs no cluster.
+    Also reads the snapshot files in a master's directory `raft`, and the backups that masters save by themselves: of a
+    directory, the newest. Needs no cluster.
     """
     from depalma.backup.choice import choose, is_backup
     from depalma.backup.snapshot_inspection import inspect
@@ -194,10 +194,10 @@ def inspect_command(session: CliSession, file: Path) -> None:
 
 
 @snapshot.command("ls", examples=("depalmactl snapshot ls /mnt/backup/depalma", "depalmactl snapshot ls ~/depalma/m1"))
-@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="FOLDER")
+@click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="DIR")
 @click.pass_obj
 def list_command(session: CliSession, folder: Path) -> None:
-    """List the backups in `settings.backup_dir` or in a master's folder, newest first. Needs no cluster."""
+    """List the backups in `settings.backup_dir` or in a master's directory, newest first. Needs no cluster."""
     from depalma.backup.choice import backups_in
 
     rows = [
@@ -248,7 +248,7 @@ def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
     if missing:
         session.narrate(
             f"{count(missing, 'blob')} that the state names are not in the file: "
-            "keep a copy of one master's folder `blobs`, or save with --blobs"
+            "keep a copy of one master's directory `blobs`, or save with --blobs"
         )
 
 
@@ -263,7 +263,7 @@ def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
         "depalmactl snapshot restore lab.snap -f lab.yaml --force    # what is there is moved aside",
     ),
 )
-@click.argument("file", type=_FILE_OR_FOLDER, metavar="FILE")
+@click.argument("file", type=_FILE_OR_DIRECTORY, metavar="FILE")
 @click.option(
     "-f",
     "--file",
@@ -281,7 +281,7 @@ def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tu
 
     Every master of the cluster file must be prepared, from the same FILE, before the first of them is started. Stop all
     masters and agents first: an agent that still runs could repeat a task that a restored master has given to another.
-    Tasks that ran when the state was saved run again. FILE may also be a backup that a master has saved, or a folder
+    Tasks that ran when the state was saved run again. FILE may also be a backup that a master has saved, or a directory
     of them. `cluster restore` does all these steps over ssh.
     """
     from depalma import config
@@ -349,7 +349,7 @@ def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: 
     missing = sorted({digest for master in done.masters for digest in master.blobs_missing})
     if missing:
         session.warn(
-            f"{count(len(missing), 'blob')} that the state names are in no folder here: "
+            f"{count(len(missing), 'blob')} that the state names are in no directory here: "
             "tasks that need them will wait or fail; copy `blobs` of an old master, or restore a file with blobs"
         )
     if elsewhere:

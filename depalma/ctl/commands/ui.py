@@ -1,4 +1,4 @@
-"""`ui`: opens the web page, signed in."""
+"""`ui`: opens the web UI, signed in."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from depalma.errors import Rejected
     ),
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the link, and start no browser.")
-@click.option("--tunnel", is_flag=True, help="Serve the page by plain HTTP on 127.0.0.1, until interrupted.")
+@click.option("--tunnel", is_flag=True, help="Serve the web UI by plain HTTP on 127.0.0.1, until interrupted.")
 @click.option("--port", type=Whole(1, 65_535), metavar="PORT", help="The tunnel's port (a free one); implies --tunnel.")
 @click.argument("page", default="", metavar="[PAGE]")
 @click.pass_obj
 def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int | None) -> None:
-    """Open the cluster's web page in a browser, signed in as you.
+    """Open the cluster's web UI in a browser, signed in as you.
 
     The link works once, for two minutes. A browser trusts https of the masters only after the cluster's ca.crt was
     imported; --tunnel needs none of that: this command checks the certificates, and goes on with another master when
@@ -46,7 +46,7 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
     except Rejected as error:
         if error.code != "not_found":
             raise
-        raise Failure("these masters have no web page yet: upgrade them", code="not_found") from error
+        raise Failure("these masters have no web UI yet: upgrade them", code="not_found") from error
     signed = answer.json()
 
     def show(origin: str) -> None:
@@ -72,7 +72,7 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
 
 def _open(url: str) -> bool:
 
-    # Without a display a text browser would be started, which cannot show the page.
+    # Without a display a text browser would be started, which cannot show the web UI.
     if sys.platform == "linux" and not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
         return False
     opened: list[bool] = []

@@ -1,4 +1,4 @@
-"""`user` and `whoami`: people, their roles and their tokens."""
+"""`user` and `whoami`: users, their roles and their tokens."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _VALID = click.option(
     "--valid", "valid_s", type=DURATION, default="365d", show_default=True, metavar="TIME", help="The token's lifetime."
 )
 _FOR = click.option(
-    "--for", "submits_for", metavar="NAME,…", callback=_names, help="People in whose name this one may submit."
+    "--for", "submits_for", metavar="NAME,…", callback=_names, help="Users in whose name this one may submit."
 )
 _COLUMNS = (
     Column("NAME", lambda row: row["name"]),
@@ -69,7 +69,7 @@ def _show_change(session: CliSession, value: Row, message: str) -> None:
 
 @click.group("user", cls=SubGroup, examples=("depalmactl user add ann > ann.token", "depalmactl user ls"))
 def user() -> None:
-    """People and programs with a token of their own (docs/operations/users.md)."""
+    """Users and programs with a token of their own (docs/operations/users.md)."""
 
 
 @user.command(
@@ -86,9 +86,9 @@ def user() -> None:
 @_NAME
 @click.pass_obj
 def user_add(session: CliSession, name: str, role: str, valid_s: float, submits_for: list[str] | None) -> None:
-    """Add a person, and print their token: only this once.
+    """Add a user, and print their token: only this once.
 
-    A viewer looks, a user also submits and steers their own jobs, an admin may do everything.
+    A viewer looks, a user also submits and controls their own jobs, an admin may do everything.
     """
     body = {"name": name, "role": role, "valid_s": valid_s, "submits_for": submits_for or []}
     _show_token(session, session.post("/v1/users", body))
@@ -97,7 +97,7 @@ def user_add(session: CliSession, name: str, role: str, valid_s: float, submits_
 @user.command("ls", examples=("depalmactl user ls",))
 @click.pass_obj
 def user_ls(session: CliSession) -> None:
-    """List people, a line for each token; unless you are an administrator, only yourself."""
+    """List users, a line for each token; unless you are an administrator, only yourself."""
     rows = session.get("/v1/users")["users"]
     if session.output in ("table", "wide"):
         rows = [{**person, **token} for person in rows for token in person["tokens"] or [{}]]
@@ -110,7 +110,7 @@ def user_ls(session: CliSession) -> None:
 @_NAME
 @click.pass_obj
 def user_set(session: CliSession, name: str, role: str | None, submits_for: list[str] | None) -> None:
-    """Change the rights of a person, for all their tokens at once."""
+    """Change the permissions of a user, for all their tokens at once."""
     if role is None and submits_for is None:
         raise click.UsageError("nothing to change: give --role or --for")
     view = session.send("PATCH", _path(name), {"role": role, "submits_for": submits_for})
@@ -122,7 +122,7 @@ def user_set(session: CliSession, name: str, role: str | None, submits_for: list
 @_NAME
 @click.pass_obj
 def user_token(session: CliSession, name: str, valid_s: float) -> None:
-    """Print a further token of a person, only this once; the others stay valid."""
+    """Print a further token of a user, only this once; the others stay valid."""
     _show_token(session, session.post(_path(name, "/tokens"), {"valid_s": valid_s}))
 
 
@@ -131,7 +131,7 @@ def user_token(session: CliSession, name: str, valid_s: float) -> None:
 @click.argument("token_id", metavar="[ID]", required=False)
 @click.pass_obj
 def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
-    """End all tokens of a person, or the one with this ID, with their open streams and shells. Jobs go on."""
+    """End all tokens of a user, or the one with this ID, with their open streams and shells. Jobs go on."""
     revoked = session.send("DELETE", _path(name, "/tokens"), id=token_id)["revoked"]
     _show_change(session, {"name": name, "revoked": revoked}, f"{count(len(revoked), 'token')} revoked")
 
@@ -140,7 +140,7 @@ def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
 @_NAME
 @click.pass_obj
 def user_remove(session: CliSession, name: str) -> None:
-    """Remove a person with all tokens and schedules. Their jobs go on, and are named."""
+    """Remove a user with all tokens and schedules. Their jobs go on, and are named."""
     left = session.send("DELETE", _path(name))
     _show_change(session, {"name": name, **left}, "removed")
     if left["schedules"]:
@@ -155,7 +155,7 @@ def whoami(session: CliSession) -> None:
     """Show whom your token stands for, with which role, and until when."""
     me = session.get("/v1/whoami")
     lines = [
-        ("Name", me["name"] if me["proven"] else f"{me['name'] or 'any'} (only claimed)"),
+        ("Name", me["name"] if me["proven"] else f"{me['name'] or 'any'} (unauthenticated)"),
         ("Role", me["role"]),
         ("Token", me["token"]),
         ("Expires", _end(me["expires_at"])),

@@ -20,7 +20,7 @@ from depalma.ctl.render.failed_tasks import failure_report, with_failure_groups
 from depalma.ctl.render.job_ending import FINAL, ending, exit_code
 from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import duration
-from depalma.ctl.render.working_directories import tell_folders
+from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import wait_for
 
@@ -80,7 +80,7 @@ def wait_and_exit(
 def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:
     """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
     for view in views:
-        tell_folders(session, view)
+        tell_directories(session, view)
     if session.structured:
         views = [with_failure_groups(session, view) for view in views]
     if session.output == "jsonl":
@@ -97,7 +97,7 @@ def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> No
 def watcher_for(
     session: CliSession, *, eta: bool = False, may_draw: bool = True
 ) -> Iterator[Callable[[Mapping[str, Any]], None] | None]:
-    """Yields what shows a job's progress on stderr: a bar where a person looks at it, else lines if `eta` asks."""
+    """Yields what shows a job's progress on stderr: a bar where a user looks at it, else lines if `eta` asks."""
     if session.quiet or session.structured or not (may_draw and sys.stderr.isatty()):
         yield EtaLines() if eta else None
         return

@@ -96,7 +96,7 @@ def _given(**values: Any) -> dict[str, Any]:
 
 
 def _show_saved(session: CliSession, answer: Row, message: str) -> None:
-    """Prints the webhook for programs; for people a line, and the secret if it is new."""
+    """Prints the webhook for programs; for humans a line, and the secret if it is new."""
     name, secret = answer["webhook"]["name"], answer["secret"]
     if session.structured or session.output == "name":
         show_value(session, {"name": name, **answer}, [], key="name")

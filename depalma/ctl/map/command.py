@@ -102,10 +102,10 @@ class _Map(CliCommand):
 def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -> None:
     """Submit one job with a task for each argument after `:::`, for each line of the files after `::::`, or of stdin.
 
-    `{}` stands for the argument (default: at the end); `{.}` is without its extension, `{/}` without its folder, `{/.}`
-    without both, `{//}` its folder, `{#}` its number, `{%}` the slot. Several `:::` give all combinations, as `{1}`,
-    `{2}`, …; `:::+` pairs with the one before. One word with spaces in it is a shell command, in which an argument is
-    always one safely quoted word; several words run as given. docs/map.md compares it with GNU parallel.
+    `{}` stands for the argument (default: at the end); `{.}` is without its extension, `{/}` without its directory,
+    `{/.}` without both, `{//}` its directory, `{#}` its number, `{%}` the slot. Several `:::` give all combinations, as
+    `{1}`, `{2}`, …; `:::+` pairs with the one before. One word with spaces in it is a shell command, in which an
+    argument is always one safely quoted word; several words run as given. docs/map.md compares it with GNU parallel.
     """
     session = ctx.find_object(CliSession)
     assert session is not None

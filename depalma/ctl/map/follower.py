@@ -62,7 +62,7 @@ class Follower:
             is_over = view["state"] in FINAL and has_all
             index = None if has_all else answer.headers.get("depalma-index")
             if self.halt is not None:
-                self._steer(self.halt, view, results)
+                self._control(self.halt, view, results)
             self._unprinted |= {result.task: bool(result.host) for result in results}
             self._print_ended(is_over=is_over)
             if self.watcher is not None:
@@ -87,7 +87,7 @@ class Follower:
         results = [result for batch in batches for result in batch.results if result.state != RETRIED]
         return results, bool(batches) and batches[-1].final
 
-    def _steer(self, halt: Halt, view: Mapping[str, Any], results: Sequence[TaskResult]) -> None:
+    def _control(self, halt: Halt, view: Mapping[str, Any], results: Sequence[TaskResult]) -> None:
         if self.halted_with is not None:
             if not view["tasks"]["running"]:
                 self._tell("cancel")

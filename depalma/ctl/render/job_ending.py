@@ -1,4 +1,4 @@
-"""How a job's end becomes an exit code and a line for people."""
+"""How a job's end becomes an exit code and a line for humans."""
 
 from __future__ import annotations
 

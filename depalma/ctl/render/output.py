@@ -1,4 +1,4 @@
-"""Prints data on stdout in the format asked for: aligned columns for people, one value for programs.
+"""Prints data on stdout in the format asked for: aligned columns for humans, one value for programs.
 
 Tables that are piped are plain columns without truncation; on a terminal they fit its width.
 """
@@ -57,7 +57,7 @@ def show_rows(session: CliSession, rows: Sequence[Row], columns: Sequence[Column
 
 
 def show_value(session: CliSession, value: Row, lines: Sequence[tuple[str, object]], *, key: str) -> None:
-    """Prints one thing: `lines` are heading and text for people, `value` is for programs."""
+    """Prints one thing: `lines` are heading and text for humans, `value` is for programs."""
     if session.structured:
         print_document(session, value)
     elif session.output == "name":

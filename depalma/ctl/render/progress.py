@@ -1,4 +1,4 @@
-"""Progress bars on stderr: for a job, or for code, that a person waits for."""
+"""Progress bars on stderr: for a job, or for code, that a user waits for."""
 
 from __future__ import annotations
 

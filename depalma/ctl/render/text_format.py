@@ -1,4 +1,4 @@
-"""Values as people read them: times, durations, sizes, and text that cannot disturb a terminal."""
+"""Values as users read them: times, durations, sizes, and text that cannot disturb a terminal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 
 
 def clean(text: str) -> str:
-    """Returns the text with control characters written out: names and messages come from other people's jobs."""
+    """Returns the text with control characters written out: names and messages come from other users' jobs."""
     return text if text.isprintable() else re.sub(_CONTROL, _written_out, text)
 
 

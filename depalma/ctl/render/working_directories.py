@@ -1,4 +1,4 @@
-"""Says where tasks run, and which files they have left in their scratch folders."""
+"""Says where tasks run, and which files they have left in their scratch directories."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from depalma.ctl.render.text_format import clean, count, listed, size
 from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]
-SCRATCH = "a scratch folder"
+SCRATCH = "a scratch directory"
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
 
 
-def folders_of(session: CliSession, job: int) -> Row | None:
-    """Returns the folders of a job; None if it is archived or not ours to read, or the masters are too old."""
+def directories_of(session: CliSession, job: int) -> Row | None:
+    """Returns the directories of a job; None if it is archived or not ours to read, or the masters are too old."""
     answer = session.ask(f"/v1/jobs/{job}/folders", raw=True)
     return answer.json() if answer.status == 200 else None
 
@@ -31,29 +31,29 @@ def files_text(left: Row) -> str:
     return f"{clean(listed(left['names']))}{f' and {more:,} more' if more else ''} ({size(left['size_bytes'])})"
 
 
-def notes(job: Row, folders: Row | None) -> list[str]:
+def notes(job: Row, directories: Row | None) -> list[str]:
     """Returns what one has to know who looks for the files of a job."""
-    if folders is None:
+    if directories is None:
         return []
     lines = []
     failure = job.get("failure") or {}
-    if hosts := folders["not_shared_by"]:
-        why = f"{clean(folders['submit_dir'])} is not shared, or tasks may not write to it"
+    if hosts := directories["not_shared_by"]:
+        why = f"{clean(directories['submit_dir'])} is not shared, or tasks may not write to it"
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
-    is_scratch = hosts or not (folders["cwd"] or folders["submit_dir"])
+    is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(f"{SCRATCH} begins empty: --cwd . runs a job in this folder, --input FILE takes a file along")
-    for task, left in folders["first_tasks"].items():
-        lines.append(f"task {task} left in its scratch folder: {files_text(left)}")
-    if more := folders["tasks_with_files"] - len(folders["first_tasks"]):
+        lines.append(f"{SCRATCH} begins empty: --cwd . runs a job in this directory, --input FILE takes a file along")
+    for task, left in directories["first_tasks"].items():
+        lines.append(f"task {task} left in its scratch directory: {files_text(left)}")
+    if more := directories["tasks_with_files"] - len(directories["first_tasks"]):
         lines.append(f"and so did {count(more, 'other task')}")
-    if folders["tasks_with_files"]:
+    if directories["tasks_with_files"]:
         lines.append(f"get these files with: depalmactl result {job['id']} --all --output DIR")
     return lines
 
 
-def tell_folders(session: CliSession, job: Row) -> None:
+def tell_directories(session: CliSession, job: Row) -> None:
     """Prints the notes of a job that has ended."""
     if not session.quiet:
-        for line in notes(job, folders_of(session, job["id"])):
+        for line in notes(job, directories_of(session, job["id"])):
             session.narrate(line)

@@ -87,14 +87,14 @@ def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
     """Uses the file's cluster whatever the context: the one that is watched must be the one that is hit."""
     from depalma import config as cluster_file
     from depalma.client.contexts import resolve
-    from depalma.security.certificates import AUTHORITY_FILE
+    from depalma.security.certificates import CA_FILE
 
     config = cluster_file.load(file)
     secrets = cluster_file.secrets_folder(file, config)
     urls = [config.url(master) for master in config.masters]
     if (session.context or session.masters) and not set(session.connection.masters) & set(urls):
         raise click.UsageError(f"{file} and {session.connection.origin} name different masters; give one of them")
-    ca = secrets / AUTHORITY_FILE if config.scheme == "https" else None
+    ca = secrets / CA_FILE if config.scheme == "https" else None
     session.connect_to(resolve(masters=urls, token_file=session.token_file or secrets / "token", ca=session.ca or ca))
     return config
 

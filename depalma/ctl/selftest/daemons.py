@@ -95,12 +95,13 @@ def over_ssh(config: ClusterConfig, ssh_config: Path | None) -> Iterator[Daemons
 
 
 def on_this_machine(session: CliSession, file: Path | None) -> Daemons | None:
-    """Returns the daemons of the local cluster that the session talks to, if it is one: its files tell its folder."""
+    """Returns the daemons of the local cluster that the session talks to, if it is one: its files tell its
+    directory."""
     files = [file, session.token_file, os.environ.get("DEPALMA_TOKEN_FILE")]
     files += [context.token_file for context in context_file.load().contexts.values()]
-    for folder in (parent for one in files if one for parent in Path(one).absolute().parents[:2]):
+    for directory in (parent for one in files if one for parent in Path(one).absolute().parents[:2]):
         with contextlib.suppress(ConfigError):
-            cluster = LocalCluster.attach(folder)
+            cluster = LocalCluster.attach(directory)
             if set(session.connection.masters) <= set(cluster.masters):
                 return LocalDaemons(cluster)
     return None

@@ -16,7 +16,7 @@ from depalma.ctl.render.output import show_value
 from depalma.ctl.session import CliSession
 
 _HEAD = "#!/bin/sh\n# Made by `depalmactl slurm install`.\n"
-#: In a job whose script has put this folder first in its PATH, srun still starts a step.
+#: In a job whose script has put this directory first in its PATH, srun still starts a step.
 _STEP = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/srun" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/srun" "$@"\n'
 
 
@@ -30,10 +30,10 @@ def slurm() -> None:
 
 @slurm.command("install", examples=("depalmactl slurm install", "depalmactl slurm install --shadow ~/depalma/bin"))
 @click.option("--shadow", is_flag=True, help="Install them although another Slurm is in your PATH.")
-@click.argument("folder", default="~/.local/bin", metavar="[FOLDER]")
+@click.argument("folder", default="~/.local/bin", metavar="[DIR]")
 @click.pass_obj
 def install(session: CliSession, folder: str, shadow: bool) -> None:
-    """Put the six commands into FOLDER (~/.local/bin).
+    """Put the six commands into DIR (~/.local/bin).
 
     Other programs of these names are never replaced. To remove the commands, delete their files.
     """
@@ -41,7 +41,7 @@ def install(session: CliSession, folder: str, shadow: bool) -> None:
     paths = [target / name for name in SLURM_COMMANDS]
     for path in paths:
         if os.path.lexists(path) and not _is_ours(path):
-            raise Failure(f"{path} is another program; name another folder")
+            raise Failure(f"{path} is another program; name another directory")
         if not shadow and (other := shutil.which(path.name)) and not _is_ours(Path(other)):
             raise Failure(f"there is a {other} already; use `depalmactl {path.name}`, or hide it with --shadow")
     target.mkdir(parents=True, exist_ok=True)
@@ -51,7 +51,7 @@ def install(session: CliSession, folder: str, shadow: bool) -> None:
         path.chmod(0o755)
     if session.structured:
         show_value(session, {"installed": list(map(str, paths))}, [], key="installed")
-    hint = "" if shutil.which(paths[0].name) == str(paths[0]) else "; put that folder first in your PATH"
+    hint = "" if shutil.which(paths[0].name) == str(paths[0]) else "; put that directory first in your PATH"
     session.narrate(f"installed {', '.join(SLURM_COMMANDS)} in {target}{hint}")
 
 

@@ -16,7 +16,7 @@ from depalma.ctl.slurm.notation import TASK_ID_FACTOR, Array, parse_memory
 from depalma.ctl.slurm.translation import Translation
 from depalma.model import saved_text
 
-#: The shell programs that travel with each Slurm script.
+#: The shell programs that are sent with each Slurm script.
 ON_HOST = Path(__file__).with_name("on_host")
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
@@ -81,7 +81,7 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         yield "SLURM_JOB_ID=$DEPALMA_JOB_ID; unset SLURM_ARRAY_JOB_ID SLURM_ARRAY_TASK_ID"
     limit_s = int(spec.get("timeout_s", 0))
     yield f"begin_job {limit_s}"
-    folder = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
+    directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
     files = ["" if field in spec else slurm.values.get(name, "") for name, field in streams.items()]
     if "stderr" not in spec:
@@ -90,7 +90,7 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     # Tasks that share a file must not erase each other's lines.
     shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
     mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
-    yield f"open_files {folder} {mode} {' '.join(map(quote, files))} tell"
+    yield f"open_files {directory} {mode} {' '.join(map(quote, files))} tell"
     if slurm.signal and limit_s > slurm.signal[2]:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"

@@ -32,7 +32,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     step = [f"--{name}={options.pop(name)}" for name in _OF_THE_STEP if name in options]
     text = 'exec "$@"' if "pty" in options else f'exec srun {shlex.join(step)} -- "$@"'
     options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
-    # The comment names the functions that have to travel.
+    # The comment names the functions that have to be serialised.
     spec = job_of(lab, Script(f"{text} # {' '.join(' '.join(words).split())}\n", name="srun"), options, words)
     if spec is None:
         return 0

@@ -87,20 +87,20 @@ _COMMON = (
     click.option("--max-processes", type=Whole(1), metavar="N", help="Processes a task may have at once."),
     click.option("--max-files", type=Whole(16), metavar="N", help="Files each process may have open."),
     click.option("--max-output", type=SIZE, metavar="SIZE", help="Bytes a task may write to stdout and stderr."),
-    click.option("--scratch", type=SIZE, metavar="SIZE", help="Disk space that a task's scratch folder may use."),
+    click.option("--scratch", type=SIZE, metavar="SIZE", help="Disk space that a task's scratch directory may use."),
     click.option(
         "--input",
         "inputs",
         multiple=True,
         metavar="PATH[=NAME]",
-        help="A file or folder to put into the scratch folder first. May be repeated.",
+        help="A file or directory to put into the scratch directory first. May be repeated.",
     ),
     click.option(
         "--output",
         "outputs",
         multiple=True,
         metavar="GLOB",
-        help="Files of the scratch folder to keep; get them with result --output. May be repeated.",
+        help="Files of the scratch directory to keep; get them with result --output. May be repeated.",
     ),
     click.option(
         "--stdin", metavar="FILE", help="Stdin of each task: a local file, or - for the stdin of this command."
@@ -158,9 +158,9 @@ _COMMON = (
     click.option(
         "--cwd",
         metavar="DIR",
-        help="Folder to run in, on the host (a scratch folder; for a script or ./program this one, if shared).",
+        help="Directory to run in, on the host (a scratch directory; for a script or ./program this one, if shared).",
     ),
-    click.option("--in-scratch", is_flag=True, help="Run a script in a scratch folder even if this one is shared."),
+    click.option("--in-scratch", is_flag=True, help="Run a script in a scratch directory even if this one is shared."),
     *mail_options.OPTIONS,
     click.option("--user", metavar="USER", help="Owner of the job (your login name)."),
     click.option(
@@ -217,8 +217,8 @@ def build_spec(
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
         raise click.UsageError("--cwd or --in-scratch, not both")
-    has_folder = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
-    if not has_folder and (script or submit_directory.is_program_here(argv)):
+    has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
+    if not has_directory and (script or submit_directory.is_program_here(argv)):
         env |= submit_directory.variables()
     env |= mail_options.mail_variables(options)
     spec = {
@@ -334,7 +334,7 @@ def _stage_inputs(session: CliSession, paths: Sequence[str], spec: dict[str, Any
 
 
 def _file(name: str | None, cwd: str | None) -> str | None:
-    """Returns the absolute name: on the host, the scratch folder it would be relative to is soon gone."""
+    """Returns the absolute name: on the host, the scratch directory it would be relative to is soon gone."""
     if not name:
         return None
     return _absolute(posixpath.join(os.path.expanduser(cwd or "."), os.path.expanduser(name)))

@@ -1,6 +1,6 @@
 """Makes a command job of a script, which masters and agents of every release can run.
 
-The script travels among the job's inputs, and lies in the scratch folder:
+The script is sent among the job's inputs, and lies in the scratch directory:
 
 ```
 .depalma/start          what /bin/sh runs; it becomes the script's interpreter
@@ -62,24 +62,24 @@ def script_spec(
     if script.notes:
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
-        with tempfile.TemporaryDirectory() as folder:
-            write_files(Path(folder), script, lines)
-            inputs = [*options["inputs"], f"{folder}=.depalma"]
+        with tempfile.TemporaryDirectory() as directory:
+            write_files(Path(directory), script, lines)
+            inputs = [*options["inputs"], f"{directory}=.depalma"]
             inputs += [f"{ON_HOST}=.depalma/slurm"] if script.slurm else []
             stage_files(session, options | {"inputs": inputs}, spec)
     return spec
 
 
-def write_files(folder: Path, script: Script, before: Sequence[str] = ()) -> None:
+def write_files(directory: Path, script: Script, before: Sequence[str] = ()) -> None:
     """Writes the script and what starts it. Errors: ScriptError."""
     name = re.sub(r"[\x00-\x1f\x7f\\]", "_", script.name)
     text = script.text
     if _is_python(text):  # whatever it was saved as, it is UTF-8 now
         text = re.sub(r"\A(.*\n[ \t]*#.*?coding[:=][ \t]*)[-\w.]+", r"\1utf-8", text)
-    (folder / "script").mkdir()
-    (folder / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
-    (folder / "script" / name).chmod(0o755)
-    (folder / "start").write_bytes(os.fsencode("\n".join([*before, *_start_lines(script, name), ""])))
+    (directory / "script").mkdir()
+    (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
+    (directory / "script" / name).chmod(0o755)
+    (directory / "start").write_bytes(os.fsencode("\n".join([*before, *_start_lines(script, name), ""])))
 
 
 def _start_lines(script: Script, name: str) -> Iterator[str]:

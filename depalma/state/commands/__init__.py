@@ -51,17 +51,17 @@ from depalma.state.commands.jobs import (
 from depalma.state.commands.masters import ChangeMasters
 from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
-from depalma.state.commands.scheduling_policy import SetLimit, SetOrder, SetQuota, SetShare
+from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.commands.tasks import AssignGang, AssignNested, AssignTasks, ExecTask, FinishTasks, StartTasks
 from depalma.state.commands.users import (
-    AddPerson,
     AddToken,
+    AddUser,
     NoteTokenUses,
     PauseHost,
-    RemovePerson,
+    RemoveUser,
     RevokeTokens,
-    SetHostPerson,
-    SetPerson,
+    SetHostUser,
+    SetUser,
     UnpauseHost,
 )
 from depalma.state.commands.webhooks import (
@@ -79,11 +79,11 @@ __all__ = [
     "AckCode",
     "AddCode",
     "AddHost",
-    "AddPerson",
     "AddSchedule",
     "AddTasks",
     "AddToGroup",
     "AddToken",
+    "AddUser",
     "AddWebhook",
     "AnyCommand",
     "AppendCode",
@@ -121,8 +121,8 @@ __all__ = [
     "ReleaseJobs",
     "RemoveGroup",
     "RemoveHost",
-    "RemovePerson",
     "RemoveSchedule",
+    "RemoveUser",
     "RemoveWebhook",
     "ReplayWebhook",
     "ResumeJobs",
@@ -132,14 +132,14 @@ __all__ = [
     "RevokeTokens",
     "SetGroup",
     "SetHost",
-    "SetHostPerson",
+    "SetHostUser",
     "SetJobs",
     "SetLimit",
-    "SetOrder",
     "SetOwner",
-    "SetPerson",
     "SetQuota",
+    "SetSchedulingPolicy",
     "SetShare",
+    "SetUser",
     "SetWebhook",
     "StartTasks",
     "SubmitGraph",
@@ -194,13 +194,13 @@ AnyCommand = (
     | AddToGroup
     | RemoveGroup
     | ChangeMasters
-    | AddPerson
-    | SetPerson
-    | RemovePerson
+    | AddUser
+    | SetUser
+    | RemoveUser
     | AddToken
     | RevokeTokens
     | NoteTokenUses
-    | SetHostPerson
+    | SetHostUser
     | PauseHost
     | UnpauseHost
     | AddCode
@@ -214,7 +214,7 @@ AnyCommand = (
     | SetLimit
     | SetQuota
     | SetShare
-    | SetOrder
+    | SetSchedulingPolicy
     | AddWebhook
     | SetWebhook
     | RemoveWebhook

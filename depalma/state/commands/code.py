@@ -19,7 +19,7 @@ class AddCode(Command, frozen=True, tag="code.add"):
 
 class AppendCode(Command, frozen=True, tag="code.append"):
     """Appends an entry of any kind (see `code_tree.CodeEntry`), or, with `rollback_of`, one that repeats an earlier
-    tree. Plain modules and folders go as AddCode, which older masters know. Answers Applied(code index)."""
+    tree. Plain modules and directories go as AddCode, which older masters know. Answers Applied(code index)."""
 
     request: str
     name: str

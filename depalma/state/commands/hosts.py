@@ -26,8 +26,9 @@ class AddHost(Command, frozen=True, tag="host.add"):
 
 class HostUp(Command, frozen=True, tag="host.up"):
     """An agent process (`incarnation`) of the host is connected. Attempts of an earlier one are lost, but for those
-    that are `unreported`: they ended, their reports come next. `code_index` is what the agent has (its folder may have
-    been wiped): it lowers what was acknowledged, never raises it; -1 = not said. Answers Applied(attempts lost)."""
+    that are `unreported`: they ended, their reports come next. `code_index` is what the agent has (its directory may
+    have been wiped): it lowers what was acknowledged, never raises it; -1 = not said. Answers Applied(attempts
+    lost)."""
 
     host: str
     incarnation: str
@@ -55,7 +56,7 @@ class HostRecovered(Command, frozen=True, tag="host.recovered"):
 
 
 class HostLost(Command, frozen=True, tag="host.lost"):
-    """Lease and margin are over, or its supervisor said that everything is dead: its tasks run elsewhere."""
+    """Lease and margin are over, or its monitor said that everything is dead: its tasks run elsewhere."""
 
     host: str
     incarnation: str
@@ -123,7 +124,7 @@ class SetOwner(Command, frozen=True, tag="host.set_owner"):
 
 
 class NoteOwner(Command, frozen=True, tag="host.note_owner"):
-    """The owner of a host uses it (`reason`), or does not any more (empty); how far its tasks made way."""
+    """The owner of a host uses it (`reason`), or does not any more (empty); how far its tasks were evicted."""
 
     host: str
     incarnation: str

@@ -1,4 +1,4 @@
-"""What is done to jobs: submit, add, close, steer, cancel, forget. [pure]"""
+"""What is done to jobs: submit, add, close, control, cancel, forget. [pure]"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who asked for a command, and how that travels with it in the log. [pure]
+"""Who asked for a command, and how that is sent with it in the log. [pure]
 
 A command is a msgpack array. Its origin and the origin's length are two further items, which releases without origins
 skip like any field that they do not know: they apply the same command with the same outcome. That they are there is

@@ -36,7 +36,7 @@ class SetShare(Command, frozen=True, tag="order.share"):
     at: float
 
 
-class SetOrder(Command, frozen=True, tag="order.set"):
+class SetSchedulingPolicy(Command, frozen=True, tag="order.set"):
     """How fast usage is forgotten, and after how long a priority that got nothing gets a task (0 = never). None leaves
     as it is."""
 

@@ -1,12 +1,12 @@
-"""People, their tokens and their workstations. [pure]"""
+"""Users, their tokens and their workstations. [pure]"""
 
 from __future__ import annotations
 
 from depalma.state.commands.base import Command
 
 
-class AddPerson(Command, frozen=True, tag="user.add"):
-    """Adds a person with a first token. Answers Applied(the token's id, as a number)."""
+class AddUser(Command, frozen=True, tag="user.add"):
+    """Adds a user with a first token. Answers Applied(the token's id, as a number)."""
 
     request: str
     name: str
@@ -18,7 +18,7 @@ class AddPerson(Command, frozen=True, tag="user.add"):
     at: float
 
 
-class SetPerson(Command, frozen=True, tag="user.set"):
+class SetUser(Command, frozen=True, tag="user.set"):
     """Changes what is given; None leaves as it is."""
 
     request: str
@@ -28,8 +28,8 @@ class SetPerson(Command, frozen=True, tag="user.set"):
     submits_for: tuple[str, ...] | None = None
 
 
-class RemovePerson(Command, frozen=True, tag="user.remove"):
-    """Removes a person with all tokens. Jobs and schedules stay."""
+class RemoveUser(Command, frozen=True, tag="user.remove"):
+    """Removes a user with all tokens. Jobs and schedules stay."""
 
     request: str
     name: str
@@ -37,7 +37,7 @@ class RemovePerson(Command, frozen=True, tag="user.remove"):
 
 
 class AddToken(Command, frozen=True, tag="user.token"):
-    """Gives a person a further token. Answers Applied(its id, as a number)."""
+    """Gives a user a further token. Answers Applied(its id, as a number)."""
 
     request: str
     name: str
@@ -48,7 +48,7 @@ class AddToken(Command, frozen=True, tag="user.token"):
 
 
 class RevokeTokens(Command, frozen=True, tag="user.revoke"):
-    """Ends one token of a person, or all. Answers Applied(their ids, as numbers)."""
+    """Ends one token of a user, or all. Answers Applied(their ids, as numbers)."""
 
     request: str
     name: str
@@ -63,7 +63,7 @@ class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
     at: float
 
 
-class SetHostPerson(Command, frozen=True, tag="host.set_person"):
+class SetHostUser(Command, frozen=True, tag="host.set_person"):
     """Says whose workstation a host is; empty = nobody's."""
 
     request: str
@@ -73,7 +73,7 @@ class SetHostPerson(Command, frozen=True, tag="host.set_person"):
 
 
 class PauseHost(Command, frozen=True, tag="host.pause"):
-    """The host makes way as if its owner were there, until a time or until UnpauseHost."""
+    """The host evicts its tasks as if its owner were there, until a time or until UnpauseHost."""
 
     request: str
     host: str

@@ -13,7 +13,7 @@ from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_d
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AckCode, AddCode, AppendCode, Applied, CommandRejected, FailCode, LagCode
 from depalma.state.event_log import Detail
-from depalma.state.handlers.validation import bad_code_name, bad_digest, bad_field, bad_range
+from depalma.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
 
 _PLAIN_KINDS: Final = ("module", "folder")
@@ -28,10 +28,10 @@ def add_code(state: ClusterState, command: AddCode) -> Applied | CommandRejected
     known = state.dedup.find("add_code", command.request)
     if known:
         return Applied(known.value, state.version)
-    wrong = bad_code_name("name", command.name)
+    wrong = code_name_problem("name", command.name)
     if not wrong and command.kind not in _PLAIN_KINDS:
         wrong = bad_field("kind", command.kind, " or ".join(_PLAIN_KINDS))
-    wrong = wrong or bad_digest("digest", command.digest) or bad_range("size_bytes", command.size_bytes, 0, 1 << 50)
+    wrong = wrong or bad_digest("digest", command.digest) or range_problem("size_bytes", command.size_bytes, 0, 1 << 50)
     return wrong or _append(
         state,
         AppendCode(
@@ -47,21 +47,21 @@ def append_code(state: ClusterState, command: AppendCode) -> Applied | CommandRe
         return Applied(known.value, state.version)
     if command.rollback_of:
         return _roll_back(state, command)
-    wrong = _bad_command(command) if command.kind == COMMAND else _bad_archive(command)
+    wrong = _command_problem(command) if command.kind == COMMAND else _archive_problem(command)
     return wrong or _append(state, command)
 
 
-def _bad_archive(command: AppendCode) -> CommandRejected | None:
-    wrong = bad_code_name("name", command.name)
+def _archive_problem(command: AppendCode) -> CommandRejected | None:
+    wrong = code_name_problem("name", command.name)
     if not wrong and command.kind not in ARCHIVE_KINDS:
         wrong = bad_field("kind", command.kind, ", ".join((*ARCHIVE_KINDS, COMMAND)))
     if not wrong and (command.argv or command.timeout_s):
         wrong = bad_field("argv", list(command.argv), f"nothing, unless the kind is {COMMAND}")
-    wrong = wrong or bad_digest("digest", command.digest) or bad_range("size_bytes", command.size_bytes, 0, 1 << 50)
+    wrong = wrong or bad_digest("digest", command.digest) or range_problem("size_bytes", command.size_bytes, 0, 1 << 50)
     return wrong or (bad_digest("requirements", command.requirements) if command.requirements else None)
 
 
-def _bad_command(command: AppendCode) -> CommandRejected | None:
+def _command_problem(command: AppendCode) -> CommandRejected | None:
     words = command.argv
     if not words or not words[0] or any("\0" in word for word in words):
         return bad_field("argv", list(words), "at least the program's name, no NUL")
@@ -71,7 +71,7 @@ def _bad_command(command: AppendCode) -> CommandRejected | None:
         return bad_field("requirements", command.requirements, f"nothing when the kind is {COMMAND}")
     if command.digest != command_digest(words, command.timeout_s):
         return bad_field("digest", command.digest, "that of the command")
-    return bad_code_name("name", command.name) or bad_range("timeout_s", command.timeout_s, 0, _MAX_TIMEOUT_S)
+    return code_name_problem("name", command.name) or range_problem("timeout_s", command.timeout_s, 0, _MAX_TIMEOUT_S)
 
 
 def _roll_back(state: ClusterState, command: AppendCode) -> Applied | CommandRejected:

@@ -26,7 +26,7 @@ def drain_host(state: ClusterState, command: DrainHost) -> Applied | CommandReje
     host = host_that_stays(state, command.host)
     if isinstance(host, CommandRejected):
         return host
-    if wrong := _bad_drain(command):
+    if wrong := _drain_problem(command):
         return wrong
     if host.drain is None:
         host.drain = Drain(command.at, command.deadline_at, command.reason, command.by)
@@ -40,7 +40,7 @@ def drain_host(state: ClusterState, command: DrainHost) -> Applied | CommandReje
     return Applied(live, state.version)
 
 
-def _bad_drain(command: DrainHost) -> CommandRejected | None:
+def _drain_problem(command: DrainHost) -> CommandRejected | None:
     deadline_at = command.deadline_at
     if deadline_at is not None and not (isfinite(deadline_at) and deadline_at >= 0):
         return bad_field("deadline_at", deadline_at, "seconds since the epoch")

@@ -24,7 +24,7 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | CommandReject
     job = state.jobs.get(command.job)
     if job is None:
         return CommandRejected("unknown_job", f"there is no job {command.job}")
-    if wrong := _bad_words(command):
+    if wrong := _words_problem(command):
         return wrong
     ref = exec_target(job, command.task)
     if isinstance(ref, CommandRejected):
@@ -39,7 +39,7 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | CommandReject
     return Applied(ref, state.version)
 
 
-def _bad_words(command: ExecTask) -> CommandRejected | None:
+def _words_problem(command: ExecTask) -> CommandRejected | None:
     if command.argv and not command.argv[0]:
         return bad_field("argv", list(command.argv), "the program's name first, or nothing for a shell")
     if sum(len(word) + 1 for word in command.argv) > MAX_COMMAND_BYTES or any("\0" in word for word in command.argv):

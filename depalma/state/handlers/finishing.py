@@ -30,7 +30,7 @@ class _Decision(NamedTuple):
     code: int  #: how the attempt ended, which is the task's state if it is not to run again
     again: bool
     counts: bool  #: against the retries of this kind
-    word: str  #: for people
+    word: str  #: for humans
 
 
 class _Endings:

@@ -10,8 +10,8 @@ from depalma.model import Dependency, JobSpec
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, SubmitGraph
 from depalma.state.handlers.submissions import create
-from depalma.state.handlers.validation import bad_field, bad_spec
-from depalma.state.queue.dependencies import bad_each, begin
+from depalma.state.handlers.validation import bad_field, spec_problem
+from depalma.state.queue.dependencies import begin, each_problem
 from depalma.state.queue.job_graph import find_cycle, predecessors_of
 
 MAX_GRAPH = 10_000
@@ -23,7 +23,7 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Applied | Command
     if known := state.dedup.find("graph", command.request):
         return Applied(known.value, state.version)
     specs = command.specs
-    if wrong := bad_graph(specs) or _bad_for(state, specs):
+    if wrong := graph_problem(specs) or _for_problem(state, specs):
         return wrong
     base = state.next_job
     jobs = []
@@ -39,12 +39,12 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Applied | Command
     return Applied(answer, state.version)
 
 
-def bad_graph(specs: Sequence[JobSpec]) -> CommandRejected | None:
+def graph_problem(specs: Sequence[JobSpec]) -> CommandRejected | None:
     """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
     if not 1 <= len(specs) <= MAX_GRAPH:
         return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
     for place, spec in enumerate(specs):
-        if wrong := bad_spec(spec):
+        if wrong := spec_problem(spec):
             return CommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")
         missing = next((one.job for one in spec.after if one.job < -len(specs)), None)
         if missing is not None:
@@ -69,13 +69,13 @@ def check_acyclic(specs: Sequence[JobSpec]) -> CommandRejected | None:
     return CommandRejected("bad_field", f"after: a cycle: {' after '.join(labels)}; allowed: {allowed}")
 
 
-def _bad_for(state: ClusterState, specs: Sequence[JobSpec]) -> CommandRejected | None:
+def _for_problem(state: ClusterState, specs: Sequence[JobSpec]) -> CommandRejected | None:
     for place, spec in enumerate(specs):
         unknown = next((one.job for one in spec.after if one.job >= 0 and one.job not in state.jobs), None)
         if unknown is not None:
             message = f"{_label(specs, place)}: after: there is no job {unknown} (or it is no longer kept)"
             return CommandRejected("unknown_job", message)
-        wrong = bad_each(spec, lambda job: specs[-1 - job] if job < 0 else state.jobs[job].spec)
+        wrong = each_problem(spec, lambda job: specs[-1 - job] if job < 0 else state.jobs[job].spec)
         if wrong:
             return _within(specs, place, wrong)
         if not -1 <= spec.code_index <= state.code_index:

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddToGroup, Applied, CommandRejected, RemoveGroup, SetGroup
-from depalma.state.handlers.host_lifecycle import bad_groups, unknown_host
-from depalma.state.handlers.validation import bad_field, bad_name
+from depalma.state.handlers.host_lifecycle import groups_problem, unknown_host
+from depalma.state.handlers.validation import bad_field, name_problem
 from depalma.state.hosts import Host
 
 _NAMED_JOBS = 5
@@ -22,7 +22,7 @@ def set_group(state: ClusterState, command: SetGroup) -> Applied | CommandReject
     if known := state.dedup.find("set_group", command.request):
         return Applied(known.value, state.version)
     wanted = set(command.hosts)
-    return _bad_group(state, command) or _change(state, command, "set_group", lambda host: host.name in wanted)
+    return _group_problem(state, command) or _change(state, command, "set_group", lambda host: host.name in wanted)
 
 
 def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | CommandRejected:
@@ -30,7 +30,7 @@ def add_to_group(state: ClusterState, command: AddToGroup) -> Applied | CommandR
     if known := state.dedup.find("add_to_group", command.request):
         return Applied(known.value, state.version)
     wanted = {*command.hosts, *members(state, command.group)}
-    return _bad_group(state, command) or _change(state, command, "add_to_group", lambda host: host.name in wanted)
+    return _group_problem(state, command) or _change(state, command, "add_to_group", lambda host: host.name in wanted)
 
 
 def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | CommandRejected:
@@ -59,8 +59,8 @@ def members(state: ClusterState, group: str) -> list[str]:
     return [host.name for host in state.hosts.values() if group in host.groups]
 
 
-def _bad_group(state: ClusterState, command: SetGroup | AddToGroup) -> CommandRejected | None:
-    if wrong := bad_name("group", command.group):
+def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> CommandRejected | None:
+    if wrong := name_problem("group", command.group):
         return wrong
     if not command.hosts:
         return bad_field("hosts", [], "at least one: a group is its hosts")
@@ -68,7 +68,7 @@ def _bad_group(state: ClusterState, command: SetGroup | AddToGroup) -> CommandRe
         host = state.hosts.get(name)
         if host is None:
             return unknown_host(name)
-        if command.group not in host.groups and (wrong := bad_groups((*host.groups, command.group))):
+        if command.group not in host.groups and (wrong := groups_problem((*host.groups, command.group))):
             return wrong
     return None
 

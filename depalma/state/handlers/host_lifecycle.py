@@ -10,7 +10,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, CommandRejected, HostLost, HostRecovered, HostSuspect, HostUp
 from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts
-from depalma.state.handlers.validation import bad_field, bad_name, bad_range, bad_resources
+from depalma.state.handlers.validation import bad_field, name_problem, range_problem, resources_problem
 from depalma.state.hosts import Host
 
 _MAX_SLOTS = 100_000
@@ -22,7 +22,7 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected
     """Makes a host known; it is `down` until its agent connects."""
     if known := state.dedup.find("add_host", command.request):
         return Applied(known.value, state.version)
-    wrong = _bad_host(command)
+    wrong = _host_problem(command)
     if wrong:
         return wrong
     if taken := state.hosts.get(command.name):
@@ -44,29 +44,29 @@ def add_host(state: ClusterState, command: AddHost) -> Applied | CommandRejected
     return Applied(None, state.version)
 
 
-def _bad_host(command: AddHost) -> CommandRejected | None:
-    wrong = bad_name("name", command.name) or bad_groups(command.groups)
-    wrong = wrong or bad_numbers(command.slots, command.gpus, command.priority)
-    return wrong or bad_labels(command.labels) or bad_resources(command.resources)
+def _host_problem(command: AddHost) -> CommandRejected | None:
+    wrong = name_problem("name", command.name) or groups_problem(command.groups)
+    wrong = wrong or numbers_problem(command.slots, command.gpus, command.priority)
+    return wrong or labels_problem(command.labels) or resources_problem(command.resources)
 
 
-def bad_groups(groups: tuple[str, ...]) -> CommandRejected | None:
+def groups_problem(groups: tuple[str, ...]) -> CommandRejected | None:
     """Refuses a list of groups of which one is no name, or is there twice."""
     for group in groups:
-        if wrong := bad_name("groups", group):
+        if wrong := name_problem("groups", group):
             return wrong
     if len(groups) > _MAX_GROUPS or len(set(groups)) < len(groups):
         return bad_field("groups", list(groups), f"at most {_MAX_GROUPS}, each once")
     return None
 
 
-def bad_numbers(slots: int | None, gpus: int | None, priority: int | None) -> CommandRejected | None:
+def numbers_problem(slots: int | None, gpus: int | None, priority: int | None) -> CommandRejected | None:
     """Refuses numbers of a host that are out of range; None is fine."""
-    wrong = bad_range("slots", slots or 0, 0, _MAX_SLOTS) or bad_range("gpus", gpus or 0, 0, _MAX_SLOTS)
-    return wrong or bad_range("priority", priority or 0, -_MAX_PRIORITY, _MAX_PRIORITY)
+    wrong = range_problem("slots", slots or 0, 0, _MAX_SLOTS) or range_problem("gpus", gpus or 0, 0, _MAX_SLOTS)
+    return wrong or range_problem("priority", priority or 0, -_MAX_PRIORITY, _MAX_PRIORITY)
 
 
-def bad_labels(labels: dict[str, str]) -> CommandRejected | None:
+def labels_problem(labels: dict[str, str]) -> CommandRejected | None:
     """Refuses labels that are too many or too long."""
     if len(labels) > 100 or any(len(key) + len(value) > 1000 for key, value in labels.items()):
         return bad_field("labels", sorted(labels), "at most 100 of at most 1000 characters")
@@ -80,7 +80,7 @@ def host_up(state: ClusterState, command: HostUp) -> Applied | CommandRejected:
         return unknown_host(command.host)
     if not command.incarnation:
         return bad_field("incarnation", "", "not empty")
-    if wrong := bad_range("facts.slots", command.facts.slots, 0, _MAX_SLOTS):
+    if wrong := range_problem("facts.slots", command.facts.slots, 0, _MAX_SLOTS):
         return wrong
     if command.incarnation in host.over:
         return _over(host, command.incarnation)

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, RemoveHost, SetHost
-from depalma.state.handlers.host_lifecycle import bad_groups, bad_labels, bad_numbers, unknown_host
-from depalma.state.handlers.validation import bad_field, bad_resources
+from depalma.state.handlers.host_lifecycle import groups_problem, labels_problem, numbers_problem, unknown_host
+from depalma.state.handlers.validation import bad_field, resources_problem
 from depalma.state.hosts import Host
 
 _MAX_BY = 200
@@ -23,10 +23,10 @@ def set_host(state: ClusterState, command: SetHost) -> Applied | CommandRejected
     if isinstance(host, CommandRejected):
         return host
     labels = {key: value for key, value in host.labels.items() if key not in command.drop_labels} | command.labels
-    wrong = bad_groups(command.groups or ()) or bad_labels(labels)
-    wrong = wrong or bad_numbers(command.slots, command.gpus, command.priority)
+    wrong = groups_problem(command.groups or ()) or labels_problem(labels)
+    wrong = wrong or numbers_problem(command.slots, command.gpus, command.priority)
     resources = {name: number for name, number in {**host.resources, **command.resources}.items() if number}
-    if wrong := wrong or bad_resources(command.resources) or bad_resources(resources):
+    if wrong := wrong or resources_problem(command.resources) or resources_problem(resources):
         return wrong
     changed = _change(host, command, labels, resources)
     if changed:

@@ -16,7 +16,7 @@ from depalma.state.commands import (
     SuspendJobs,
 )
 from depalma.state.event_log import Detail
-from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, bad_range, bad_tags, bad_text
+from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, range_problem, tags_problem, text_problem
 from depalma.state.jobs import Job, Suspension
 from depalma.state.queue.gangs import failed_members
 from depalma.state.task_states import FAILURES
@@ -24,20 +24,20 @@ from depalma.state.task_states import FAILURES
 
 def hold_jobs(state: ClusterState, command: HoldJobs) -> Applied | CommandRejected:
     """Holds jobs that live; the held ones among them stay so."""
-    return _steer(state, "hold", command, Job.hold, "job.held")
+    return _control(state, "hold", command, Job.hold, "job.held")
 
 
 def release_jobs(state: ClusterState, command: ReleaseJobs) -> Applied | CommandRejected:
     """Releases those that are held."""
-    return _steer(state, "release", command, Job.release, "job.released")
+    return _control(state, "release", command, Job.release, "job.released")
 
 
 def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Applied | CommandRejected:
     """Suspends jobs that live; of those that are suspended already nothing changes."""
-    if wrong := bad_text("reason", command.reason):
+    if wrong := text_problem("reason", command.reason):
         return wrong
     suspension = Suspension(command.at, command.by, command.reason)
-    return _steer(
+    return _control(
         state, "suspend", command, lambda job: job.suspend(suspension), "job.suspended",
         lambda job: {"reason": command.reason, "running": len(job.running)},
     )  # fmt: skip
@@ -45,7 +45,7 @@ def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Applied | Command
 
 def resume_jobs(state: ClusterState, command: ResumeJobs) -> Applied | CommandRejected:
     """Lets those that are suspended go on."""
-    return _steer(state, "resume", command, Job.resume, "job.resumed")
+    return _control(state, "resume", command, Job.resume, "job.resumed")
 
 
 def set_jobs(state: ClusterState, command: SetJobs) -> Applied | CommandRejected:
@@ -55,9 +55,13 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Applied | CommandRejected
     if not changes:
         return bad_field("set", "nothing", "at least one of priority, name, tags")
     wrong = (
-        (bad_range("priority", command.priority, -MAX_PRIORITY, MAX_PRIORITY) if command.priority is not None else None)
-        or (bad_text("name", command.name) if command.name is not None else None)
-        or (bad_tags(command.tags) if command.tags is not None else None)
+        (
+            range_problem("priority", command.priority, -MAX_PRIORITY, MAX_PRIORITY)
+            if command.priority is not None
+            else None
+        )
+        or (text_problem("name", command.name) if command.name is not None else None)
+        or (tags_problem(command.tags) if command.tags is not None else None)
     )
     if wrong:
         return wrong
@@ -70,7 +74,7 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Applied | CommandRejected
         return True
 
     detail = {field: value if isinstance(value, int | str) else ", ".join(value) for field, value in changes.items()}
-    return _steer(state, "set", command, change, "job.set", lambda _: detail)
+    return _control(state, "set", command, change, "job.set", lambda _: detail)
 
 
 def _count_live(state: ClusterState, job: Job, sign: int) -> None:
@@ -81,7 +85,7 @@ def _count_live(state: ClusterState, job: Job, sign: int) -> None:
             state.quotas.count(job, request, sign * tasks)
 
 
-def _steer(
+def _control(
     state: ClusterState,
     kind: str,
     command: HoldJobs | ReleaseJobs | SuspendJobs | ResumeJobs | SetJobs,
@@ -92,7 +96,7 @@ def _steer(
     """Does `change` to each job of the command that lives, all or none, and answers those for which it said True."""
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
-    if wrong := _bad_jobs(state, command.jobs, command.by):
+    if wrong := _jobs_problem(state, command.jobs, command.by):
         return wrong
     changed = []
     for job_id in dict.fromkeys(command.jobs):
@@ -115,7 +119,7 @@ def retry_jobs(
     """
     if known := state.dedup.find("retry", command.request):
         return Applied(known.value, state.version)
-    if wrong := _bad_jobs(state, command.jobs, command.by):
+    if wrong := _jobs_problem(state, command.jobs, command.by):
         return wrong
     cancelled = next((job for job in command.jobs if state.jobs[job].cancelled), None)
     if cancelled is not None:
@@ -134,7 +138,7 @@ def retry_jobs(
     return Applied(answer, state.version)
 
 
-def _bad_jobs(state: ClusterState, jobs: tuple[int, ...], by: str) -> CommandRejected | None:
+def _jobs_problem(state: ClusterState, jobs: tuple[int, ...], by: str) -> CommandRejected | None:
     """Refuses a list of jobs one of which is unknown, and a `by` that is too long."""
     unknown = next((job for job in jobs if job not in state.jobs), None)
     if unknown is not None:

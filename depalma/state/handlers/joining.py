@@ -10,7 +10,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, CommandRejected, InviteHost, JoinHost
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_lifecycle import add_host
-from depalma.state.handlers.validation import bad_digest, bad_field, bad_name, bad_range
+from depalma.state.handlers.validation import bad_digest, bad_field, name_problem, range_problem
 from depalma.state.invitations import Invitation
 
 _MAX_BY = 200
@@ -22,8 +22,8 @@ def invite_host(state: ClusterState, command: InviteHost) -> Applied | CommandRe
     """Lets one machine join as this host, once, until it expires. Answers Applied(None)."""
     if known := state.dedup.find("invite_host", command.request):
         return Applied(known.value, state.version)
-    wrong = bad_digest("secret_hash", command.secret_hash) or bad_name("host", command.host)
-    wrong = wrong or bad_range("expires_at", command.expires_at, command.at, command.at + MAX_VALID_S)
+    wrong = bad_digest("secret_hash", command.secret_hash) or name_problem("host", command.host)
+    wrong = wrong or range_problem("expires_at", command.expires_at, command.at, command.at + MAX_VALID_S)
     if wrong := wrong or (bad_field("by", command.by, "at most 200 characters") if len(command.by) > _MAX_BY else None):
         return wrong
     kept = {key: each for key, each in state.invitations.items() if each.expires_at > command.at}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, RevokeHost
-from depalma.state.handlers.validation import bad_digest, bad_name
+from depalma.state.handlers.validation import bad_digest, name_problem
 from depalma.state.revocations import Revocations
 
 
@@ -13,7 +13,7 @@ def revoke_host(state: ClusterState, command: RevokeHost) -> Applied | CommandRe
     if known := state.dedup.find("revoke_host", command.request):
         return Applied(known.value, state.version)
     name, token, before = command.host, command.token_hash, state.revocations
-    if wrong := bad_name("host", name) or (bad_digest("token_hash", token) if token else None):
+    if wrong := name_problem("host", name) or (bad_digest("token_hash", token) if token else None):
         return wrong
     if token in before.tokens:  # the host may have fetched the next one since
         return CommandRejected("wrong_state", "another revocation has just replaced the agents' token; ask again")

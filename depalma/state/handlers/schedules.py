@@ -15,7 +15,14 @@ from depalma.model import cron
 from depalma.state.commands import AddSchedule, Applied, CommandRejected, RemoveSchedule, TickSchedule
 from depalma.state.event_log import Detail
 from depalma.state.handlers.submissions import create
-from depalma.state.handlers.validation import LATEST_AT, bad_field, bad_name, bad_range, bad_spec, bad_text
+from depalma.state.handlers.validation import (
+    LATEST_AT,
+    bad_field,
+    name_problem,
+    range_problem,
+    spec_problem,
+    text_problem,
+)
 from depalma.state.schedule import Schedule
 
 if TYPE_CHECKING:
@@ -30,7 +37,7 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | Command
     """Adds a schedule under a name of its own."""
     if known := state.dedup.find("schedule.add", command.request):
         return Applied(known.value, state.version)
-    if wrong := bad_schedule(command):
+    if wrong := schedule_problem(command):
         return wrong
     if command.name in state.schedules:
         return CommandRejected("name_taken", f"there is a schedule {command.name} already")
@@ -41,7 +48,7 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | Command
     spec = command.spec if command.spec.name else msgspec.structs.replace(command.spec, name=command.name)
     state.schedules[command.name] = Schedule(
         command.name, spec, command.cron, command.zone, command.first_at, command.at, command.by,
-        command.catch_up, command.overlap, submitted_by=state.proven_person,
+        command.catch_up, command.overlap, submitted_by=state.authenticated_user,
     )  # fmt: skip
     detail: Detail = {"schedule": command.name, "cron": command.cron, "zone": command.zone, "by": command.by}
     state.events.add("schedule.added", command.at, detail=detail)
@@ -49,7 +56,7 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | Command
     return Applied(None, state.version)
 
 
-def bad_schedule(command: AddSchedule) -> CommandRejected | None:
+def schedule_problem(command: AddSchedule) -> CommandRejected | None:
     """Refuses what could never tick."""
     spec = command.spec
     if len(command.cron) > 200:  # before it is read: no Python reads a number of 5000 digits
@@ -67,12 +74,12 @@ def bad_schedule(command: AddSchedule) -> CommandRejected | None:
     if not spec.count:
         return bad_field("count", spec.count, "at least one task in a schedule")
     return (
-        bad_name("name", command.name)
-        or bad_spec(spec)
+        name_problem("name", command.name)
+        or spec_problem(spec)
         or (bad_field("open", True, "no open job in a schedule") if spec.open else None)
         or (bad_field("zone", command.zone, "at most 100 characters") if len(command.zone) > 100 else None)
-        or bad_text("by", command.by)
-        or bad_range("first_at", command.first_at, command.at, LATEST_AT)
+        or text_problem("by", command.by)
+        or range_problem("first_at", command.first_at, command.at, LATEST_AT)
     )
 
 
@@ -93,8 +100,8 @@ def drop_schedule(state: ClusterState, name: str, at: float) -> None:
     state.events.add("schedule.removed", at, detail={"schedule": name})
 
 
-def _lost_right(state: ClusterState, schedule: Schedule) -> str:
-    """Returns why the person who added a schedule could not submit its job now; empty if they could."""
+def _lost_permission(state: ClusterState, schedule: Schedule) -> str:
+    """Returns why the user who added a schedule could not submit its job now; empty if they could."""
     person, user = state.people.by_name.get(schedule.submitted_by), schedule.spec.user
     if person is None or (person.role != "viewer" and user in (person.name, *person.submits_for)):
         return ""
@@ -106,7 +113,7 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | Comma
     schedule = state.schedules.get(command.name)
     if schedule is None or schedule.next_at != command.tick_at:
         return CommandRejected("stale_tick", f"schedule {command.name[:80]} does not await a tick at {command.tick_at}")
-    if wrong := bad_range("next_at", command.next_at, command.tick_at, LATEST_AT):
+    if wrong := range_problem("next_at", command.next_at, command.tick_at, LATEST_AT):
         return wrong
     if command.next_at == command.tick_at:
         return bad_field("next_at", command.next_at, "later than tick_at")
@@ -114,7 +121,7 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | Comma
     detail: Detail = {"schedule": schedule.name, "tick_at": command.tick_at}
     busy = schedule.overlap == "skip" and last is not None and not last.is_final
     schedule.next_at, schedule.last_at = command.next_at, command.tick_at
-    refused = _lost_right(state, schedule)
+    refused = _lost_permission(state, schedule)
     if not command.run or busy or refused:
         schedule.skipped += 1
         reason = f"job {schedule.last_job} still lives" if busy else "missed, and not made up for"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from depalma.model import MAX_TASKS
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected, SetLimit, SetOrder, SetQuota, SetShare
+from depalma.state.commands import Applied, CommandRejected, SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.event_log import Detail
-from depalma.state.handlers.validation import MAX_RESOURCES, bad_field, bad_range, bad_resources
+from depalma.state.handlers.validation import MAX_RESOURCES, bad_field, range_problem, resources_problem
 from depalma.state.printable_text import is_plain
 from depalma.state.queue.concurrency_limits import KINDS
 from depalma.state.queue.quotas import SLOTS, holders_of
@@ -24,9 +24,9 @@ def set_limit(state: ClusterState, command: SetLimit) -> Applied | CommandReject
     kind, name, limit = command.kind, command.name, command.limit
     if kind not in KINDS:
         return bad_field("kind", kind, ", ".join(KINDS))
-    if wrong := _bad_name(name):
+    if wrong := _name_problem(name):
         return wrong
-    if limit is not None and (wrong := bad_range("limit", limit, 0, MAX_TASKS)):
+    if limit is not None and (wrong := range_problem("limit", limit, 0, MAX_TASKS)):
         return wrong
     limits = state.limits.of_kind(kind)
     before = limits.get(name)
@@ -57,7 +57,7 @@ def set_quota(state: ClusterState, command: SetQuota) -> Applied | CommandReject
     kind, name, most = command.kind, command.name, command.most
     if kind not in KINDS:
         return bad_field("kind", kind, ", ".join(KINDS))
-    wrong = _bad_name(name) or (_bad_amounts(most) if most is not None else None)
+    wrong = _name_problem(name) or (_amounts_problem(most) if most is not None else None)
     if wrong:
         return wrong
     quotas, holder = state.quotas, (kind, name)
@@ -81,13 +81,13 @@ def set_quota(state: ClusterState, command: SetQuota) -> Applied | CommandReject
     return Applied(None, state.version)
 
 
-def _bad_amounts(most: dict[str, float]) -> CommandRejected | None:
+def _amounts_problem(most: dict[str, float]) -> CommandRejected | None:
     if not 0 < len(most) <= MAX_RESOURCES:
         return bad_field("quota", f"{len(most)} numbers", f"1 to {MAX_RESOURCES} numbers of what is counted")
     for name, number in most.items():
-        if name not in (SLOTS, GPUS, MEMORY) and bad_resources({name: 0}):
+        if name not in (SLOTS, GPUS, MEMORY) and resources_problem({name: 0}):
             return bad_field("quota", name, f"{SLOTS}, {GPUS}, {MEMORY}, or the name of a resource of hosts")
-        if wrong := bad_range(f"quota.{name}", number, 0, 1 << 60):
+        if wrong := range_problem(f"quota.{name}", number, 0, 1 << 60):
             return wrong
     return None
 
@@ -96,7 +96,7 @@ def set_share(state: ClusterState, command: SetShare) -> Applied | CommandReject
     """Gives a user another weight."""
     if known := state.dedup.find("set_share", command.request):
         return Applied(known.value, state.version)
-    if wrong := _bad_name(command.user) or bad_range("weight", command.weight, 1e-3, 1e6):
+    if wrong := _name_problem(command.user) or range_problem("weight", command.weight, 1e-3, 1e6):
         return wrong
     if command.user not in state.shares.by_user and len(state.shares.by_user) >= MAX_SHARES:
         return bad_field("user", command.user, f"at most {MAX_SHARES} users")
@@ -109,14 +109,14 @@ def set_share(state: ClusterState, command: SetShare) -> Applied | CommandReject
     return Applied(None, state.version)
 
 
-def set_order(state: ClusterState, command: SetOrder) -> Applied | CommandRejected:
+def set_order(state: ClusterState, command: SetSchedulingPolicy) -> Applied | CommandRejected:
     """Changes how fast usage is forgotten, and after how long a priority that gets nothing gets a task."""
     if known := state.dedup.find("set_order", command.request):
         return Applied(known.value, state.version)
     half_life_s, age_s = command.half_life_s, command.age_s
-    if half_life_s is not None and (wrong := bad_range("half_life_s", half_life_s, 60, 3_660 * 86_400)):
+    if half_life_s is not None and (wrong := range_problem("half_life_s", half_life_s, 60, 3_660 * 86_400)):
         return wrong
-    if age_s is not None and age_s != 0 and (wrong := bad_range("age_s", age_s, 1, 3_660 * 86_400)):
+    if age_s is not None and age_s != 0 and (wrong := range_problem("age_s", age_s, 1, 3_660 * 86_400)):
         return wrong
     if half_life_s is not None:
         for usage in state.shares.by_user.values():
@@ -130,7 +130,7 @@ def set_order(state: ClusterState, command: SetOrder) -> Applied | CommandReject
     return Applied(None, state.version)
 
 
-def _bad_name(name: str) -> CommandRejected | None:
+def _name_problem(name: str) -> CommandRejected | None:
     if 0 < len(name) <= MAX_NAME and is_plain(name):
         return None
     return bad_field("name", name, f"1 to {MAX_NAME} printable characters")

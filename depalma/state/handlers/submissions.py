@@ -8,16 +8,16 @@ from __future__ import annotations
 from depalma.model import MAX_TASKS, JobSpec
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, CommandRejected, ForgetJobs, SubmitJob
-from depalma.state.handlers.validation import bad_arguments, bad_field, bad_range, bad_spec
+from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
-from depalma.state.queue.dependencies import bad_jobs_after, begin
+from depalma.state.queue.dependencies import begin, jobs_after_problem
 
 
 def submit_job(state: ClusterState, command: SubmitJob) -> Applied | CommandRejected:
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
         return Applied(known.value, state.version)
-    if wrong := _bad_submission(state, command.spec):
+    if wrong := _submission_problem(state, command.spec):
         return wrong
     job = create(state, command.spec, command.at)
     begin(state, job, command.at)
@@ -26,19 +26,19 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Applied | CommandReje
     return Applied(job.id, state.version)
 
 
-def _bad_submission(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
+def _submission_problem(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
     """Refuses a spec that could never run, or that names code or jobs which are not there."""
-    if wrong := bad_spec(spec):
+    if wrong := spec_problem(spec):
         return wrong
     if not -1 <= spec.code_index <= state.code_index:
         return bad_field("code_index", spec.code_index, f"-1 (newest) to {state.code_index}")
-    return bad_jobs_after(state, spec) if spec.after else None
+    return jobs_after_problem(state, spec) if spec.after else None
 
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Makes the next job, of a spec that was checked."""
     job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
-    job.submitted_by = state.proven_person
+    job.submitted_by = state.authenticated_user
     state.next_job += 1
     state.timers.add_job(job)
     if job.total:
@@ -54,7 +54,7 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandReject
     job = state.jobs.get(command.job)
     if job is None:
         return _unknown(command.job)
-    if wrong := _bad_addition(job, command):
+    if wrong := _addition_problem(job, command):
         return wrong
     index = job.add_tasks(command.count, command.arguments)
     state.timers.add_tasks(job, index - job.first, command.at)
@@ -63,12 +63,12 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandReject
     return Applied(index, state.version)
 
 
-def _bad_addition(job: Job, command: AddTasks) -> CommandRejected | None:
+def _addition_problem(job: Job, command: AddTasks) -> CommandRejected | None:
     """Refuses tasks that the job cannot take."""
     if not job.open:
         return CommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
-    wrong = bad_range("count", command.count, 1, MAX_TASKS - job.total)
-    return wrong or bad_arguments("arguments", command.arguments, command.count)
+    wrong = range_problem("count", command.count, 1, MAX_TASKS - job.total)
+    return wrong or arguments_problem("arguments", command.arguments, command.count)
 
 
 def close_job(state: ClusterState, command: CloseJob) -> Applied | CommandRejected:

@@ -14,7 +14,7 @@ def cancel_tasks(state: ClusterState, command: CancelTasks) -> Applied | Command
     """Cancels those that wait and marks those on hosts; all that are named, or none."""
     if known := state.dedup.find("cancel_tasks", command.request):
         return Applied(known.value, state.version)
-    if wrong := _bad_tasks(state, command):
+    if wrong := _tasks_problem(state, command):
         return wrong
     live: dict[int, list[int]] = {}
     over = []
@@ -58,7 +58,7 @@ def _is_live(job: Job, index: int) -> bool:
     return job.states[index - job.first] not in FINAL_CODES
 
 
-def _bad_tasks(state: ClusterState, command: CancelTasks) -> CommandRejected | None:
+def _tasks_problem(state: ClusterState, command: CancelTasks) -> CommandRejected | None:
     for job_id, index in command.tasks:
         job = state.jobs.get(job_id)
         if job is None:

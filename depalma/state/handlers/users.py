@@ -1,4 +1,4 @@
-"""Commands about people: who they are, their tokens, and their workstations. [pure]"""
+"""Commands about users: who they are, their tokens, and their workstations. [pure]"""
 
 from __future__ import annotations
 
@@ -8,159 +8,159 @@ from depalma.model.owner_policy import HostPause
 from depalma.model.users import ROLES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
-    AddPerson,
     AddToken,
+    AddUser,
     Applied,
     CommandRejected,
     NoteTokenUses,
     PauseHost,
-    RemovePerson,
+    RemoveUser,
     RevokeTokens,
-    SetHostPerson,
-    SetPerson,
+    SetHostUser,
+    SetUser,
     UnpauseHost,
 )
 from depalma.state.event_secrets import cut_earlier_events
 from depalma.state.handlers.host_settings import host_that_stays
 from depalma.state.handlers.schedules import drop_schedule
-from depalma.state.handlers.validation import LATEST_AT, bad_digest, bad_field, bad_range
+from depalma.state.handlers.validation import LATEST_AT, bad_digest, bad_field, range_problem
 from depalma.state.hosts import Host
-from depalma.state.users import Person, Token
+from depalma.state.users import Token, User
 
-MAX_PEOPLE = 10_000
-MAX_TOKENS = 100  #: of one person
+MAX_USERS = 10_000
+MAX_TOKENS = 100  #: of one user
 _MAX_BY = 200
 #: As for accounts of the operating system. No capitals and no other alphabets: `Ann` would pass for `ann`.
 _NAME = re.compile(r"[a-z_][a-z0-9._-]{0,31}")
 TOKEN_ID = re.compile(r"[0-9a-f]{12}")
 
 
-def bad_person_name(field: str, name: str) -> CommandRejected | None:
-    """Refuses what cannot name a person; shows letters of other alphabets by their numbers."""
+def user_name_problem(field: str, name: str) -> CommandRejected | None:
+    """Refuses what cannot name a user; shows letters of other alphabets by their numbers."""
     if _NAME.fullmatch(name):
         return None
     allowed = "up to 32 of a-z, 0-9, '.', '_', '-', beginning with a letter, and no letters that only look like these"
     return CommandRejected("bad_field", f"{field}: {name[:33]!a} given; allowed: {allowed}")
 
 
-def find_person(state: ClusterState, name: str, field: str = "name") -> Person | CommandRejected:
-    """Returns the person of a name, or the refusal."""
+def find_user(state: ClusterState, name: str, field: str = "name") -> User | CommandRejected:
+    """Returns the user of a name, or the refusal."""
     return (
         state.people.by_name.get(name)
-        or bad_person_name(field, name)
+        or user_name_problem(field, name)
         or CommandRejected("unknown_user", f"there is no user {name}; see: depalmactl user ls")
     )
 
 
-def add_person(state: ClusterState, command: AddPerson) -> Applied | CommandRejected:
-    """Adds a person with a first token."""
+def add_user(state: ClusterState, command: AddUser) -> Applied | CommandRejected:
+    """Adds a user with a first token."""
     if known := state.dedup.find("user.add", command.request):
         return Applied(known.value, state.version)
     name = command.name
-    wrong = bad_person_name("name", name) or _bad_rights(state, command.role, command.submits_for)
-    if wrong := wrong or _bad_token(state, command):
+    wrong = user_name_problem("name", name) or _permissions_problem(state, command.role, command.submits_for)
+    if wrong := wrong or _token_problem(state, command):
         return wrong
     if name in state.people.by_name:
         advice = f"for a new token: depalmactl user token {name}"
         return CommandRejected("name_taken", f"there is a user {name} already; {advice}")
-    if len(state.people.by_name) >= MAX_PEOPLE:
-        return CommandRejected("too_many", f"there are {MAX_PEOPLE} users, the most that there may be; remove some")
+    if len(state.people.by_name) >= MAX_USERS:
+        return CommandRejected("too_many", f"there are {MAX_USERS} users, the most that there may be; remove some")
     if not state.people.by_name:
         cut_earlier_events(state.events)
-    person = Person(name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
-    return _give_token(state, "user.add", person, command)
+    user = User(name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
+    return _give_token(state, "user.add", user, command)
 
 
 def add_token(state: ClusterState, command: AddToken) -> Applied | CommandRejected:
-    """Gives a person a further token; an expired one makes room for it if need be."""
+    """Gives a user a further token; an expired one makes room for it if need be."""
     if known := state.dedup.find("user.token", command.request):
         return Applied(known.value, state.version)
-    person = _bad_token(state, command) or find_person(state, command.name)
-    if isinstance(person, CommandRejected):
-        return person
-    if len(person.tokens) >= MAX_TOKENS:
-        oldest = min(person.tokens.values(), key=lambda token: token.expires_at)
+    user = _token_problem(state, command) or find_user(state, command.name)
+    if isinstance(user, CommandRejected):
+        return user
+    if len(user.tokens) >= MAX_TOKENS:
+        oldest = min(user.tokens.values(), key=lambda token: token.expires_at)
         if oldest.expires_at > command.at:
-            return CommandRejected("too_many", f"{person.name} has {MAX_TOKENS} tokens; revoke some first")
+            return CommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
         state.people.revoke(oldest.id)
-    return _give_token(state, "user.token", person, command)
+    return _give_token(state, "user.token", user, command)
 
 
-def _give_token(state: ClusterState, kind: str, person: Person, command: AddPerson | AddToken) -> Applied:
-    person.tokens[command.token_id] = Token(command.token_id, command.token_hash, command.at, command.expires_at)
-    state.people.put(person)
+def _give_token(state: ClusterState, kind: str, user: User, command: AddUser | AddToken) -> Applied:
+    user.tokens[command.token_id] = Token(command.token_id, command.token_hash, command.at, command.expires_at)
+    state.people.put(user)
     number = int(command.token_id, 16)
     state.dedup.keep(kind, command.request, number, command.at)
     return Applied(number, state.version)
 
 
-def _bad_token(state: ClusterState, command: AddPerson | AddToken) -> CommandRejected | None:
+def _token_problem(state: ClusterState, command: AddUser | AddToken) -> CommandRejected | None:
     if not TOKEN_ID.fullmatch(command.token_id) or command.token_id in state.people.by_token:
         return bad_field("token_id", command.token_id, "12 lower-case hex digits that no other token has")
     wrong = bad_digest("token_hash", command.token_hash)
-    return wrong or bad_range("expires_at", command.expires_at, command.at, LATEST_AT)
+    return wrong or range_problem("expires_at", command.expires_at, command.at, LATEST_AT)
 
 
-def _bad_rights(state: ClusterState, role: str, submits_for: tuple[str, ...]) -> CommandRejected | None:
+def _permissions_problem(state: ClusterState, role: str, submits_for: tuple[str, ...]) -> CommandRejected | None:
     if role not in ROLES:
         return bad_field("role", role, ", ".join(ROLES))
-    found = (find_person(state, name, "submits_for") for name in submits_for)
+    found = (find_user(state, name, "submits_for") for name in submits_for)
     return next((each for each in found if isinstance(each, CommandRejected)), None)
 
 
-def set_person(state: ClusterState, command: SetPerson) -> Applied | CommandRejected:
-    """Changes the role of a person, or for whom they submit; it holds for all their tokens at once."""
+def set_person(state: ClusterState, command: SetUser) -> Applied | CommandRejected:
+    """Changes the role of a user, or for whom they submit; it holds for all their tokens at once."""
     if known := state.dedup.find("user.set", command.request):
         return Applied(known.value, state.version)
-    person = find_person(state, command.name)
-    if isinstance(person, CommandRejected):
-        return person
-    role = person.role if command.role is None else command.role
-    submits_for = person.submits_for if command.submits_for is None else tuple(dict.fromkeys(command.submits_for))
-    if wrong := _bad_rights(state, role, submits_for):
+    user = find_user(state, command.name)
+    if isinstance(user, CommandRejected):
+        return user
+    role = user.role if command.role is None else command.role
+    submits_for = user.submits_for if command.submits_for is None else tuple(dict.fromkeys(command.submits_for))
+    if wrong := _permissions_problem(state, role, submits_for):
         return wrong
-    person.role, person.submits_for = role, submits_for
+    user.role, user.submits_for = role, submits_for
     state.dedup.keep("user.set", command.request, None, command.at)
     return Applied(None, state.version)
 
 
-def remove_person(state: ClusterState, command: RemovePerson) -> Applied | CommandRejected:
-    """Removes a person, their tokens and schedules, and the rights that name them."""
+def remove_user(state: ClusterState, command: RemoveUser) -> Applied | CommandRejected:
+    """Removes a user, their tokens and schedules, and the permissions that name them."""
     if known := state.dedup.find("user.remove", command.request):
         return Applied(known.value, state.version)
-    person = find_person(state, command.name)
-    if isinstance(person, CommandRejected):
-        return person
-    for token_id in list(person.tokens):
+    user = find_user(state, command.name)
+    if isinstance(user, CommandRejected):
+        return user
+    for token_id in list(user.tokens):
         state.people.revoke(token_id)
-    del state.people.by_name[person.name]
+    del state.people.by_name[user.name]
     for other in state.people.by_name.values():
-        other.submits_for = tuple(name for name in other.submits_for if name != person.name)
+        other.submits_for = tuple(name for name in other.submits_for if name != user.name)
     for host in state.hosts.values():
-        if host.person == person.name:
+        if host.person == user.name:
             _change_host(state, host, "person", "", command.at)
-    for name in schedules_of(state, person.name):
+    for name in schedules_of(state, user.name):
         drop_schedule(state, name, command.at)
     state.dedup.keep("user.remove", command.request, None, command.at)
     return Applied(None, state.version)
 
 
 def schedules_of(state: ClusterState, name: str) -> tuple[str, ...]:
-    """Returns the schedules that submit under a person's name, or that they have added for another."""
+    """Returns the schedules that submit under a user's name, or that they have added for another."""
     return tuple(one.name for one in state.schedules.values() if name in (one.spec.user, one.submitted_by))
 
 
 def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | CommandRejected:
-    """Forgets one token of a person, or all."""
+    """Forgets one token of a user, or all."""
     if known := state.dedup.find("user.revoke", command.request):
         return Applied(known.value, state.version)
-    person = find_person(state, command.name)
-    if isinstance(person, CommandRejected):
-        return person
-    if command.token_id is not None and command.token_id not in person.tokens:
-        ids = ", ".join(person.tokens) or "none"
-        return CommandRejected("unknown_token", f"{person.name} has no token with this id; theirs are: {ids}")
-    revoked = list(person.tokens) if command.token_id is None else [command.token_id]
+    user = find_user(state, command.name)
+    if isinstance(user, CommandRejected):
+        return user
+    if command.token_id is not None and command.token_id not in user.tokens:
+        ids = ", ".join(user.tokens) or "none"
+        return CommandRejected("unknown_token", f"{user.name} has no token with this id; theirs are: {ids}")
+    revoked = list(user.tokens) if command.token_id is None else [command.token_id]
     for token_id in revoked:
         state.people.revoke(token_id)
     numbers = tuple(int(token_id, 16) for token_id in revoked)
@@ -171,24 +171,24 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | Comma
 def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | CommandRejected:
     """Moves the last use of tokens forward."""
     for token_id, used_at in command.uses.items():
-        person = state.people.by_token.get(token_id)
-        if person is not None and (person.tokens[token_id].used_at or 0.0) < used_at <= LATEST_AT:
-            person.tokens[token_id].used_at = used_at
+        user = state.people.by_token.get(token_id)
+        if user is not None and (user.tokens[token_id].used_at or 0.0) < used_at <= LATEST_AT:
+            user.tokens[token_id].used_at = used_at
     return Applied(None, state.version)
 
 
 # ---------------------------------------------------------------- their workstations
 
 
-def set_host_person(state: ClusterState, command: SetHostPerson) -> Applied | CommandRejected:
+def set_host_user(state: ClusterState, command: SetHostUser) -> Applied | CommandRejected:
     """Says whose workstation a host is."""
-    person = find_person(state, command.person, "person") if command.person else None
-    return _set_of_host(state, command, "person", person if isinstance(person, CommandRejected) else command.person)
+    user = find_user(state, command.person, "person") if command.person else None
+    return _set_of_host(state, command, "person", user if isinstance(user, CommandRejected) else command.person)
 
 
 def pause_host(state: ClusterState, command: PauseHost) -> Applied | CommandRejected:
     """Pauses a host; its agent is told at once, and ends the pause on time by itself."""
-    wrong = None if command.until is None else bad_range("until", command.until, command.at, LATEST_AT)
+    wrong = None if command.until is None else range_problem("until", command.until, command.at, LATEST_AT)
     if len(command.by) > _MAX_BY:
         wrong = bad_field("by", command.by, f"at most {_MAX_BY} characters")
     return _set_of_host(state, command, "pause", wrong or HostPause(command.at, command.until, command.by))
@@ -200,7 +200,7 @@ def unpause_host(state: ClusterState, command: UnpauseHost) -> Applied | Command
 
 
 def _set_of_host(
-    state: ClusterState, command: SetHostPerson | PauseHost | UnpauseHost, field: str, value: object
+    state: ClusterState, command: SetHostUser | PauseHost | UnpauseHost, field: str, value: object
 ) -> Applied | CommandRejected:
     """Sets a field of the command's host, unless `value` is a refusal."""
     kind = str(command.__struct_config__.tag)

@@ -56,15 +56,15 @@ def bad_field(field: str, given: object, allowed: str) -> CommandRejected:
     )
 
 
-def bad_name(field: str, name: str) -> CommandRejected | None:
+def name_problem(field: str, name: str) -> CommandRejected | None:
     """Refuses what cannot name a host, a group or code."""
     if _NAME.fullmatch(name):
         return None
     return bad_field(field, name, "letters, digits, '.', '_', '-', at most 63, no leading sign")
 
 
-def bad_code_name(field: str, name: str) -> CommandRejected | None:
-    """Refuses what cannot be the name of a file or folder of code."""
+def code_name_problem(field: str, name: str) -> CommandRejected | None:
+    """Refuses what cannot be the name of a file or directory of code."""
     if _CODE_NAME.fullmatch(name):
         return None
     return bad_field(field, name, "letters, digits, '.', '_', '-', at most 100, no leading '.' or '-'")
@@ -75,36 +75,36 @@ def bad_digest(field: str, digest: str) -> CommandRejected | None:
     return None if _DIGEST.fullmatch(digest) else bad_field(field, digest, "64 lower-case hex digits")
 
 
-def bad_range(field: str, value: float, low: float, high: float) -> CommandRejected | None:
+def range_problem(field: str, value: float, low: float, high: float) -> CommandRejected | None:
     """Refuses a number outside low..high (both allowed), and what is no number."""
     return None if low <= value <= high else bad_field(field, value, f"{low} to {high}")
 
 
-def bad_resources(resources: Mapping[str, int]) -> CommandRejected | None:
+def resources_problem(resources: Mapping[str, int]) -> CommandRejected | None:
     """Refuses counted resources whose name or number is none."""
     for name, number in resources.items():
         if name in _RESERVED:
             return bad_field("resources", name, "names other than those of what is counted anyway")
-        if wrong := bad_name("resources", name) or bad_range(f"resources.{name}", number, 0, 1 << 50):
+        if wrong := name_problem("resources", name) or range_problem(f"resources.{name}", number, 0, 1 << 50):
             return wrong
     if len(resources) > MAX_RESOURCES:
         return bad_field("resources", f"{len(resources)} names", f"at most {MAX_RESOURCES}")
     return None
 
 
-def bad_common(at: float, request: str) -> CommandRejected | None:
+def common_problem(at: float, request: str) -> CommandRejected | None:
     """Refuses a command whose time is none, or whose request id is too long to be kept."""
     if not 0 <= at <= LATEST_AT:
         return bad_field("at", at, "seconds since the epoch, before the year 10000")
     return None if len(request) <= MAX_REQUEST else bad_field("request", request, f"at most {MAX_REQUEST} characters")
 
 
-def bad_payload(field: str, payload: Payload) -> CommandRejected | None:
+def payload_problem(field: str, payload: Payload) -> CommandRejected | None:
     """Refuses bytes that are in two places, too large for the log, or named by no digest."""
     if payload.digest and payload.inline:
         return bad_field(field, "inline bytes and a digest", "one of them")
     if payload.digest:
-        return bad_digest(f"{field}.digest", payload.digest) or bad_range(
+        return bad_digest(f"{field}.digest", payload.digest) or range_problem(
             f"{field}.size_bytes", payload.size_bytes, 0, 1 << 50
         )
     if len(payload.inline) > MAX_INLINE_BYTES:
@@ -112,9 +112,9 @@ def bad_payload(field: str, payload: Payload) -> CommandRejected | None:
     return None
 
 
-def bad_arguments(field: str, arguments: Payload, count: int) -> CommandRejected | None:
+def arguments_problem(field: str, arguments: Payload, count: int) -> CommandRejected | None:
     """Refuses packed arguments that are not `count` items (of a blob only its reference can be looked at)."""
-    wrong = bad_payload(field, arguments)
+    wrong = payload_problem(field, arguments)
     if wrong or arguments.digest:
         return wrong
     try:
@@ -128,19 +128,19 @@ def bad_arguments(field: str, arguments: Payload, count: int) -> CommandRejected
     return bad_field(field, f"{number} items", f"one a task, so {count}")
 
 
-def bad_spec(spec: JobSpec) -> CommandRejected | None:
+def spec_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses a spec that could never run, by the first field that is wrong."""
     options = replace(spec, function_pickle=None, arguments=None)
     if options in _last_good:
-        return _bad_work(spec) or _bad_tasks(spec)
-    wrong = _bad_work(spec) or _bad_texts(spec) or _bad_numbers(spec) or _bad_files(spec)
-    wrong = wrong or _bad_placement(spec) or _bad_gang(spec) or _bad_tasks(spec) or _bad_after(spec)
-    if (wrong := wrong or _bad_alternatives(spec)) is None:
+        return _work_problem(spec) or _tasks_problem(spec)
+    wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
+    wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
+    if (wrong := wrong or _alternatives_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
 
 
-def _bad_alternatives(spec: JobSpec) -> CommandRejected | None:
+def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses alternatives of which one could never be, by its place and field."""
     count = len(spec.alternatives)
     if count > MAX_ALTERNATIVES:
@@ -148,18 +148,18 @@ def _bad_alternatives(spec: JobSpec) -> CommandRejected | None:
     if count and spec.gang:
         return bad_field("alternatives", f"{count} alternatives", "none in a gang, whose tasks are all alike")
     for place, one in enumerate(spec.alternatives):
-        wrong = _bad_cpus(one.cpus) or bad_range("memory_bytes", one.memory_bytes, 0, MAX_MEMORY_BYTES)
-        wrong = wrong or _bad_gpus(one.gpus) or bad_resources(one.resources or {})
+        wrong = _cpus_problem(one.cpus) or range_problem("memory_bytes", one.memory_bytes, 0, MAX_MEMORY_BYTES)
+        wrong = wrong or _gpus_problem(one.gpus) or resources_problem(one.resources or {})
         if wrong:
             return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
     return None
 
 
-def _bad_cpus(cpus: float) -> CommandRejected | None:
+def _cpus_problem(cpus: float) -> CommandRejected | None:
     return None if 0 < cpus <= 4096 else bad_field("cpus", cpus, "above 0, at most 4096")
 
 
-def _bad_work(spec: JobSpec) -> CommandRejected | None:
+def _work_problem(spec: JobSpec) -> CommandRejected | None:
     if spec.kind == "command":
         if not spec.argv or not spec.argv[0]:
             return bad_field("argv", list(spec.argv), "at least the program's name")
@@ -174,17 +174,17 @@ def _bad_work(spec: JobSpec) -> CommandRejected | None:
         return bad_field("function", spec.function, "a name or a pickle, not both")
     if not spec.function and spec.function_pickle is None and spec.arguments is None and not spec.open:
         return bad_field("function", "", "a name, a pickle, or arguments that carry one each")
-    return bad_payload("function_pickle", spec.function_pickle) if spec.function_pickle else None
+    return payload_problem("function_pickle", spec.function_pickle) if spec.function_pickle else None
 
 
-def _bad_texts(spec: JobSpec) -> CommandRejected | None:
+def _texts_problem(spec: JobSpec) -> CommandRejected | None:
     for field in ("name", "user", "group", "on_host", "cwd", "function", "stdout", "stderr"):
-        if (text := getattr(spec, field)) and (wrong := bad_text(field, text)):
+        if (text := getattr(spec, field)) and (wrong := text_problem(field, text)):
             return wrong
     for field, name in (("group", spec.group), ("on_host", spec.on_host)):
-        if name and (wrong := bad_name(field, name)):
+        if name and (wrong := name_problem(field, name)):
             return wrong
-    if spec.tags and (wrong := bad_tags(spec.tags)):
+    if spec.tags and (wrong := tags_problem(spec.tags)):
         return wrong
     if spec.python and not _PYTHON.fullmatch(spec.python):
         return bad_field("python", spec.python, "like 3.11, or empty")
@@ -198,22 +198,22 @@ def _bad_texts(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def bad_tags(tags: tuple[str, ...]) -> CommandRejected | None:
+def tags_problem(tags: tuple[str, ...]) -> CommandRejected | None:
     """Refuses tags that are empty, too long or too many."""
     if len(tags) > 100 or any(not tag or len(tag) > 200 for tag in tags):
         return bad_field("tags", list(tags), "at most 100 tags of 1 to 200 characters")
     return None
 
 
-def bad_text(field: str, text: str) -> CommandRejected | None:
+def text_problem(field: str, text: str) -> CommandRejected | None:
     """Refuses a text that is too long for what it says, or holds a NUL."""
     if len(text) > 4096 or "\0" in text:
         return bad_field(field, text, "at most 4096 characters, no NUL")
     return None
 
 
-def _bad_numbers(spec: JobSpec) -> CommandRejected | None:
-    if wrong := _bad_cpus(spec.cpus):
+def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
+    if wrong := _cpus_problem(spec.cpus):
         return wrong
     for field, value, low, high in (
         ("priority", spec.priority, -MAX_PRIORITY, MAX_PRIORITY),
@@ -236,7 +236,7 @@ def _bad_numbers(spec: JobSpec) -> CommandRejected | None:
         ("count", spec.count, 0, MAX_TASKS),
     ):
         if not low <= value <= high:
-            return bad_range(field, value, low, high)
+            return range_problem(field, value, low, high)
     codes = spec.retry_exit_codes
     if codes and (len(codes) > 256 or not all(1 <= code <= 255 for code in codes)):
         return bad_field("retry_exit_codes", list(spec.retry_exit_codes), "at most 256 codes from 1 to 255")
@@ -245,23 +245,23 @@ def _bad_numbers(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _bad_files(spec: JobSpec) -> CommandRejected | None:
+def _files_problem(spec: JobSpec) -> CommandRejected | None:
     if not spec.outputs and spec.inputs is None and spec.stdin is None:
         return None
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
         return bad_field("outputs", list(spec.outputs), f"at most {MAX_GLOBS} globs of 1 to 1000 characters")
     for glob in spec.outputs:
         if glob.startswith("/") or "\0" in glob or any(part in ("", ".", "..") for part in glob.split("/")):
-            return bad_field("outputs", glob, "paths below the scratch folder, with no '..', '.' or empty part")
+            return bad_field("outputs", glob, "paths below the scratch directory, with no '..', '.' or empty part")
     if spec.inputs is not None and not spec.inputs.digest:
         return bad_field("inputs", "no digest", "the digest of an archive that is a blob")
     for field, payload in (("inputs", spec.inputs), ("stdin", spec.stdin)):
-        if payload is not None and (wrong := bad_payload(field, payload)):
+        if payload is not None and (wrong := payload_problem(field, payload)):
             return wrong
     return None
 
 
-def _bad_placement(spec: JobSpec) -> CommandRejected | None:
+def _placement_problem(spec: JobSpec) -> CommandRejected | None:
     for field, rules in (("labels", spec.labels), ("prefer", spec.prefer)):
         if len(rules) > MAX_RULES:
             return bad_field(field, f"{len(rules)} rules", f"at most {MAX_RULES}")
@@ -277,12 +277,14 @@ def _bad_placement(spec: JobSpec) -> CommandRejected | None:
     for tag, limit in (spec.limits or {}).items():
         if not 0 < len(tag) <= 200 or not is_plain(tag) or len(spec.limits or ()) > 100:
             return bad_field("limits", tag, "at most 100 tags of 1 to 200 printable characters")
-        if wrong := bad_range(f"limits.{tag}", limit, 1, MAX_TASKS):
+        if wrong := range_problem(f"limits.{tag}", limit, 1, MAX_TASKS):
             return wrong
-    return (_bad_gpus(spec.gpus) or bad_resources(spec.resources or {})) if spec.gpus or spec.resources else None
+    return (
+        (_gpus_problem(spec.gpus) or resources_problem(spec.resources or {})) if spec.gpus or spec.resources else None
+    )
 
 
-def _bad_gpus(gpus: float) -> CommandRejected | None:
+def _gpus_problem(gpus: float) -> CommandRejected | None:
     try:
         parts_of(gpus)
     except ValueError as error:
@@ -290,7 +292,7 @@ def _bad_gpus(gpus: float) -> CommandRejected | None:
     return None
 
 
-def _bad_gang(spec: JobSpec) -> CommandRejected | None:
+def _gang_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses gangs that could never start, or of which a member could start without the others."""
     size = gang_size(spec)
     if spec.gang < -1 or size > MAX_GANG:
@@ -314,7 +316,7 @@ def _bad_gang(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _bad_after(spec: JobSpec) -> CommandRejected | None:
+def _after_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses dependencies that no cluster could keep; whether the jobs are there is not looked at."""
     after = spec.after
     if not after:
@@ -333,12 +335,12 @@ def _bad_after(spec: JobSpec) -> CommandRejected | None:
     return None
 
 
-def _bad_tasks(spec: JobSpec) -> CommandRejected | None:
+def _tasks_problem(spec: JobSpec) -> CommandRejected | None:
     if spec.arguments is None:
         return None
     if not spec.count:
         return bad_field("arguments", "arguments", "none when there is no task")
-    return bad_arguments("arguments", spec.arguments, spec.count)
+    return arguments_problem("arguments", spec.arguments, spec.count)
 
 
 def _too_long(texts: Iterable[str]) -> bool:

@@ -22,7 +22,7 @@ from depalma.state.commands import (
 )
 from depalma.state.event_log import Detail
 from depalma.state.event_secrets import without_paths
-from depalma.state.handlers.validation import bad_field, bad_name, bad_range
+from depalma.state.handlers.validation import bad_field, name_problem, range_problem
 from depalma.state.outbox import Webhook
 
 MAX_WEBHOOKS: Final = 100
@@ -44,7 +44,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | CommandRe
     if state.dedup.find("add_webhook", command.request):
         return Applied(None, state.version)
     name, webhooks = command.name, state.webhooks
-    if wrong := bad_name("name", name) or _bad_by(command.by):
+    if wrong := name_problem("name", name) or _by_problem(command.by):
         return wrong
     if name in webhooks.by_name:
         return CommandRejected("name_taken", f"there is a webhook {name} already")
@@ -54,7 +54,7 @@ def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | CommandRe
         name, command.url, command.kinds, command.jobs, command.tags, command.users, command.secret, command.keep,
         command.at, command.by, state.version,
     )  # fmt: skip
-    if wrong := _bad_webhook(webhook):
+    if wrong := _webhook_problem(webhook):
         return wrong
     webhooks.add(webhook)
     if state.events.fresh is None:
@@ -78,7 +78,7 @@ def set_webhook(state: ClusterState, command: SetWebhook) -> Applied | CommandRe
     fields = ("url", "kinds", "jobs", "tags", "users", "secret", "keep")
     given = {field: getattr(command, field) for field in fields if getattr(command, field) is not None}
     new: Webhook = msgspec.structs.replace(old, **given)
-    if wrong := _bad_webhook(new) or _bad_by(command.by):
+    if wrong := _webhook_problem(new) or _by_problem(command.by):
         return wrong
     changed = [field for field in given if getattr(old, field) != getattr(new, field)]
     if changed:
@@ -101,7 +101,7 @@ def remove_webhook(state: ClusterState, command: RemoveWebhook) -> Applied | Com
     name = command.name
     if name not in state.webhooks.by_name:
         return _unknown(name)
-    if wrong := _bad_by(command.by):
+    if wrong := _by_problem(command.by):
         return wrong
     undelivered = state.webhooks.undelivered(name)
     state.webhooks.remove(name)
@@ -122,7 +122,7 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Com
     webhook = state.webhooks.by_name.get(name)
     if webhook is None:
         return _unknown(name)
-    if wrong := _bad_by(command.by):
+    if wrong := _by_problem(command.by):
         return wrong
     oldest, newest = state.webhooks.oldest(name), webhook.last + 1
     last = newest if command.skip else webhook.delivered + 1
@@ -152,7 +152,7 @@ def try_webhook(state: ClusterState, command: TryWebhook) -> Applied | CommandRe
     webhook = state.webhooks.by_name.get(command.name)
     if webhook is None:
         return _unknown(command.name)
-    if wrong := _bad_by(command.by):
+    if wrong := _by_problem(command.by):
         return wrong
     state.events.add("webhook.tested", command.at, detail={"webhook": webhook.name, "by": command.by})
     state.webhooks.put(webhook.name, state.events.records[-1])
@@ -190,20 +190,20 @@ def _note_health(state: ClusterState, webhook: Webhook, error: str, at: float) -
         state.events.add("webhook.recovered", at, detail=detail)
 
 
-def _bad_webhook(webhook: Webhook) -> CommandRejected | None:
+def _webhook_problem(webhook: Webhook) -> CommandRejected | None:
     return (
-        bad_url("url", webhook.url)
-        or _bad_list("kinds", webhook.kinds, _KIND, "kinds of events, like job.finished, task.* or *")
+        url_problem("url", webhook.url)
+        or _list_problem("kinds", webhook.kinds, _KIND, "kinds of events, like job.finished, task.* or *")
         or (None if webhook.kinds else bad_field("kinds", [], "at least one kind of events; * for all"))
-        or _bad_jobs(webhook.jobs)
-        or _bad_list("tags", webhook.tags, re.compile(r"[^\0]{1,200}"), "tags of 1 to 200 characters")
-        or _bad_list("users", webhook.users, re.compile(r"[^\0]{1,200}"), "names of 1 to 200 characters")
+        or _jobs_problem(webhook.jobs)
+        or _list_problem("tags", webhook.tags, re.compile(r"[^\0]{1,200}"), "tags of 1 to 200 characters")
+        or _list_problem("users", webhook.users, re.compile(r"[^\0]{1,200}"), "names of 1 to 200 characters")
         or (None if _SECRET.fullmatch(webhook.secret) else bad_field("secret", "…", "16 to 200 printable characters"))
-        or bad_range("keep", webhook.keep, 1, MAX_KEEP)
+        or range_problem("keep", webhook.keep, 1, MAX_KEEP)
     )
 
 
-def bad_url(field: str, url: str) -> CommandRejected | None:
+def url_problem(field: str, url: str) -> CommandRejected | None:
     """Refuses what is no http or https URL, or carries a user and a password."""
     match = _URL.fullmatch(url) if len(url) <= MAX_URL else None
     if match is None or "#" in url or not 0 < int(match["port"] or 1) <= 65_535:
@@ -212,13 +212,13 @@ def bad_url(field: str, url: str) -> CommandRejected | None:
     return None
 
 
-def _bad_jobs(jobs: tuple[int, ...]) -> CommandRejected | None:
+def _jobs_problem(jobs: tuple[int, ...]) -> CommandRejected | None:
     if len(jobs) > MAX_FILTERS or any(job < 1 for job in jobs):
         return bad_field("jobs", list(jobs), f"at most {MAX_FILTERS} numbers of jobs")
     return None
 
 
-def _bad_list(field: str, values: Iterable[str], pattern: re.Pattern[str], allowed: str) -> CommandRejected | None:
+def _list_problem(field: str, values: Iterable[str], pattern: re.Pattern[str], allowed: str) -> CommandRejected | None:
     values = list(values)
     if len(values) > MAX_FILTERS:
         return bad_field(field, f"{len(values)} entries", f"at most {MAX_FILTERS}")
@@ -228,12 +228,12 @@ def _bad_list(field: str, values: Iterable[str], pattern: re.Pattern[str], allow
     return None
 
 
-def _bad_by(by: str) -> CommandRejected | None:
+def _by_problem(by: str) -> CommandRejected | None:
     return bad_field("by", by, f"at most {MAX_BY} characters") if len(by) > MAX_BY else None
 
 
 def _shown_url(state: ClusterState, url: str) -> str:
-    """Returns the URL without its query, which may be a secret; with people also without its path."""
+    """Returns the URL without its query, which may be a secret; with users also without its path."""
     return without_paths(url) if state.people.by_name else url.partition("?")[0]
 
 

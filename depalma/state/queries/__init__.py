@@ -1,1 +1,1 @@
-"""The state as people and programs see it. [pure]"""
+"""The state as users and programs see it. [pure]"""

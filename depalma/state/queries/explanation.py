@@ -24,12 +24,12 @@ _AROUND = _ORDER | {
     "host.added", "host.up", "host.lost", "host.removed", "host.changed", "host.draining", "host.undrained",
     "host.owner_returned", "host.owner_left", "code.kicked", "code.caught_up", "host.suspect", "host.recovered",
 }  # fmt: skip
-#: What is said elsewhere, or says nothing to people.
+#: What is said elsewhere, or says nothing to users.
 _SILENT = frozenset({"fence", "incarnation", "attempt", "address"})
 
 
 def why(state: ClusterState, job: Job, index: int | None = None) -> list[str]:
-    """Returns lines for people about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
+    """Returns lines for humans about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
     lines = explain(state, job, index)
     if not job.is_final:
         lines.append(needs_line(job))

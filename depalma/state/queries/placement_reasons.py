@@ -27,7 +27,7 @@ _MAX_HOSTS = 100
 
 
 def explain(state: ClusterState, job: Job, index: int | None = None) -> list[str]:
-    """Returns lines for people about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
+    """Returns lines for humans about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
     lines = _job_lines(state, job) if index is None else _task_lines(state, job, index)
     is_over = job.is_final if index is None else job.state_of(index) in FINAL_STATES
     return lines if is_over else [*lines, *deadlock_lines(state, job)]

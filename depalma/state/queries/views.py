@@ -1,4 +1,4 @@
-"""The state as programs and people see it. [pure]"""
+"""The state as programs and users see it. [pure]"""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
 
 
 def command_of(spec: JobSpec) -> str:
-    """Returns the command line or the function's name, for people."""
+    """Returns the command line or the function's name, for humans."""
     if spec.kind == "command":
         return " ".join(shown_argv(spec))
     return spec.function or spec.name or "function"

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
-from depalma.model.working_directory import JobFolders, LeftFiles, left_files
+from depalma.model.working_directory import JobDirectories, LeftoverFiles, left_files
 from depalma.state.jobs import Job
 
 _ROWS = 2_000
 _NAMED = 3
 
 
-def folders_of(job: Job) -> Generator[None, None, JobFolders]:
+def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     """Sums up the final attempts, in slices."""
     submit_dir = job.spec.env.get(SUBMIT_DIR, "") if SUBMIT_DIR_ID in job.spec.env else ""
     hosts: set[str] = set()
-    first: dict[str, LeftFiles] = {}
+    first: dict[str, LeftoverFiles] = {}
     tasks = 0
     for start in range(0, job.done.rows if submit_dir or job.done.has_folders else 0, _ROWS):
         for index, outcome, _, _ in job.done.attempts(start, start + _ROWS):
@@ -28,4 +28,4 @@ def folders_of(job: Job) -> Generator[None, None, JobFolders]:
                 if tasks <= _NAMED:
                     first[f"{job.id}.{index}"] = left
         yield
-    return JobFolders(job.spec.cwd, submit_dir, tuple(sorted(hosts)), tasks, first)
+    return JobDirectories(job.spec.cwd, submit_dir, tuple(sorted(hosts)), tasks, first)

@@ -68,15 +68,15 @@ class Dependents:
                 del self.seen[one.job]
 
 
-def bad_jobs_after(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
+def jobs_after_problem(state: ClusterState, spec: JobSpec) -> CommandRejected | None:
     """Refuses dependencies on jobs that are not there."""
     unknown = next((one.job for one in spec.after if one.job not in state.jobs), None)
     if unknown is None:
-        return bad_each(spec, lambda job: state.jobs[job].spec)
+        return each_problem(spec, lambda job: state.jobs[job].spec)
     return CommandRejected("unknown_job", f"after: there is no job {unknown} (or it is no longer kept)")
 
 
-def bad_each(spec: JobSpec, named: Callable[[int], JobSpec]) -> CommandRejected | None:
+def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> CommandRejected | None:
     """Refuses to wait for single members of gangs: one that has succeeded may run again."""
     gang = next((one.job for one in spec.after if one.each and named(one.job).gang), None)
     return bad_field("after.each", True, f"false for job {gang}, whose tasks are in gangs") if gang else None

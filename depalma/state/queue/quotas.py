@@ -99,7 +99,7 @@ def in_units(name: str, most: float) -> float:
 
 
 def in_words(name: str, number: float) -> str:
-    """Returns an amount, as it is counted, for people."""
+    """Returns an amount, as it is counted, for humans."""
     if name == MEMORY:
         return f"{figure(number)} bytes of memory"
     return f"{figure(shown(name, number))} {'GPUs' if name == GPUS else name}"

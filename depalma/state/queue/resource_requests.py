@@ -92,7 +92,7 @@ def needs_of_host(request: ResourceRequest) -> str:
 
 
 def shown(name: str, number: float) -> float:
-    """Returns a number of something that is counted as people count it."""
+    """Returns a number of something that is counted as users count it."""
     return gpus_of(int(number)) if name == GPUS else number
 
 

@@ -31,7 +31,7 @@ from depalma.state.snapshot import codec_v1
 from depalma.state.snapshot.records import (
     HostRecord,
     JobRecord,
-    OrderRecord,
+    SchedulingPolicyRecord,
     host_of,
     host_record,
     job_of,
@@ -41,7 +41,7 @@ from depalma.state.snapshot.records import (
     restore_order,
 )
 from depalma.state.task_states import FINAL_CODES
-from depalma.state.users import Person
+from depalma.state.users import User
 
 #: Raised when an older version could not read what this one writes.
 FORMAT = 2
@@ -75,7 +75,7 @@ class StatePiece(Struct, array_like=True, gc=False):
     answers_since: float
     next_event: int
     removed_hosts: list[str] = []
-    order: OrderRecord | None = None
+    order: SchedulingPolicyRecord | None = None
     answers_complete_from: int = 0
     answers_younger_from: int = 0
 
@@ -122,8 +122,8 @@ class EventsPiece(_Piece, tag="events"):
     audit: list[AuditEntry] = []  #: here, where older versions skip it: a piece of its own would stop them
 
 
-class PeoplePiece(_Piece, tag="people"):
-    people: list[Person]
+class UsersPiece(_Piece, tag="people"):
+    people: list[User]
 
 
 class MastersPiece(_Piece, tag="masters"):
@@ -177,7 +177,7 @@ AnyPiece = (
     | WebhooksPiece
     | OutboxPiece
     | InvitationsPiece
-    | PeoplePiece
+    | UsersPiece
     | RevocationsPiece
     | EndPiece
 )
@@ -356,9 +356,9 @@ class _Reader:
             case EventsPiece():
                 state.events.records.extend(piece.events)
                 state.audit.extend(piece.audit)
-            case PeoplePiece():
-                for person in piece.people:
-                    state.people.put(person)
+            case UsersPiece():
+                for user in piece.people:
+                    state.people.put(user)
             case MastersPiece():
                 state.masters.update((each.id, each) for each in piece.masters)
             case SchedulesPiece():

@@ -1,6 +1,6 @@
 """Makes a state the beginning of another cluster: after a restored snapshot, or a lost majority. [pure]
 
-What was acknowledged after the state was taken is gone, but outside it is still known: job ids in people's scripts,
+What was acknowledged after the state was taken is gone, but outside it is still known: job ids in users' scripts,
 fences in their stores, event numbers of those that follow, agents that still run something. None of these may come
 again with another meaning.
 """
@@ -19,7 +19,7 @@ from depalma.state.outbox import collect
 
 #: By so much the version (which fences are made of) and the numbers of events jump: more than a cluster does in years.
 NUMBERS_JUMP = 10**12
-#: Job ids are for people: they go on at the second next round number, or the next if that is far enough.
+#: Job ids are for humans: they go on at the second next round number, or the next if that is far enough.
 JOBS_ROUND = 1_000_000
 JOBS_LOST_AT_MOST = 500_000
 

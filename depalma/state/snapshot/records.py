@@ -84,7 +84,7 @@ class HostRecord(Struct, array_like=True, gc=False):
     pause: HostPause | None = None
 
 
-class OrderRecord(Struct, array_like=True, gc=False):
+class SchedulingPolicyRecord(Struct, array_like=True, gc=False):
     """Limits, quotas, shares and ageing. What is on hosts is not stored but counted again."""
 
     half_life_s: float
@@ -205,10 +205,10 @@ def host_of(record: HostRecord) -> Host:
     return host
 
 
-def order_record(state: ClusterState) -> OrderRecord:
+def order_record(state: ClusterState) -> SchedulingPolicyRecord:
     """Returns the order of jobs as it is stored."""
     shares, limits = state.shares, state.limits
-    return OrderRecord(
+    return SchedulingPolicyRecord(
         shares.half_life_s,
         state.age_s,
         shares.base_at,
@@ -221,7 +221,7 @@ def order_record(state: ClusterState) -> OrderRecord:
     )
 
 
-def restore_order(state: ClusterState, record: OrderRecord) -> None:
+def restore_order(state: ClusterState, record: SchedulingPolicyRecord) -> None:
     """Takes the order over into a state that has no jobs yet."""
     shares, limits = state.shares, state.limits
     shares.half_life_s, state.age_s, shares.base_at = record.half_life_s, record.age_s, record.base_at

@@ -1,4 +1,4 @@
-// Signs in with the code in the address, if there is one, and asks for the first view while the rest of the page loads.
+// Signs in with the code in the address, if there is one, and asks for the first view while the rest of the web UI loads.
 
 import { redeem } from "./core/api.js";
 import { connect, session, setToken, watch } from "./core/live.js";
@@ -9,7 +9,7 @@ import { load, routeOf } from "./routes.js";
 // By then the view watches what it needs itself.
 const AHEAD_MS = 3000;
 
-/** Why the link that opened the page did not sign in. */
+/** Why the link that opened the web UI did not sign in. */
 export const refusedLink = new Store("");
 
 async function tokenFromLink() {
@@ -21,7 +21,7 @@ async function tokenFromLink() {
 
 session.listeners.add(({ token }) => token && refusedLink.set(""));
 tokenFromLink().then(connect);
-// A link that is pasted into a tab that shows the page already does not load it again.
+// A link that is pasted into a tab that shows the web UI already does not load it again.
 addEventListener("hashchange", () => tokenFromLink().then((token) => token && setToken(token)));
 
 const { path } = address.value;

@@ -6,7 +6,7 @@ const route = (pattern, file, ahead = () => []) => ({ pattern, file, ahead, modu
 
 /**
  * A view is the default export of its file. It gets `me`, `query`, and as `id` what stands in the parentheses.
- * `ahead(id)` are paths that it will watch: the masters work on them while its file and the person's rights arrive.
+ * `ahead(id)` are paths that it will watch: the masters work on them while its file and the user's permissions arrive.
  */
 const ROUTES = [
   route(/^\/$/, "overview", () => [
@@ -70,8 +70,8 @@ export function menuFor(me) {
     ["Rewind", "/time", "rewind"],
   ];
   const administration = [
-    ["People", "/people", "person"],
-    ["Record", "/record", "record"],
+    ["Users", "/people", "person"],
+    ["Audit log", "/record", "record"],
     ["Webhooks", "/webhooks", "send"],
   ];
   return me?.admin ? [work, machines, administration] : [work, machines];

@@ -4,7 +4,7 @@ import { capital, time } from "./core/format.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./core/html.js";
 import { paused, setToken, status, useView } from "./core/live.js";
 import { theme, zone } from "./core/preferences.js";
-import { withRights } from "./core/permissions.js";
+import { withPermissions } from "./core/permissions.js";
 import { address, href } from "./core/router.js";
 import { useStore } from "./core/store.js";
 import { ActionDialog, Outcome } from "./parts/actions.js";
@@ -146,14 +146,14 @@ function View({ route, path, query, whoami }) {
     `;
   const id = route.pattern.exec(path)[1];
   const show = (me) =>
-    loaded(module, (view) => html`<${view} key=${me.name} id=${id} query=${query} me=${withRights(me)} />`);
+    loaded(module, (view) => html`<${view} key=${me.name} id=${id} query=${query} me=${withPermissions(me)} />`);
   return [route.ahead(id).map((watched) => html`<${Ahead} path=${watched} />`), loaded(whoami, show)];
 }
 
 export function Shell() {
   const { path, query } = useStore(address);
   const whoami = useView("/v1/whoami");
-  const me = whoami.data && withRights(whoami.data);
+  const me = whoami.data && withPermissions(whoami.data);
   const main = useRef();
   const shown = useRef(path);
   const route = routeOf(path);

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from depalma.agent.leader_finder import LeaderFinder
-from depalma.security.certificates import AUTHORITY_FILE
+from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 from tests.support.certificates import throwaway_secrets
 
@@ -23,7 +23,7 @@ from tests.support.certificates import throwaway_secrets
     ],
 )
 def test_masters_that_are_named(tmp_path: Path, given: str, named: str, believes: bool, asked: str) -> None:
-    trust = Trust(throwaway_secrets(tmp_path / "secrets", ["m1"]) / AUTHORITY_FILE) if believes else None
+    trust = Trust(throwaway_secrets(tmp_path / "secrets", ["m1"]) / CA_FILE) if believes else None
     remembered: list[Any] = []
     finder = LeaderFinder(
         None, [f"{given}://a:1/"], "h1", learned=[f"{named}://b:1"], trust=trust, on_learned=remembered.append

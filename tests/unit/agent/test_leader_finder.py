@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from depalma.agent.leader_finder import LeaderFinder
-from depalma.security.certificates import AUTHORITY_FILE, member_file
+from depalma.security.certificates import CA_FILE, member_file
 from depalma.security.trust import Trust
 from tests.support.certificates import throwaway_secrets
 
@@ -35,7 +35,7 @@ async def test_an_election_costs_a_master_one_handshake_for_each_agent(tmp_path:
     server = RawTestServer(lead_at_last)
     await server.start_server(ssl=tls)
     async with server, aiohttp.ClientSession() as session:
-        urls, trust = [str(server.make_url(""))], Trust(secrets / AUTHORITY_FILE)
+        urls, trust = [str(server.make_url(""))], Trust(secrets / CA_FILE)
         _, found = await LeaderFinder(session, urls, "h1", trust=trust, election_s=5.0).find()
         await found.close()
     assert len(set(connections)) == 1

@@ -126,7 +126,7 @@ async def test_a_late_answer_to_a_recall_gives_back_no_forgotten_attempt(agent: 
 
 
 async def test_what_a_worker_of_the_incarnation_before_left_is_not_the_next_ones(agent: Agent, tmp_path: Path) -> None:
-    """Lanes are numbered anew after a cut-off, and the folders of workers are named after them."""
+    """Lanes are numbered anew after a cut-off, and the directories of workers are named after them."""
     for name in ("scratch/w1", "spool", "trash"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "scratch/w1/secret").write_text("of a task before")

@@ -176,7 +176,7 @@ async def test_garbage_is_a_bad_request(bench: Bench) -> None:
 
 def test_routes_that_take_no_token_are_only_the_health_checks_and_joining() -> None:
     """Who joins has no token yet; what it says is checked inside the talk."""
-    assert {route.path for route in ROUTES if not route.right.roles} == {
+    assert {route.path for route in ROUTES if not route.permission.roles} == {
         "/healthz",
         "/readyz",
         "/v1/authority",
@@ -186,5 +186,5 @@ def test_routes_that_take_no_token_are_only_the_health_checks_and_joining() -> N
     assert all(
         route.mode is Mode.LOCAL or route.path in WITH_A_SECRET_OF_THEIR_OWN
         for route in ROUTES
-        if not route.right.roles
+        if not route.permission.roles
     )

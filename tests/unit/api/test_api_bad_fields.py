@@ -76,7 +76,7 @@ async def refusal(bench: Bench, route: Route, body: Any = None, **query: str) ->
     for name, text in PLACES.items():
         path = path.replace(f"{{{name}}}", text)
     assert "{" not in path, f"{path}: say in PLACES what there is (or what fits) there"
-    token = {"agent": "a" * 40}.get(next(iter(route.right.roles), ""), "u" * 40)
+    token = {"agent": "a" * 40}.get(next(iter(route.permission.roles), ""), "u" * 40)
     headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
     before = digest_of(bench.master.state)
     data = body if isinstance(body, bytes) else msgspec.json.encode(body) if body is not None else None

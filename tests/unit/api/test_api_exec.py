@@ -31,7 +31,7 @@ class Host:
     async def listen(self) -> None:
         async for message in self.websocket:
             frame = protocol.decode_to_agent(message.data)
-            if isinstance(frame, protocol.ToVisit):
+            if isinstance(frame, protocol.ToExecSession):
                 self.frames.append(frame)
 
     async def say(self, *frames: Any) -> None:
@@ -40,12 +40,12 @@ class Host:
 
 
 @asynccontextmanager
-async def connected(bench: Bench, name: str = "h1", *, takes_visits: bool = True) -> AsyncIterator[Host]:
+async def connected(bench: Bench, name: str = "h1", *, takes_exec_sessions: bool = True) -> AsyncIterator[Host]:
     headers = {"Authorization": f"Bearer {'a' * 40}", protocol.HOST_HEADER: name}
     async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=headers) as websocket:
         facts = bench.master.state.hosts[name].facts
         assert facts is not None
-        hello = Hello(1, name, f"{name}-1", facts, 0, ((1, 0, 1),), (), takes_visits=takes_visits)
+        hello = Hello(1, name, f"{name}-1", facts, 0, ((1, 0, 1),), (), takes_exec_sessions=takes_exec_sessions)
         await websocket.send_bytes(protocol.encode(hello))
         host = Host(websocket)
         assert isinstance(protocol.decode_to_agent((await websocket.receive()).data), protocol.Welcome)
@@ -157,7 +157,7 @@ async def test_a_host_that_is_disconnected_or_too_old_is_named(bench: Bench, hos
     await host.websocket.close()
     await wait_until(lambda: not bench.master.sessions.by_host)
     assert (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["code"] == "host_away"
-    async with connected(bench, takes_visits=False):
+    async with connected(bench, takes_exec_sessions=False):
         assert (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["code"] == "host_too_old"
 
 

@@ -148,7 +148,7 @@ async def test_markup_stays_data(bench: Bench) -> None:
 
 
 async def test_random_values_in_bodies_and_queries_are_never_a_defect(bench: Bench) -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     values: list[Any] = [
         None, True, -1, 0, 2**31, 2**63 - 1, 1e308, -0.5, "", "x", "last", "1.0", "é\u202e", [], [1], {}, {"a": 1},
         {"inline": "AA=="}, {"digest": "0" * 64}, "9" * 30, ["a", "b"], {"1": 1},
@@ -157,18 +157,18 @@ async def test_random_values_in_bodies_and_queries_are_never_a_defect(bench: Ben
         route: list(getattr(route.body.type, "__struct_fields__", ())) for route in ROUTES if route.body is not None
     }
     for _ in range(600):
-        route = chance.choice(ROUTES)
+        route = rng.choice(ROUTES)
         if route.path == "/v1/results":
             continue  # a good one is answered without end
         path = route.path
         for name in ("job", "task", "digest", "index", "host"):
-            path = path.replace(f"{{{name}}}", chance.choice(["1", "1.0", "0", "x", "-1", "last", "9" * 16, "0" * 64]))
-        query = {name: str(chance.choice(values)) for name in route.query if chance.random() < 0.3}
+            path = path.replace(f"{{{name}}}", rng.choice(["1", "1.0", "0", "x", "-1", "last", "9" * 16, "0" * 64]))
+        query = {name: str(rng.choice(values)) for name in route.query if rng.random() < 0.3}
         query.pop("wait", None)
-        body: Any = {name: chance.choice(values) for name in fields.get(route, ()) if chance.random() < 0.5}
-        if route.path == "/v1/jobs" and chance.random() < 0.7:
+        body: Any = {name: rng.choice(values) for name in fields.get(route, ()) if rng.random() < 0.5}
+        if route.path == "/v1/jobs" and rng.random() < 0.7:
             body |= {"kind": "command", "argv": ["true"]}
-        token = {"agent": "a" * 40}.get(next(iter(route.right.roles), ""), "u" * 40)
+        token = {"agent": "a" * 40}.get(next(iter(route.permission.roles), ""), "u" * 40)
         headers = {"Authorization": f"Bearer {token}"}
         async with bench.http.request(
             route.method, bench.url + path, params=query, json=body, headers=headers

@@ -1,4 +1,4 @@
-"""What other people's programs expect of HTTP (RFC 9110) and of the OpenAPI document."""
+"""What other users' programs expect of HTTP (RFC 9110) and of the OpenAPI document."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Steering jobs over HTTP: hold, release, retry, set."""
+"""Job control jobs over HTTP: hold, release, retry, set."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ import pytest
 
 from depalma.api.listener import ServerKeys
 from depalma.errors import ConfigError
-from depalma.security.certificates import Authority, CertificateFiles
+from depalma.security.certificates import CertificateAuthority, CertificateFiles
 from depalma.security.trust import Trust, context_of
 from tests.support.certificates import CLUSTER, throwaway_secrets
 
@@ -47,8 +47,8 @@ def test_a_certificate_that_no_client_believes_is_not_shown(files: CertificateFi
     put(
         files.member,
         {
-            "another cluster's": Authority.make(CLUSTER).issue(CLUSTER, "m1"),
-            "a host's": Authority.load(files.authority.parent).sign_host(CLUSTER, "h1"),
+            "another cluster's": CertificateAuthority.make(CLUSTER).issue(CLUSTER, "m1"),
+            "a host's": CertificateAuthority.load(files.authority.parent).sign_host(CLUSTER, "h1"),
             "half": good[: good.index(b"-----END CERTIFICATE") - 100],  # of the one in use; a reserve follows it
         }[wrong],
     )
@@ -60,8 +60,8 @@ def test_a_certificate_that_no_client_believes_is_not_shown(files: CertificateFi
     assert keys.context is not shown
 
 
-def test_one_of_a_new_authority_is_shown_as_soon_as_that_is_known(files: CertificateFiles) -> None:
-    keys, new = ServerKeys(files, Trust(files.authority)), Authority.make(CLUSTER)
+def test_one_of_a_new_ca_is_shown_as_soon_as_that_is_known(files: CertificateFiles) -> None:
+    keys, new = ServerKeys(files, Trust(files.authority)), CertificateAuthority.make(CLUSTER)
     shown = keys.context
     put(files.member, new.issue(CLUSTER, "m1"))
     with pytest.raises(ConfigError):
@@ -72,7 +72,7 @@ def test_one_of_a_new_authority_is_shown_as_soon_as_that_is_known(files: Certifi
 
 
 def test_an_expired_certificate_is_still_shown_after_a_start(files: CertificateFiles) -> None:
-    put(files.member, Authority.load(files.authority.parent).issue(CLUSTER, "m1", now=LONG_AGO, days=1))
+    put(files.member, CertificateAuthority.load(files.authority.parent).issue(CLUSTER, "m1", now=LONG_AGO, days=1))
 
     keys = ServerKeys(files, Trust(files.authority))
 

@@ -41,7 +41,7 @@ class Submitter:
 
     @property
     def posts(self) -> int:
-        """How many jobs, people and the like were made by HTTP."""
+        """How many jobs, users and the like were made by HTTP."""
         return self.bench.app[API].requests.get(201, 0)
 
 
@@ -138,7 +138,7 @@ async def test_a_master_without_the_route_is_asked_for_it_once(bench: Bench, mon
     assert bench.app[API].requests == {201: 4, 404: 1}
 
 
-async def test_a_person_has_the_rights_and_the_name_that_http_gives(lab: Lab, connect: Any) -> None:  # noqa: F811
+async def test_a_user_has_the_permissions_and_the_name_that_http_gives(lab: Lab, connect: Any) -> None:  # noqa: F811
     bob, state = await connect(lab.tokens["bob"]), lab.bench.master.state
     anns = await lab.submit("ann", open=True)
     own = state.jobs[await bob.submit()]

@@ -1,4 +1,4 @@
-"""People over HTTP: every route with every role, what is hidden from whom, and how tokens begin and end."""
+"""Users over HTTP: every route with every role, what is hidden from whom, and how tokens begin and end."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ import pytest
 from depalma import archive
 from depalma.api.app import API, ROUTES
 from depalma.api.problems import Problem
-from depalma.api.route import Right, Route
+from depalma.api.route import Permission, Route
 from depalma.api.routes.users import note_uses
 from depalma.backup.master_directories import restore
 from depalma.backup.secrets_removal import remove_secrets
@@ -99,7 +99,7 @@ def move_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
 
 
 def test_no_route_is_without_a_right_and_the_manual_has_them_all() -> None:
-    assert [route.path for route in ROUTES if not isinstance(route.right, Right)] == []
+    assert [route.path for route in ROUTES if not isinstance(route.permission, Permission)] == []
     maker = runpy.run_path(str(Path(__file__).parents[3] / "bin" / "make_permissions_table.py"))
     assert maker["PAGE"].read_text() == maker["page"](), "run bin/make_permissions_table.py, and read what has changed"
 
@@ -111,7 +111,11 @@ NAMING = {
     "/v1/tasks/cancel": {"tasks": ["1.0"]},
 }
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.
-SELECTING = {"GET /v1/exec/{visit}": Right.SUBMIT, "GET /v1/users": Right.VIEW, "POST /v1/jobs/bulk": Right.SUBMIT}
+SELECTING = {
+    "GET /v1/exec/{visit}": Permission.SUBMIT,
+    "GET /v1/users": Permission.VIEW,
+    "POST /v1/jobs/bulk": Permission.SUBMIT,
+}
 
 
 @EACH_OTHERS
@@ -121,10 +125,12 @@ async def test_each_route_with_each_role(lab: Lab, settings: Settings) -> None:
     everybody = ("browser", "vic", "task", "bob", "ann", "ada")
     users, owners = set(everybody[2:]), set(everybody[4:])
     promised = {
-        Right.ANYBODY: set(everybody), Right.VIEW: set(everybody), Right.SUBMIT: users, Right.BLOBS: users,
-        Right.OUTPUT: owners if settings.others == "list" else users, Right.ENTER: owners, Right.HOST: owners,
-        Right.STEER: users if settings.others == "change" else owners, Right.SELF: {"ada"}, Right.ADMIN: {"ada"},
-        Right.AGENT: set(), Right.MASTER: set(),
+        Permission.ANYBODY: set(everybody), Permission.VIEW: set(everybody), Permission.SUBMIT: users,
+        Permission.BLOBS: users,
+        Permission.OUTPUT: owners if settings.others == "list" else users, Permission.ENTER: owners,
+        Permission.HOST: owners,
+        Permission.CONTROL: users if settings.others == "change" else owners, Permission.SELF: {"ada"},
+        Permission.ADMIN: {"ada"}, Permission.AGENT: set(), Permission.MASTER: set(),
     }  # fmt: skip
     wrong = []
     for who in everybody:
@@ -132,7 +138,7 @@ async def test_each_route_with_each_role(lab: Lab, settings: Settings) -> None:
             name, version = f"{route.method} {route.path}", lab.bench.master.state.version
             body = NAMING.get(route.path, {"jobs": [1]}) if route.body else None
             status, text = await lab.raw(who, route.method, path_of(route) + "?job=1" * (route.path == "/v1/ps"), body)
-            allowed = who in promised[SELECTING.get(name, route.right)]
+            allowed = who in promised[SELECTING.get(name, route.permission)]
             if name == "POST /v1/sign-ins":
                 allowed = who not in ("browser", "task")
             changed = lab.bench.master.state.version != version
@@ -167,7 +173,7 @@ async def test_no_read_shows_an_environment_or_the_command_lines_of_others(
 ) -> None:
     caplog.set_level(logging.DEBUG)
     await fill_with_quotes(lab)
-    reads = [route for route in ROUTES if route.method == "GET" and route.right.roles]
+    reads = [route for route in ROUTES if route.method == "GET" and route.permission.roles]
     paths = {path_of(route, job) for route in reads for job in range(1, 7)} | {"/v1/jobs?all=1"}
     paths = {path for path in paths if not path.endswith(("/snapshot", "/logs", "/output", "/openapi.json"))}
     for who in ("vic", "bob", "ann", "ada"):
@@ -200,7 +206,7 @@ async def test_others_decides_about_command_lines(lab: Lab, connect: Any, settin
     assert (await lab("ann", "GET /v1/schedules/s"))["spec"]["env"] == {"DB": "(hidden)"}
 
 
-async def test_with_people_events_have_neither_arguments_of_exec_nor_paths_of_webhooks(bench: Bench) -> None:
+async def test_with_users_events_have_neither_arguments_of_exec_nor_paths_of_webhooks(bench: Bench) -> None:
     bench.host_up()
     await bench.post("/v1/jobs", JOB, 201)
     bench.assign(1, 0)
@@ -275,20 +281,20 @@ async def test_names_come_from_the_token(lab: Lab) -> None:
     assert "submits only as bob" in (await lab("bob", "POST /v1/jobs", as_ann, 403, Depalma_Login="robert"))["detail"]
 
 
-async def test_keys_count_for_each_person_and_a_repetition_is_recorded_once(lab: Lab) -> None:
-    people = ("ann", "bob", "shared") * 2
-    ids = [(await lab(who, "POST /v1/jobs", JOB, 201, Idempotency_Key="k" * 128))["id"] for who in people]
+async def test_keys_count_for_each_user_and_a_repetition_is_recorded_once(lab: Lab) -> None:
+    users = ("ann", "bob", "shared") * 2
+    ids = [(await lab(who, "POST /v1/jobs", JOB, 201, Idempotency_Key="k" * 128))["id"] for who in users]
     assert ids == [2, 3, 4] * 2
     assert [e["target"] for e in (await lab("ada", "GET /v1/audit?action=job."))["entries"]] == ["1", "2", "3", "4"]
     made = [await lab("ada", "POST /v1/users/ann/tokens", None, 201, Idempotency_Key="k") for _ in range(2)]
     assert made[0] == made[1]
     await lab("ann", f"DELETE /v1/users/ann/tokens?id={made[0]['id']}")
     await lab("ada", "POST /v1/users/ann/tokens", None, 409, Idempotency_Key="k")
-    assert [person["name"] for person in (await lab("ann", "GET /v1/users"))["users"]] == ["ann"]
+    assert [user["name"] for user in (await lab("ann", "GET /v1/users"))["users"]] == ["ann"]
 
 
 @pytest.mark.parametrize("settings", [Settings(others="list")])
-async def test_a_stream_that_waits_for_the_next_job_gets_nothing_of_another_person(lab: Lab) -> None:
+async def test_a_stream_that_waits_for_the_next_job_gets_nothing_of_another_user(lab: Lab) -> None:
     body = {"session": "s", "cursors": {"2": 0}, "follow": True}
     async with lab.bench.http.post(f"{lab.bench.url}/v1/results", json=body, headers=lab.headers("bob")) as stream:
         for job, (who, result) in enumerate((("ann", WORDS), ("bob", "his own")), 2):
@@ -325,7 +331,7 @@ async def test_only_administrators_raise_priorities(lab: Lab) -> None:
         await lab(who, "POST /v1/jobs/set", {"jobs": [1], "priority": priority}, status)
 
 
-async def test_a_program_submits_for_its_people_and_steers_only_that(lab: Lab) -> None:
+async def test_a_program_submits_for_its_users_and_steers_only_that(lab: Lab) -> None:
     ci = (await lab("ada", "POST /v1/users", {"name": "ci", "submits_for": ["ann"]}, 201))["token"]
     job = await lab.submit(ci, user="ann")
     assert (job.spec.user, job.submitted_by, (await lab.submit(ci, user="bob")).spec.user) == ("ann", "ci", "ci")
@@ -337,7 +343,7 @@ async def test_a_program_submits_for_its_people_and_steers_only_that(lab: Lab) -
     assert (await lab(ci, "GET /v1/hosts/h1"))["person"] == ""
 
 
-async def test_a_schedule_submits_only_while_its_person_may(lab: Lab) -> None:
+async def test_a_schedule_submits_only_while_its_user_may(lab: Lab) -> None:
     state = lab.bench.master.state
     ci = (await lab("ada", "POST /v1/users", {"name": "ci", "submits_for": ["bob"]}, 201))["token"]
     for who, name, user in ((ci, "for-bob", "bob"), ("shared", "claimed", "ann")):
@@ -459,7 +465,7 @@ async def test_a_code_signs_in_once_and_for_twelve_hours(lab: Lab, monkeypatch: 
     assert (await lab(token, "GET /v1/jobs", None, 401))["code"] == "token_expired"
 
 
-async def test_a_task_acts_as_a_user_while_its_job_and_its_person_last(lab: Lab) -> None:
+async def test_a_task_acts_as_a_user_while_its_job_and_its_user_last(lab: Lab) -> None:
     for who, user, submitted_by in (("ada", "ada", "ada"), ("shared", "e" * 300, "")):
         parent = await lab.submit(who, user=user)
         child = await lab.submit(token_of(parent), user="ann")
@@ -480,7 +486,7 @@ async def test_uses_of_all_tokens_take_one_entry(lab: Lab) -> None:
     for _ in range(2):
         await note_uses(lab.bench.app[API])
     assert state.version == version + 1
-    used = [name for name, person in state.people.by_name.items() if any(t.used_at for t in person.tokens.values())]
+    used = [name for name, user in state.people.by_name.items() if any(t.used_at for t in user.tokens.values())]
     assert used == ["ann", "ada"]
 
 

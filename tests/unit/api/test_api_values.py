@@ -1,4 +1,4 @@
-"""Names, times and schedules over HTTP, as people write them."""
+"""Names, times and schedules over HTTP, as users write them."""
 
 from __future__ import annotations
 

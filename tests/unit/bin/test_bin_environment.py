@@ -15,7 +15,7 @@ SCRIPT = Path(__file__).parents[3] / "bin" / "environment.sh"
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A checkout with the script and a project file, and an empty folder for programs."""
+    """A checkout with the script and a project file, and an empty directory for programs."""
     (tmp_path / "bin").mkdir()
     (tmp_path / "path").mkdir()
     shutil.copy(SCRIPT, tmp_path / "bin")

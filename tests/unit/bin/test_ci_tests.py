@@ -24,12 +24,13 @@ FLAKY = "def test_{0}(): assert not first('{0}')\n"
 GOOD = "def test_good(): pass\n"
 
 
-def call(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+def call(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     # Most of what a short run takes is to import plugins.
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    environment["PYTEST_DEBUG_TEMPROOT"] = str(folder)  # or it would first remove what earlier runs of all tests left
+    # or it would first remove what earlier runs of all tests left
+    environment["PYTEST_DEBUG_TEMPROOT"] = str(directory)
     argv = [sys.executable, str(PROGRAM), *arguments]
-    return subprocess.run(argv, cwd=folder, env=environment, capture_output=True, text=True, timeout=100)
+    return subprocess.run(argv, cwd=directory, env=environment, capture_output=True, text=True, timeout=100)
 
 
 def run(folder: Path, text: str, *options: str) -> int:
@@ -40,9 +41,9 @@ def run(folder: Path, text: str, *options: str) -> int:
     return call(folder, "run", "records", "-q", *options).returncode
 
 
-def judge(folder: Path) -> tuple[int, list[str]]:
+def judge(directory: Path) -> tuple[int, list[str]]:
     """Returns the exit code and the lines that close the output."""
-    done = call(folder, "judge", "records")
+    done = call(directory, "judge", "records")
     return done.returncode, done.stdout.rpartition("\n\n")[2].splitlines()
 
 

@@ -113,7 +113,7 @@ async def test_a_blob_is_not_said_to_be_here_before_its_name_is_durable(
 
     monkeypatch.setattr(blobstore, "sync_to_disk", spy)
     await store.put(stream(b"data"), digest, LIMIT)
-    assert seen == [(False, None), (True, None)]  # the name of its folder, then its own
+    assert seen == [(False, None), (True, None)]  # the name of its directory, then its own
     assert store.size(digest) == 4
 
 

@@ -37,9 +37,9 @@ class Clock:
 class Keeping:
     """One master without peers: its state, its blobs, and its upkeep."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         self.machine = ClusterStateMachine()
-        self.blobs = BlobService(BlobStore(folder), {}, "m" * 64)
+        self.blobs = BlobService(BlobStore(directory), {}, "m" * 64)
         self.newest: int | None = 0
         self.upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest, GRACE_S)
 

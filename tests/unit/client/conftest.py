@@ -140,7 +140,7 @@ class FakeMaster:
 
 
 class Play:
-    """What tests of this folder use: makes masters and answers."""
+    """What tests of this directory use: makes masters and answers."""
 
     Reply = Reply
     answer = staticmethod(answer)

@@ -44,7 +44,7 @@ def test_the_example_file_is_valid() -> None:
     assert parsed.host("ada").groups
 
 
-def test_a_home_folder_is_expanded() -> None:
+def test_a_home_directory_is_expanded() -> None:
     parsed = config.parse("masters: [{id: m1, host: localhost, dir: ~/m1}]")
 
     assert parsed.masters[0].directory == Path.home() / "m1"
@@ -76,7 +76,7 @@ def test_a_home_folder_is_expanded() -> None:
         ("masters: [{id: m1, host: '', dir: b}]", ["masters[m1].host: ''", "a name or an address"]),
         ("masters: [{id: m1, host: -oProxyCommand=x, dir: b}]", ["host: '-oProxyCommand=x'", "leading '-'"]),
         ("masters: [{id: m1, host: a, ssh: a b, dir: b}]", ["masters[m1].ssh: 'a b'", "no space"]),
-        ("masters: [{id: m1, host: a, dir: ''}]", ["masters[m1].dir: ''", "folder"]),
+        ("masters: [{id: m1, host: a, dir: ''}]", ["masters[m1].dir: ''", "directory"]),
         (f"masters: [{MASTER}]\ncluster: ''", ["cluster: ''", "not empty"]),
         (f'masters: [{MASTER}]\nsecrets: "a\\0"', ["secrets: 'a\\x00'", "printable"]),
         (with_host("slots: -1"), ["hosts[h1].slots: -1", "0 to 100000"]),

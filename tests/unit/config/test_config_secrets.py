@@ -1,4 +1,4 @@
-"""The secrets folder as a master reads it: complete, long enough, and nobody else's to read."""
+"""The secrets directory as a master reads it: complete, long enough, and nobody else's to read."""
 
 from __future__ import annotations
 

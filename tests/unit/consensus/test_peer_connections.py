@@ -19,7 +19,7 @@ class Keys:
         raise ZeroDivisionError
 
 
-async def test_a_duty_that_fails_is_told(tmp_path: Path) -> None:
+async def test_a_service_that_fails_is_told(tmp_path: Path) -> None:
     told: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
     asyncio.get_running_loop().set_exception_handler(lambda _, context: told.put_nowait(context))
     settings = ReplicaSettings(id="m1", members=(Member(id="m1", host="127.0.0.1", raft_port=0),), directory=tmp_path)

@@ -68,7 +68,7 @@ def test_at_every_moment_there_is_a_state(tmp_path: Path, steps: int, monkeypatc
 
     found(tmp_path / "raft", NEW)  # it can be done again
     assert snapshots(tmp_path / "raft") == [name_of(NEW)]
-    kept = [snapshots(folder) for folder in tmp_path.iterdir() if folder.name.startswith("raft.before")]
+    kept = [snapshots(directory) for directory in tmp_path.iterdir() if directory.name.startswith("raft.before")]
     assert [name_of(OLD)] in kept
 
 

@@ -15,21 +15,21 @@ import trustme
 from depalma.consensus import tls
 from depalma.consensus.tls import Credentials, Reason, Refusal, TlsChannel
 from depalma.errors import ConfigError
-from depalma.security.certificates import AUTHORITY_FILE, Authority, CertificateFiles, member_file
+from depalma.security.certificates import CA_FILE, CertificateAuthority, CertificateFiles, member_file
 
 NOW = datetime.now(UTC)
 
 
 class Lab:
-    """A cluster's authority, and what it has made."""
+    """A cluster's CA, and what it has made."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.authority = Authority.make("lab")
+    def __init__(self, directory: Path) -> None:
+        self.folder = directory
+        self.authority = CertificateAuthority.make("lab")
         self.believe(self.authority)
 
-    def believe(self, *authorities: Authority) -> None:
-        (self.folder / AUTHORITY_FILE).write_bytes(b"".join(one.certificate_pem() for one in authorities))
+    def believe(self, *cas: CertificateAuthority) -> None:
+        (self.folder / CA_FILE).write_bytes(b"".join(one.certificate_pem() for one in cas))
 
     def files(self, name: str, pem: bytes | None = None) -> CertificateFiles:
         file = self.folder / member_file(name)
@@ -102,7 +102,7 @@ def test_nothing_but_tls_1_3_is_spoken_and_no_session_is_resumed(lab: Lab) -> No
 
 
 def foreign(name: str) -> Callable[[Lab], bytes]:
-    return lambda lab: Authority.make("lab").issue("lab", name)
+    return lambda lab: CertificateAuthority.make("lab").issue("lab", name)
 
 
 def make(cluster: str, name: str, *, begin_days: float = 0, days: float = 10) -> Callable[[Lab], bytes]:
@@ -110,7 +110,7 @@ def make(cluster: str, name: str, *, begin_days: float = 0, days: float = 10) ->
 
 
 BAD = {
-    "other authority": (foreign("m1"), Reason.WRONG_CA),
+    "other CA": (foreign("m1"), Reason.WRONG_CA),
     "expired": (make("lab", "m1", begin_days=-20), Reason.EXPIRED),
     "not yet valid": (make("lab", "m1", begin_days=5), Reason.EXPIRED),
     "other cluster": (make("other", "m1"), Reason.WRONG_NAME),
@@ -126,7 +126,7 @@ def loose(lab: Lab, pem: bytes, protocol: int) -> Credentials:
     context.verify_mode = ssl.CERT_OPTIONAL
     context.set_alpn_protocols([tls.ALPN])
     context.load_cert_chain(file)
-    context.load_verify_locations(lab.folder / AUTHORITY_FILE)
+    context.load_verify_locations(lab.folder / CA_FILE)
     return Credentials("lab", context, context, 0.0)
 
 
@@ -165,7 +165,7 @@ def test_who_is_refused_is_told_and_counts_it_as_such(lab: Lab) -> None:
 def client_context(lab: Lab) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.load_verify_locations(lab.folder / AUTHORITY_FILE)
+    context.load_verify_locations(lab.folder / CA_FILE)
     context.set_alpn_protocols([tls.ALPN])
     return context
 
@@ -233,9 +233,9 @@ def test_bytes_that_were_changed_on_their_way_are_noticed(lab: Lab) -> None:
         acceptor.receive(bytes(wire))
 
 
-def test_members_of_two_authorities_know_each_other_while_both_are_believed(lab: Lab) -> None:
+def test_members_of_two_cas_know_each_other_while_both_are_believed(lab: Lab) -> None:
     old = lab.authority
-    new = Authority.make("lab")
+    new = CertificateAuthority.make("lab")
     lab.believe(new, old)
     dialer, acceptor = pair(
         lab.credentials("m1", old.issue("lab", "m1")), lab.credentials("m2", new.issue("lab", "m2"))

@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 
 from depalma.config import load, load_secrets
 from depalma.ctl.main import cli
-from depalma.security.certificates import Authority
+from depalma.security.certificates import CertificateAuthority
 
 TEXT = """\
 cluster: lab
@@ -60,7 +60,7 @@ def certificates_in(data: bytes) -> bytes:
     ],
 )
 def test_a_new_cluster_between_machines_speaks_tls(tmp_path: Path, host: str, setting: str, scheme: str) -> None:
-    """By what the authority's file says: every machine that has it agrees. Clusters of before have no such line."""
+    """By what the CA's file says: every machine that has it agrees. Clusters of before have no such line."""
     path = tmp_path / "lab.yaml"
     path.write_text(f"masters: [{{id: m1, host: {host}, dir: /var/m1}}]\nsecrets: ./private\n{setting}")
     assert load(path).scheme == ("https" if "on}" in setting else "http")
@@ -74,16 +74,16 @@ def test_a_new_cluster_between_machines_speaks_tls(tmp_path: Path, host: str, se
 
 def test_everything_is_made_and_a_second_time_kept(file: Path) -> None:
     assert actions(file) == dict.fromkeys(ALL, "made")
-    folder = file.parent / "private"
-    assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-    assert load_secrets(folder, "m3").token
+    directory = file.parent / "private"
+    assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+    assert load_secrets(directory, "m3").token
     before = contents(file)
 
     assert actions(file) == dict.fromkeys(ALL, "kept")
     assert contents(file) == before
 
 
-def test_people_are_told_where_it_is_and_what_a_master_needs(file: Path) -> None:
+def test_users_are_told_where_it_is_and_what_a_master_needs(file: Path) -> None:
     result = init(file)
     assert str(file.parent / "private") in result.stderr
     assert "agent.token" in result.stderr
@@ -101,7 +101,7 @@ def test_no_secret_is_shown(file: Path) -> None:
     assert "BEGIN" not in shown
 
 
-def test_renewing_and_replacing_the_authority(file: Path) -> None:
+def test_renewing_and_replacing_the_ca(file: Path) -> None:
     init(file)
     before = contents(file)
     assert actions(file, "--renew") == dict.fromkeys(MEMBERS, "renewed")
@@ -109,7 +109,7 @@ def test_renewing_and_replacing_the_authority(file: Path) -> None:
     assert certificates_in(before["ca.crt"]) in contents(file)["ca.crt"]
     early = init(file, "--drop-old-ca")
     assert early.exit_code == 1
-    assert "master-m1.pem: was issued by no trusted authority; renew the certificates first" in early.stderr
+    assert "master-m1.pem: was issued by no trusted CA; renew the certificates first" in early.stderr
     assert actions(file, "--renew") == dict.fromkeys(MEMBERS, "renewed")
     assert actions(file, "--drop-old-ca") == {"ca.crt": "replaced"}
     assert certificates_in(before["ca.crt"]) not in contents(file)["ca.crt"]
@@ -120,10 +120,10 @@ def test_renewing_and_replacing_the_authority(file: Path) -> None:
 def test_a_certificate_that_is_no_good_is_kept_and_told(file: Path) -> None:
     init(file)
     member = file.parent / "private" / MEMBERS[1]
-    member.write_bytes(Authority.make("lab").issue("lab", "m2"))
+    member.write_bytes(CertificateAuthority.make("lab").issue("lab", "m2"))
     result = init(file, "-q")
     assert result.exit_code == 0
-    assert "warning: master-m2.pem was issued by no trusted authority" in result.stderr
+    assert "warning: master-m2.pem was issued by no trusted CA" in result.stderr
     assert "--renew" in result.stderr
 
 

@@ -1,4 +1,4 @@
-"""The load over time as people see it."""
+"""The load over time as users see it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Formats of stdout: aligned columns for people, values for programs."""
+"""Formats of stdout: aligned columns for humans, values for programs."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def test_options_may_stand_behind_the_job_that_gets_tasks(closed: str) -> None:
 
 @pytest.mark.parametrize("name", sorted(LEAVES))
 def test_every_option_has_its_twin_in_the_environment(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """By the name of the option, as people know it: DEPALMA_SUBMIT_TIMEOUT for `submit --timeout`."""
+    """By the name of the option, as users know it: DEPALMA_SUBMIT_TIMEOUT for `submit --timeout`."""
     context = root_context()
     command: click.Command = cli
     for word in name.split():

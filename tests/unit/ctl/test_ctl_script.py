@@ -119,19 +119,19 @@ def test_all_that_differs_is_in_one_list_and_so_is_all_that_is_wrong() -> None:
 
 
 def test_any_value_of_any_option_is_taken_or_refused() -> None:
-    chance, options = random.Random(1), str(SBATCH).split(", ")
+    rng, options = random.Random(1), str(SBATCH).split(", ")
     taken = 0
     for _ in range(3000):
-        values = ["".join(chance.choices([*"0123,-:%[]@|.²", "gpu", "G"], k=chance.randrange(4))) for _ in range(2)]
+        values = ["".join(rng.choices([*"0123,-:%[]@|.²", "gpu", "G"], k=rng.randrange(4))) for _ in range(2)]
         with contextlib.suppress(ScriptError):
-            taken += bool(directives("".join(f"#SBATCH {chance.choice(options)}={value}\n" for value in values)))
+            taken += bool(directives("".join(f"#SBATCH {rng.choice(options)}={value}\n" for value in values)))
     assert taken > 100
 
 
 def test_the_tags_of_an_array_keep_its_indices() -> None:
-    chance = random.Random(2)
+    rng = random.Random(2)
     for count in (1, 2, 3, 50, 2000):
-        indices = chance.sample(range(5000), count)
+        indices = rng.sample(range(5000), count)
         _, _, *tags = notation.parse_array(",".join(map(str, indices))).arguments()
         assert max(map(len, tags)) <= 200
         assert list(notation.tagged_indices([tag.removeprefix("--tag=") for tag in tags], count)) == sorted(indices)

@@ -62,9 +62,9 @@ def test_the_commands_are_those_of_parallel(line):
     ],
 )
 def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
-    chance, template = random.Random(4), Template(words, 1, 2)
+    rng, template = random.Random(4), Template(words, 1, 2)
     for _ in range(15):
-        row = tuple("".join(chance.choices([*"a '\"\\$`;*\n)", "{}", "$(id)"], k=chance.randrange(8))) for _ in "12")
+        row = tuple("".join(rng.choices([*"a '\"\\$`;*\n)", "{}", "$(id)"], k=rng.randrange(8))) for _ in "12")
         argv = [word.replace("{}", template.argument(row, 7)) for word in template.argv()]
         for command in (argv, ["sh", "-c", template.shown(row, 7)]):
             assert subprocess.check_output(command, text=True) == expected.format(*row), command

@@ -1,4 +1,4 @@
-"""The shell programs that travel with a Slurm script."""
+"""The shell programs that are sent with a Slurm script."""
 
 from __future__ import annotations
 

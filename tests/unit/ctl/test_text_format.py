@@ -1,4 +1,4 @@
-"""Values as people read them."""
+"""Values as users read them."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ import pytest
 
 from depalma.deploy import dependencies, inventory, old_releases, plan, preflight, release_upload, wheels
 from depalma.deploy.dependencies import RemotePython
-from depalma.deploy.fleet import with_shared_folders
+from depalma.deploy.fleet import with_shared_directories
 from depalma.deploy.messages import Findings
 from depalma.deploy.ssh import HostFailed, SshResult
 from depalma.errors import ConfigError
@@ -97,14 +97,18 @@ def test_the_check_names_everything_and_leaves_nothing(tmp_path: Path, monkeypat
     assert not list(tmp_path.iterdir())
 
 
-def test_masters_must_not_share_a_folder_on_a_file_server() -> None:
+def test_masters_must_not_share_a_directory_on_a_file_server() -> None:
     assert preflight.on_server(Path("/people/ada l/local/state"), MOUNTS) == ""
     found = {
-        name: Findings(missing=[], on_servers={name: preflight.on_server(Path(folder), MOUNTS)}, has_daemons=False)
-        for name, folder in (("m1", "/people/ada l/state"), ("m2", "/people/ada l/state"), ("m3", "/people/ada l/m3"))
+        name: Findings(missing=[], on_servers={name: preflight.on_server(Path(directory), MOUNTS)}, has_daemons=False)
+        for name, directory in (
+            ("m1", "/people/ada l/state"),
+            ("m2", "/people/ada l/state"),
+            ("m3", "/people/ada l/m3"),
+        )
     }
 
-    missing = with_shared_folders(found)
+    missing = with_shared_directories(found)
 
     assert missing["m1"][0].startswith("m1 and m2 would share files:/export/ada/state: ")
     assert (missing["m2"], missing["m3"]) == (missing["m1"], [])

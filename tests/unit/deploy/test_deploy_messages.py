@@ -1,4 +1,4 @@
-"""Requests to the keeper, and finding its reply."""
+"""Requests to the remote helper, and finding its reply."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from depalma.deploy import release_upload
-from depalma.deploy.messages import REPLY_MARK, DaemonReport, KeeperReply, decode_reply, encode
+from depalma.deploy.messages import REPLY_MARK, DaemonReport, HelperReply, decode_reply, encode
 from depalma.deploy.release_upload import RemotePython
 from depalma.deploy.ssh import Ssh
 
 
 def test_an_answer_is_found_among_what_login_scripts_print() -> None:
-    answer = KeeperReply(
+    answer = HelperReply(
         version="1", python="3.11", reports=(DaemonReport(role="agent", id="h1", running=True, pid=7),)
     )
     output = b"Welcome!\nno newline at the end\n" + REPLY_MARK.encode() + encode(answer) + b"\nbye\n"

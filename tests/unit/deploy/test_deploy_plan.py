@@ -119,7 +119,7 @@ def test_an_address_is_no_option_of_ssh(secrets: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["../x", "a b", ".", ""])
-def test_the_name_of_the_cluster_becomes_a_folder(secrets: Path, name: str) -> None:
+def test_the_name_of_the_cluster_becomes_a_directory(secrets: Path, name: str) -> None:
     with pytest.raises(ConfigError, match=r"^cluster: "):
         plan.machines(msgspec.structs.replace(parsed(), cluster=name), secrets, "r1")
 

@@ -103,10 +103,10 @@ def test_commands_exist(page: Path) -> None:
 
 
 def test_every_decision_is_listed() -> None:
-    folder = ROOT / "docs" / "adr"
-    index = (folder / "README.md").read_text()
+    directory = ROOT / "docs" / "adr"
+    index = (directory / "README.md").read_text()
 
-    assert [path.name for path in sorted(folder.glob("0*.md")) if f"({path.name})" not in index] == []
+    assert [path.name for path in sorted(directory.glob("0*.md")) if f"({path.name})" not in index] == []
 
 
 def test_the_tree_has_no_word_for_things_to_be_filled_in() -> None:

@@ -23,11 +23,11 @@ BEGIN = 1_024_000_000
 class Recording:
     """A state and its history, on a clock of their own."""
 
-    def __init__(self, folder: Path, peer: Recording | None = None, reserve_bytes: int = 0) -> None:
+    def __init__(self, directory: Path, peer: Recording | None = None, reserve_bytes: int = 0) -> None:
         self.now, self.peer = float(BEGIN), peer
         self.machine, self.replica = ClusterStateMachine(), LoneReplica()
         options: dict[str, Any] = {"wall": lambda: self.now, "reserve_bytes": reserve_bytes}
-        self.history = ClusterHistory("m1", folder, 30, lambda: self.machine.state, self.replica, self, **options)
+        self.history = ClusterHistory("m1", directory, 30, lambda: self.machine.state, self.replica, self, **options)
 
     async def ask_peer(self, peer: str, path: str, body: bytes) -> bytes:
         assert self.peer is not None

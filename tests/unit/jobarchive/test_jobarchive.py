@@ -30,8 +30,8 @@ LIMITS = ArchiveLimits(days=365.0, size_bytes=2**30)
 class Masters:
     """Masters with equal states, each with its archive; they ask each other without a network."""
 
-    def __init__(self, folder: Path, count: int = 3, limits: ArchiveLimits = LIMITS) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, count: int = 3, limits: ArchiveLimits = LIMITS) -> None:
+        self.folder = directory
         self.limits = limits
         self.machines = {f"m{number}": ClusterStateMachine() for number in range(1, count + 1)}
         self.archives: dict[str, JobArchive] = {}
@@ -42,14 +42,14 @@ class Masters:
             self.start(name)
 
     def start(self, name: str) -> JobArchive:
-        folder = self.folder / name
-        folder.mkdir(exist_ok=True)
+        directory = self.folder / name
+        directory.mkdir(exist_ok=True)
         machine = self.machines[name]
 
         def free(jobs: list[Job]) -> None:
             self.freed += [job.id for job in jobs]
 
-        archive = JobArchive(name, folder, self.limits, lambda: machine.state, Others(self, name), free)
+        archive = JobArchive(name, directory, self.limits, lambda: machine.state, Others(self, name), free)
         archive._file._reserve_bytes = 0
         self.archives[name] = archive
         return archive
@@ -109,8 +109,8 @@ class Others:
 
 
 @asynccontextmanager
-async def running(folder: Path, count: int = 3, limits: ArchiveLimits = LIMITS) -> AsyncIterator[Masters]:
-    masters = Masters(folder, count, limits)
+async def running(directory: Path, count: int = 3, limits: ArchiveLimits = LIMITS) -> AsyncIterator[Masters]:
+    masters = Masters(directory, count, limits)
     try:
         yield masters
     finally:
@@ -323,17 +323,17 @@ async def test_a_master_without_an_archive_takes_and_frees(tmp_path: Path) -> No
 
 
 async def test_a_file_of_a_newer_release_is_left_alone(tmp_path: Path) -> None:
-    folder = tmp_path / "m1"
-    folder.mkdir()
-    database = sqlite3.connect(folder / FILE)
+    directory = tmp_path / "m1"
+    directory.mkdir()
+    database = sqlite3.connect(directory / FILE)
     database.execute("PRAGMA user_version = 9")
     database.close()
-    before = (folder / FILE).read_bytes()
+    before = (directory / FILE).read_bytes()
     async with running(tmp_path, 1) as masters:
         jobs = masters.ended(1)
         with pytest.raises(ArchivePaused, match="has format 9; this release writes format 1"):
             await masters.archives["m1"].keep(jobs)
-    assert (folder / FILE).read_bytes() == before
+    assert (directory / FILE).read_bytes() == before
 
 
 async def test_taking_large_jobs_leaves_the_loop_its_turns(tmp_path: Path) -> None:

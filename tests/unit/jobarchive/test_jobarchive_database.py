@@ -21,12 +21,12 @@ NAMES = ("train-1", "train-2", "build", "a[1]", "*", "", "é-x", "Train-1")
 TAGS = ("a", "b", "line\nbreak")
 
 
-def record(job: int, chance: random.Random, *, finished: float | None = None) -> Record:
-    state, tags = chance.choice(STATES), tuple(sorted(set(chance.choices(TAGS, k=chance.randrange(3)))))
+def record(job: int, rng: random.Random, *, finished: float | None = None) -> Record:
+    state, tags = rng.choice(STATES), tuple(sorted(set(rng.choices(TAGS, k=rng.randrange(3)))))
     head = Head("command", 0, tags, "", 0, (1, 0, 0, 0, 0), 0, "", "true", 1.0, 0, 0, ())
-    ended = chance.uniform(100, 1000) if finished is None else finished
+    ended = rng.uniform(100, 1000) if finished is None else finished
     return Record(
-        job, chance.choice(NAMES), chance.choice(["ann", "bob"]), state, ended - 10, ended - 5, ended, 1, tags,
+        job, rng.choice(NAMES), rng.choice(["ann", "bob"]), state, ended - 10, ended - 5, ended, 1, tags,
         msgspec.msgpack.encode(head), b"x" * 50,
     )  # fmt: skip
 
@@ -38,19 +38,19 @@ def database(tmp_path: Path) -> Iterator[Database]:
     made.close()
 
 
-def wanted(chance: random.Random) -> JobQuery:
+def wanted(rng: random.Random) -> JobQuery:
     def perhaps(value: object) -> object:
-        return value if chance.random() < 0.4 else None
+        return value if rng.random() < 0.4 else None
 
     patterns = (*NAMES, "train-*", "t*1", "*", "?rain-[12]", "[!t]*", "*-*", "nothing", "a[[]1]", "train-[!1]")
     return JobQuery(
-        states=frozenset(chance.sample(STATES, 2)) if chance.random() < 0.4 else frozenset(),
-        tag=perhaps(chance.choice(TAGS)),  # type: ignore[arg-type]
-        user=perhaps(chance.choice(["ann", "bob", "eve"])),  # type: ignore[arg-type]
-        name=perhaps(chance.choice(patterns)),  # type: ignore[arg-type]
-        ended_since=perhaps(chance.uniform(0, 1100)),  # type: ignore[arg-type]
-        ended_before=perhaps(chance.uniform(0, 1100)),  # type: ignore[arg-type]
-        submitted_before=perhaps(chance.uniform(0, 1100)),  # type: ignore[arg-type]
+        states=frozenset(rng.sample(STATES, 2)) if rng.random() < 0.4 else frozenset(),
+        tag=perhaps(rng.choice(TAGS)),  # type: ignore[arg-type]
+        user=perhaps(rng.choice(["ann", "bob", "eve"])),  # type: ignore[arg-type]
+        name=perhaps(rng.choice(patterns)),  # type: ignore[arg-type]
+        ended_since=perhaps(rng.uniform(0, 1100)),  # type: ignore[arg-type]
+        ended_before=perhaps(rng.uniform(0, 1100)),  # type: ignore[arg-type]
+        submitted_before=perhaps(rng.uniform(0, 1100)),  # type: ignore[arg-type]
     )
 
 
@@ -81,11 +81,11 @@ def test_every_plan_finds_the_same_page_by_page(
 ) -> None:
     monkeypatch.setattr(tables, "FEW", few)
     monkeypatch.setattr(tables, "IDS_AT_ONCE", at_once)
-    chance = random.Random(few + at_once)
-    rows = [record(job, chance) for job in sorted(chance.sample(range(1, 300), 120))]
+    rng = random.Random(few + at_once)
+    rows = [record(job, rng) for job in sorted(rng.sample(range(1, 300), 120))]
     database.write(rows)
     for _ in range(150):
-        asked = wanted(chance)
+        asked = wanted(rng)
         found: list[int] = []
         before, calls = 2**53, 0
         while before:
@@ -99,8 +99,8 @@ def test_every_plan_finds_the_same_page_by_page(
 
 
 def test_a_record_comes_back_as_it_was_and_is_replaced_by_a_newer_one(database: Database) -> None:
-    chance = random.Random(1)
-    rows = [record(job, chance) for job in range(1, 30)]
+    rng = random.Random(1)
+    rows = [record(job, rng) for job in range(1, 30)]
     database.write(rows)
     back = database.records(5, 20, 100, 2**30)
     assert [each.id for each in back] == list(range(5, 21))
@@ -110,38 +110,38 @@ def test_a_record_comes_back_as_it_was_and_is_replaced_by_a_newer_one(database: 
     ]
     assert len(database.records(1, 99, 3, 2**30)) == 3
     assert len(database.records(1, 99, 100, 1)) == 1, "one at least, however large"
-    newer = record(7, chance, finished=5000.0)
+    newer = record(7, rng, finished=5000.0)
     database.write([newer])
     assert database.ended([7, 8, 99]) == {7: 5000.0, 8: rows[7].finished_at}
     assert database.count() == 29
 
 
 def test_a_failed_write_leaves_nothing(database: Database) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
 
     def rows() -> Iterator[Record]:
-        yield record(1, chance)
+        yield record(1, rng)
         raise OSError("no")
 
     with pytest.raises(OSError, match="no"):
         database.write(rows())
     assert database.count() == 0
-    database.write([record(2, chance)])
+    database.write([record(2, rng)])
     assert database.count() == 1
 
 
 def test_gaps(database: Database) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     assert database.gaps(1, 9) == [(1, 9)]
-    database.write([record(job, chance) for job in (1, 2, 5, 9, 20)])
+    database.write([record(job, rng) for job in (1, 2, 5, 9, 20)])
     assert database.gaps(1, 9) == [(3, 4), (6, 8)]
     assert database.gaps(2, 25) == [(3, 4), (6, 8), (10, 19), (21, 25)]
     assert database.gaps(5, 5) == []
 
 
 def test_trimming_says_what_went(database: Database) -> None:
-    chance = random.Random(1)
-    database.write([record(job, chance, finished=float(job)) for job in range(1, 11)])
+    rng = random.Random(1)
+    database.write([record(job, rng, finished=float(job)) for job in range(1, 11)])
     assert database.dropped() == Dropped()
     assert database.trim(4.0, 2**30, ("days", "bytes"))
     assert not database.trim(4.0, 2**30, ("days", "bytes"))
@@ -153,9 +153,9 @@ def test_trimming_says_what_went(database: Database) -> None:
 
 
 def test_ranges_without_ids() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     for _ in range(100):
-        taken = sorted(chance.sample(range(1, 60), chance.randrange(50)))
+        taken = sorted(rng.sample(range(1, 60), rng.randrange(50)))
         ranges = [(3, 20), (21, 30), (40, 40), (50, 70)]
         left = without(ranges, taken)
         ids = [job for first, last in left for job in range(first, last + 1)]

@@ -1,4 +1,4 @@
-"""The real duties of a leader and the real state on virtual time, with hosts whose tasks end as a test says."""
+"""The real services of a leader and the real state on virtual time, with hosts whose tasks end as a test says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from aiohttp import web
 from depalma.config import ClusterConfig
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report, protocol
 from depalma.model.health import HealthReport, HostProblem
@@ -64,11 +64,11 @@ class ModelHost:
     def connect(self) -> None:
         self.session = AgentSession(self.name, "i1", self.facts, web.WebSocketResponse())
         self.session.send = self.take  # type: ignore[method-assign]
-        self.lab.duties.sessions.by_host[self.name] = self.session
+        self.lab.leader_services.sessions.by_host[self.name] = self.session
         self.beat()
 
     def tell(self, frame: protocol.FromAgent) -> None:
-        self.lab.duties.sessions._handle(self.session, frame)
+        self.lab.leader_services.sessions._handle(self.session, frame)
 
     def beat(self) -> None:
         health = HealthReport(self.lab.wall() + self.clock_ahead_s, self.problems)
@@ -117,14 +117,14 @@ class Lab(StubLeader):
         """Starts a leader that knows nothing but the state."""
         for task in self._tasks:
             task.cancel()
-        self.duties = duties = LeaderDuties(self)  # type: ignore[arg-type]
-        duties.sessions.health.begin()
+        self.leader_services = leader_services = LeaderServices(self)  # type: ignore[arg-type]
+        leader_services.sessions.health.begin()
         for host in self.hosts.values():
             host.connect()
-        works = duties._dispatch_loop.run(), duties._watch_hosts(), self._beat()
+        works = leader_services._dispatch_loop.run(), leader_services._watch_hosts(), self._beat()
         self._tasks = [asyncio.create_task(work) for work in works]
         for task in self._tasks:
-            task.add_done_callback(duties._ended)
+            task.add_done_callback(leader_services._ended)
 
     async def _beat(self) -> None:
         while True:
@@ -140,7 +140,7 @@ class Lab(StubLeader):
         await asyncio.sleep(0.002)
         if isinstance(outcome, c.CommandRejected):
             raise Rejected(outcome.code, outcome.message)
-        self.duties._dispatch_loop.wake()
+        self.leader_services._dispatch_loop.wake()
         return outcome
 
     async def submit(self, **fields: Any) -> Job:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from depalma.config import ClusterConfig, Settings
 from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.leader.leases import Leases
 from depalma.leader.rates import Rates
 from depalma.model import protocol
@@ -65,7 +65,7 @@ async def test_a_second_agent_waits_for_the_lease_that_the_first_one_was_given(
 
 
 async def test_who_knows_that_the_first_one_is_over_does_not_wait() -> None:
-    """It has its folder, its lock, and has killed what was left."""
+    """It has its directory, its lock, and has killed what was left."""
     leader, sessions = await one_is_up([100.0], connected=False)
     await sessions._admission.admit(replace(HELLO, over=("i0", "i1")))
     assert leader.state.hosts["h1"].incarnation == "i2"
@@ -94,7 +94,7 @@ async def test_two_that_come_in_the_same_moment() -> None:
 
 
 async def test_one_that_is_lost_is_not_waited_for() -> None:
-    """Its supervisor has said that nothing of it lives; its connection may hang for long."""
+    """Its monitor has said that nothing of it lives; its connection may hang for long."""
     config = ClusterConfig(masters=(), hosts=())
     leader = StubLeader(ClusterStateMachine(), None, config, Rates(time.monotonic))  # type: ignore[arg-type]
     leases = Leases(config.settings.lease_times)
@@ -122,40 +122,40 @@ async def test_a_host_is_not_lost_just_before_its_next_agent_can_bring_reports(u
     assert sessions._leases.over(hosts, 135.0) == ["h1"]
 
 
-async def silent_until_its_lease_nearly_ends(now_s: list[float], *, suspect: bool) -> tuple[StubLeader, LeaderDuties]:
+async def silent_until_its_lease_nearly_ends(now_s: list[float], *, suspect: bool) -> tuple[StubLeader, LeaderServices]:
     """Agent i1 was recorded, but its welcome never came: so it has no lease that could end, and comes back as i1."""
     leader, _ = await one_is_up(now_s, connected=False)
     leader.barrier = lambda: asyncio.sleep(0)
-    duties = LeaderDuties(leader)
-    duties._leases.begin(now_s[0])
+    leader_services = LeaderServices(leader)
+    leader_services._leases.begin(now_s[0])
     if suspect:
         await leader.execute(c.HostSuspect("h1", "i1", "silent", 1.0))
     now_s[0] += 24.9
-    return leader, duties
+    return leader, leader_services
 
 
 @pytest.mark.parametrize("suspect", [True, False], ids=["suspect", "up, as the leader stood still"])
 async def test_a_host_is_not_called_lost_while_its_hello_is_being_answered(suspect: bool) -> None:
     now_s = [100.0]
-    leader, duties = await silent_until_its_lease_nearly_ends(now_s, suspect=suspect)
+    leader, leader_services = await silent_until_its_lease_nearly_ends(now_s, suspect=suspect)
     hello = replace(HELLO, incarnation="i1", facts=leader.state.hosts["h1"].facts)
-    admitting = asyncio.create_task(duties.sessions._admission.admit(hello))
+    admitting = asyncio.create_task(leader_services.sessions._admission.admit(hello))
     await asyncio.sleep(0)
     now_s[0] += 0.2
 
-    assert duties._silent_hosts() == []
+    assert leader_services._silent_hosts() == []
     await admitting
 
 
 async def test_an_agent_gets_no_lease_while_its_loss_is_on_the_way_into_the_log() -> None:
     now_s = [100.0]
-    leader, duties = await silent_until_its_lease_nearly_ends(now_s, suspect=False)
+    leader, leader_services = await silent_until_its_lease_nearly_ends(now_s, suspect=False)
     hello = replace(HELLO, incarnation="i1", facts=leader.state.hosts["h1"].facts)
     now_s[0] += 0.2
-    assert [type(command) for command in duties._silent_hosts()] == [c.HostLost]
+    assert [type(command) for command in leader_services._silent_hosts()] == [c.HostLost]
 
     with pytest.raises(NotAdmitted) as refused:
-        await duties.sessions._admission.admit(hello)
+        await leader_services.sessions._admission.admit(hello)
     assert refused.value.refusal.restart_incarnation
-    await duties.sessions._admission.admit(replace(HELLO, over=("i1",)))
+    await leader_services.sessions._admission.admit(replace(HELLO, over=("i1",)))
     assert leader.state.hosts["h1"].incarnation == "i2"

@@ -114,23 +114,23 @@ async def test_faulty_jobs_take_no_host_down(fate: Fate, hosts: int) -> None:
 @virtual
 @pytest.mark.one_python
 async def test_faulty_and_flaky_work_among_good_work_takes_no_host_down(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     fates: dict[tuple[int, int], Fate] = {}
 
     def fate(_: str, ref: tuple[int, int, int]) -> Fate:
         if lab.state.jobs[ref[0]].spec.retries:
             return PLAIN if ref[2] == 1 else good(0.1)
-        return fates.setdefault(ref[:2], chance.choice([PLAIN, PLAIN, NOT_FOUND, NO_MODULE, good(0.1), good(5)]))
+        return fates.setdefault(ref[:2], rng.choice([PLAIN, PLAIN, NOT_FOUND, NO_MODULE, good(0.1), good(5)]))
 
     lab = Lab(2 + seed % 3, fate)
     for _ in range(80):
-        await lab.submit(count=chance.choice([1, 1, 1, 12]), retries=chance.choice([0, 0, 1]))
-        await lab.advance(chance.choice([0, 0, 2]))
+        await lab.submit(count=rng.choice([1, 1, 1, 12]), retries=rng.choice([0, 0, 1]))
+        await lab.advance(rng.choice([0, 0, 2]))
     assert await lab.failed() == sum(each[1]["outcome"] == "failed" for each in fates.values())
     assert lab.suspected() == []
     await lab.advance(1)
-    assert not lab.duties.sessions.review.blame.jobs
-    assert not lab.duties.sessions.review.pauses.by_job
+    assert not lab.leader_services.sessions.review.blame.jobs
+    assert not lab.leader_services.sessions.review.pauses.by_job
 
 
 @virtual

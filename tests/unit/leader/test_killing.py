@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.config import ClusterConfig
 from depalma.leader.agent_session import AgentSession
-from depalma.leader.leader_services import LeaderDuties
+from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.model import JobSpec, Report, protocol
 from depalma.model.protocol import Hello, Kill
@@ -24,22 +24,22 @@ def killed(session: AgentSession) -> list[tuple[int, int, int]]:
 
 async def test_a_cancelled_job_is_looked_through_once() -> None:
     context = StubLeader(ClusterStateMachine(), None, ClusterConfig(masters=(), hosts=()), Rates(time.monotonic))  # type: ignore[arg-type]
-    duties = LeaderDuties(context)  # type: ignore[arg-type]
+    leader_services = LeaderServices(context)  # type: ignore[arg-type]
     looked: list[int] = []
-    kill = duties._kill_cancelled
+    kill = leader_services._kill_cancelled
 
     def look(job: int) -> None:
         looked.append(job)
         kill(job)
 
-    duties._kill_cancelled = look  # type: ignore[assignment, method-assign]
+    leader_services._kill_cancelled = look  # type: ignore[assignment, method-assign]
 
     async def do(*commands: c.AnyCommand) -> None:
         for command in commands:
             await context.execute(command)
-        duties.changed(context.machine.drain_changes())
+        leader_services.changed(context.machine.drain_changes())
 
-    sessions = duties.sessions.by_host
+    sessions = leader_services.sessions.by_host
     spec = JobSpec(kind="command", argv=("true",), count=3)
     for name in ("h1", "h2"):
         await do(c.AddHost("", name, (), {}, 0, 4, 0, 1.0), c.HostUp(name, "i1", FACTS, 1.0))
@@ -51,11 +51,11 @@ async def test_a_cancelled_job_is_looked_through_once() -> None:
 
     await do(c.FinishTasks("h1", "i1", (Report(1, 0, 1, "cancelled"),), 5.0))
     later = AgentSession("h2", "i1", FACTS, web.WebSocketResponse())
-    duties.sessions._reconcile(later, Hello(protocol.PROTOCOL_VERSION, "h2", "i1", FACTS, 0, ((1, 2, 1),), ()))
+    leader_services.sessions._reconcile(later, Hello(protocol.PROTOCOL_VERSION, "h2", "i1", FACTS, 0, ((1, 2, 1),), ()))
     assert killed(later) == [(1, 2, 1)]
     assert looked == [1]
 
     await do(c.FinishTasks("h1", "i1", (Report(1, 1, 1, "cancelled"),), 6.0))
     await do(c.FinishTasks("h2", "i1", (Report(1, 2, 1, "cancelled"),), 6.0))
     assert context.state.jobs[1].is_final
-    assert duties._killed == set()
+    assert leader_services._killed == set()

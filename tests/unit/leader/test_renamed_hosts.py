@@ -23,7 +23,7 @@ HERE = HostIdentity("machine", "home")
         pytest.param(HERE, ["h1", "new"], 0, False, False, id="both in the file"),
         pytest.param(HERE, [], 2, False, False, id="divided"),
         pytest.param(HERE, [], 0, True, False, id="started beside it"),
-        pytest.param(HostIdentity("machine", "other"), ["new"], 0, False, False, id="a folder of its own"),
+        pytest.param(HostIdentity("machine", "other"), ["new"], 0, False, False, id="a directory of its own"),
         pytest.param(HostIdentity(), ["new"], 0, False, False, id="an older agent"),
     ],
 )

@@ -28,14 +28,14 @@ async def test_too_many_are_forgotten_as_they_end_and_not_a_minute_later() -> No
     for _ in range(23):
         duty.note_ended()
     async with asyncio.timeout(20):
-        while len(leader.state.jobs) > 20:  # noqa: ASYNC110 - the duty has no event
+        while len(leader.state.jobs) > 20:  # noqa: ASYNC110 - the service has no event
             await asyncio.sleep(0)
     running.cancel()
     assert leader.forgotten == [1, 2, 3]
 
 
 class Leader:
-    """What the duty asks of its master; `archives`: ids that a majority archives, all if it is None."""
+    """What the service asks of its master; `archives`: ids that a majority archives, all if it is None."""
 
     def __init__(self, **settings: Any) -> None:
         master = MasterConfig(id="m1", host="127.0.0.1", dir="m1")

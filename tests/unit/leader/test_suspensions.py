@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_messages import TaskOrders
+from depalma.leader.task_messages import TaskMessages
 from depalma.model import HostFacts, JobSpec, protocol
 from depalma.model.protocol import Suspended
 from depalma.state import commands as c
@@ -35,7 +35,7 @@ class StubLeader:
         self.do(
             c.AssignTasks(1, "h1", "i1", ((1, 0, 1), (2, 0, 1)), 1.0), c.AssignTasks(1, "h2", "i1", ((2, 1, 1),), 1.0)
         )
-        self.suspensions = Suspensions(self, TaskOrders(self), self.sessions)  # type: ignore[arg-type]
+        self.suspensions = Suspensions(self, TaskMessages(self), self.sessions)  # type: ignore[arg-type]
 
     @property
     def state(self) -> ClusterState:

@@ -14,7 +14,7 @@ from depalma.agent.workers.worker import read_item
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import Secrets
 from depalma.leader.agent_session import QUEUED_BYTES, AgentSession
-from depalma.leader.task_messages import MAX_SENT_JOBS, TaskOrders, frames_of
+from depalma.leader.task_messages import MAX_SENT_JOBS, TaskMessages, frames_of
 from depalma.model import HostFacts, JobSpec, Payload, protocol
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assign
@@ -58,7 +58,7 @@ async def test_a_long_connection_does_not_remember_every_job(tmp_path: Path) -> 
     leader = StubLeader(ClusterStateMachine(), BlobService(BlobStore(tmp_path / "blobs"), {}, "token"))
     session = AgentSession("h1", "i1", FACTS, web.WebSocketResponse())
     ref = assigned(leader, JobSpec(kind="command", argv=("/bin/true",)))
-    orders = TaskOrders(leader)  # type: ignore[arg-type]
+    orders = TaskMessages(leader)  # type: ignore[arg-type]
 
     await orders.assign(session, [ref])
     session.sent_jobs.update(range(10, MAX_SENT_JOBS + 10))
@@ -78,7 +78,7 @@ async def test_a_lost_blob_is_the_task_s_trouble_and_not_the_leader_s(tmp_path: 
     argument = Payload(digest=LOST, size_bytes=100_000)
     ref = assigned(leader, JobSpec(kind="command", argv=("/bin/true",), arguments=argument, count=1))
 
-    await TaskOrders(leader).assign(session, [ref])  # type: ignore[arg-type]
+    await TaskMessages(leader).assign(session, [ref])  # type: ignore[arg-type]
 
     (frame,) = [protocol.decode_to_agent(data) for data in session._outbox]
     assert isinstance(frame, Assign)
@@ -91,7 +91,7 @@ async def test_large_files_of_a_job_are_noted_for_its_host(tmp_path: Path) -> No
     session = AgentSession("h1", "i1", FACTS, web.WebSocketResponse())
     large, small = Payload(digest=LOST, size_bytes=LEAST_BYTES), Payload(digest="cd" * 32, size_bytes=9)
     spec = JobSpec(kind="function", inputs=large, function_pickle=small, arguments=None)
-    orders = TaskOrders(leader)  # type: ignore[arg-type]
+    orders = TaskMessages(leader)  # type: ignore[arg-type]
     await orders.assign(session, [assigned(leader, spec)])
     assert (list(orders.data_locations.of("h1")), list(orders.data_locations.of("h2"))) == ([LOST], [])
 
@@ -107,7 +107,7 @@ async def test_damaged_arguments_are_the_task_s_trouble_too(tmp_path: Path) -> N
     spec = JobSpec(kind="command", argv=("/bin/true",), arguments=Payload(digest=digest, size_bytes=len(good)), count=2)
     ref = assigned(leader, spec)
 
-    await TaskOrders(leader).assign(session, [ref])  # type: ignore[arg-type]
+    await TaskMessages(leader).assign(session, [ref])  # type: ignore[arg-type]
 
     (frame,) = [protocol.decode_to_agent(data) for data in session._outbox]
     assert isinstance(frame, Assign)
@@ -127,7 +127,7 @@ async def test_frames_are_no_larger_than_agents_take(tmp_path: Path) -> None:
     for job in range(2, 101):
         for command in (c.SubmitJob("", spec, 1.0), c.AssignTasks(1, "h1", "i1", ((job, 0, 1),), 1.0)):
             assert isinstance(leader.machine.apply(c.encode(command), 1), c.Applied)
-    sending = asyncio.create_task(TaskOrders(leader).assign(session, [(job, 0, 1) for job in range(1, 101)]))  # type: ignore[arg-type]
+    sending = asyncio.create_task(TaskMessages(leader).assign(session, [(job, 0, 1) for job in range(1, 101)]))  # type: ignore[arg-type]
     told: list[int] = []
     while not sending.done():
         await asyncio.sleep(0)

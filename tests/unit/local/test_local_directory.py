@@ -1,4 +1,4 @@
-"""The folder of a local cluster, and its processes by `/proc`."""
+"""The directory of a local cluster, and its processes by `/proc`."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_secrets_are_random_private_and_kept(tmp_path: Path) -> None:
     assert (tmp_path / "secrets" / "token").read_text() == token
 
 
-def test_a_folder_that_was_used_keeps_its_ports_and_its_number_of_masters(tmp_path: Path) -> None:
+def test_a_directory_that_was_used_keeps_its_ports_and_its_number_of_masters(tmp_path: Path) -> None:
     first = directory.make(tmp_path, masters=3, agents=2, slots=1)
     assert directory.make(tmp_path, masters=3, agents=1, slots=1).masters == first.masters
     with pytest.raises(ConfigError, match="holds the state of 3 masters, not 1"):
@@ -115,7 +115,7 @@ def test_cluster_json_says_what_the_contract_promises(tmp_path: Path) -> None:
     )  # fmt: skip
 
 
-def test_a_folder_that_is_no_cluster_is_named(tmp_path: Path) -> None:
+def test_a_directory_that_is_no_cluster_is_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"cluster\.json: cannot be read"):
         directory.load_record(tmp_path)
     (tmp_path / "cluster.json").write_text("{}")
@@ -148,7 +148,7 @@ def test_a_zombie_is_dead() -> None:
     child.wait()
 
 
-def test_processes_are_found_by_mark_by_folder_by_arguments_and_by_descent(tmp_path: Path) -> None:
+def test_processes_are_found_by_mark_by_directory_by_arguments_and_by_descent(tmp_path: Path) -> None:
     marked = subprocess.Popen(SLEEP, env={**os.environ, processes.MARK: str(tmp_path)})
     inside = subprocess.Popen(SLEEP, cwd=tmp_path)
     other = subprocess.Popen([*SLEEP, str(tmp_path)])  # others may run the same test

@@ -55,13 +55,13 @@ def test_what_a_task_may_not_say(message):
 def test_damaged_bytes_are_a_breach_and_nothing_else():
     rng = random.Random(7)
     whole = [exec_protocol.encode(message) for message in (*FROM_USER[:5], *FROM_TASK[:5])]
-    wild = [b"", b"\xc1", b"\x91" * 5000, msgspec.msgpack.encode(["data", 0, "text"]), b"\xff" * 40_000]
+    fuzzed = [b"", b"\xc1", b"\x91" * 5000, msgspec.msgpack.encode(["data", 0, "text"]), b"\xff" * 40_000]
     for _ in range(3000):
         data = bytearray(rng.choice(whole))
         for _ in range(rng.randint(1, 3)):
             data[rng.randrange(len(data))] = rng.randrange(256)
-        wild.append(bytes(data[: rng.randint(0, len(data))]))
-    for data in wild:
+        fuzzed.append(bytes(data[: rng.randint(0, len(data))]))
+    for data in fuzzed:
         for read in (exec_protocol.from_user, exec_protocol.from_task):
             try:
                 read(data)

@@ -37,7 +37,7 @@ def assert_git_agrees(root: Path, files: Sequence[str], ignore_files: Sequence[S
         assert done.returncode in (0, 1), done.stderr  # 1: nothing is ignored
 
         rules = IgnoreRules(lines, ".gitignore")
-        matched = {path for path in paths if rules.leaves_out(path, is_folder=(root / path).is_dir())}
+        matched = {path for path in paths if rules.leaves_out(path, is_directory=(root / path).is_dir())}
         left_out = {path for path in paths if matched & {path, *map(str, PurePosixPath(path).parents)}}
         assert left_out == set(done.stdout.split("\0")[:-1]), lines
 
@@ -93,4 +93,4 @@ def test_an_unusable_pattern_is_refused_with_file_and_line(tmp_path: Path, patte
     ("pattern", "path"), [("  *.csv", "a.csv"), ("gr?n", "grün"), ("a[\\]b", "a\\b"), ("a[!x]b", "a/b")]
 )
 def test_the_differences_from_git_that_the_manual_lists(pattern: str, path: str) -> None:
-    assert IgnoreRules([pattern], ".depalmaignore").leaves_out(path, is_folder=False)
+    assert IgnoreRules([pattern], ".depalmaignore").leaves_out(path, is_directory=False)

@@ -1,4 +1,4 @@
-"""The shared values: what users type is checked by name, and what travels is compact and stable."""
+"""The shared values: what users type is checked by name, and what is sent is compact and stable."""
 
 from __future__ import annotations
 
@@ -134,14 +134,14 @@ def every_command() -> list[commands.AnyCommand]:
         commands.DeliverWebhooks((("w", 1, 2, "why"),), 1.0),
         commands.SetLimit("r", "tag", "t", 3, 1.0),
         commands.SetShare("r", "ann", 2.0, 1.0),
-        commands.SetOrder("r", 1.0, 60.0, 5.0),
-        commands.AddPerson("r", "ci", "user", ("ann",), "i", "h", 2.0, 1.0),
-        commands.SetPerson("r", "ci", 1.0, "admin", ()),
-        commands.RemovePerson("r", "ci", 1.0),
+        commands.SetSchedulingPolicy("r", 1.0, 60.0, 5.0),
+        commands.AddUser("r", "ci", "user", ("ann",), "i", "h", 2.0, 1.0),
+        commands.SetUser("r", "ci", 1.0, "admin", ()),
+        commands.RemoveUser("r", "ci", 1.0),
         commands.AddToken("r", "ci", "i", "h", 2.0, 1.0),
         commands.RevokeTokens("r", "ci", None, 1.0),
         commands.NoteTokenUses({"i": 1.0}, 1.0),
-        commands.SetHostPerson("r", "h", "ann", 1.0),
+        commands.SetHostUser("r", "h", "ann", 1.0),
         commands.PauseHost("r", "h", None, 1.0, "ann"),
         commands.UnpauseHost("r", "h", 1.0),
         commands.SetQuota("r", "user", "ann", {"slots": 2.5, "gpus": 1.0}, 1.0),

@@ -49,15 +49,15 @@ def test_the_table_is_true(section):
 
 @pytest.mark.parametrize("section", READERS)
 def test_a_slip_of_the_finger_is_read_or_refused_and_never_a_crash(section):
-    chance = random.Random(1)
+    rng = random.Random(1)
     texts = [text for text, _ in examples(section)]
     read = 0
     for _ in range(1500):
-        text = chance.choice(texts)
-        at = chance.randrange(len(text))
-        slip = chance.choice([*"0129:-+., /@Tzm²٣\0\udcff", "", "9" * 30])
+        text = rng.choice(texts)
+        at = rng.randrange(len(text))
+        slip = rng.choice([*"0129:-+., /@Tzm²٣\0\udcff", "", "9" * 30])
         with contextlib.suppress(ValueError):
-            read += bool(READERS[section](text[:at] + slip + text[at + chance.randrange(2) :]))
+            read += bool(READERS[section](text[:at] + slip + text[at + rng.randrange(2) :]))
     assert 0 < read < 1500
 
 
@@ -77,9 +77,9 @@ def test_a_bad_date_is_no_duration(text):
 
 
 def test_what_is_printed_can_be_typed():
-    chance = random.Random(2)
+    rng = random.Random(2)
     for _ in range(300):
-        seconds = 10 ** chance.uniform(1, 8)
+        seconds = 10 ** rng.uniform(1, 8)
         assert parse_duration(duration(seconds)) == pytest.approx(seconds, rel=0.05)
 
 

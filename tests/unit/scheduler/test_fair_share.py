@@ -49,7 +49,7 @@ class TestShares:
 
     def test_usage_is_forgotten(self, bench):
         """After some half-lives nobody is behind."""
-        bench.ok(c.SetOrder("", bench.tick(), 60.0, 0.0))
+        bench.ok(c.SetSchedulingPolicy("", bench.tick(), 60.0, 0.0))
         bench.host("h1", slots=2)
         bench.submit(2, user="ann")
         bench.dispatch()
@@ -184,7 +184,7 @@ class TestAgeing:
 
     def test_it_can_be_switched_off(self, bench):
         """Then it is strict for ever."""
-        bench.ok(c.SetOrder("", bench.tick(), None, 0.0))
+        bench.ok(c.SetSchedulingPolicy("", bench.tick(), None, 0.0))
         bench.host("h1", slots=1)
         bench.submit(9, priority=5)
         bench.submit(9, priority=-5)
@@ -288,14 +288,14 @@ class TestLimits:
         bench.ok(c.SetLimit("r1", "tag", "x", 9, bench.now))
         bench.ok(c.SetShare("r1", "ann", 2.0, bench.now))
         bench.ok(c.SetShare("r1", "ann", 9.0, bench.now))
-        bench.ok(c.SetOrder("r1", bench.now, 600.0, 5.0))
-        bench.ok(c.SetOrder("r1", bench.now, 900.0, 9.0))
+        bench.ok(c.SetSchedulingPolicy("r1", bench.now, 600.0, 5.0))
+        bench.ok(c.SetSchedulingPolicy("r1", bench.now, 900.0, 9.0))
         state = bench.state
         assert (state.limits.tags, state.shares.usage("ann").weight) == ({"x": 1}, 2.0)
         assert (state.shares.half_life_s, state.age_s) == (600.0, 5.0)
         assert bench.refused(c.SetShare("", "ann", 0.0, bench.now)).message.startswith("weight: 0.0 given")
-        assert bench.refused(c.SetOrder("", bench.now, 1.0)).message.startswith("half_life_s: 1.0 given")
-        assert bench.refused(c.SetOrder("", bench.now, None, 0.5)).message.startswith("age_s: 0.5 given")
+        assert bench.refused(c.SetSchedulingPolicy("", bench.now, 1.0)).message.startswith("half_life_s: 1.0 given")
+        assert bench.refused(c.SetSchedulingPolicy("", bench.now, None, 0.5)).message.startswith("age_s: 0.5 given")
 
 
 def test_a_user_at_his_limit_keeps_no_host_from_others(bench):
@@ -321,14 +321,14 @@ def test_a_user_at_his_limit_keeps_no_host_from_others(bench):
 def test_a_clock_that_was_ahead_does_not_make_usage_infinite(bench):
     """Units begin anew where the clock was furthest; it found a half-life of a minute and a day too many."""
     bench.host()
-    bench.ok(c.SetOrder("", bench.tick(), 60.0))
+    bench.ok(c.SetSchedulingPolicy("", bench.tick(), 60.0))
     bench.submit(1, user="ann")
     bench.assign((1, 0, 1))
     now = bench.now
     bench.now += 30 * 86_400.0
     bench.finish((1, 0, 1))
-    bench.ok(c.SetOrder("", bench.tick(), 61.0))
+    bench.ok(c.SetSchedulingPolicy("", bench.tick(), 61.0))
     bench.now = now
-    bench.ok(c.SetOrder("", bench.tick(), 60.0))
+    bench.ok(c.SetSchedulingPolicy("", bench.tick(), 60.0))
 
     assert bench.state.shares.by_user["ann"].units < 1e12

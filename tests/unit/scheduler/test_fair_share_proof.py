@@ -45,7 +45,7 @@ class Cluster:
         for name, group in self.groups.items():
             self.apply(c.AddHost("", name, (group,) if group else (), {}, 0, SLOTS, 0, self.now))
             self.apply(c.HostUp(name, f"{name}-1", HostFacts(SLOTS, SLOTS, 1 << 33, 0, "0", "3.11", "x"), self.now))
-        self.apply(c.SetOrder("", self.now, 3600.0, 0.0))
+        self.apply(c.SetSchedulingPolicy("", self.now, 3600.0, 0.0))
         self.apply(c.SetLimit("", "tag", "db", DB_LIMIT, self.now))
         for user, weight in WEIGHTS.items():
             self.apply(c.SetShare("", user, weight, self.now))

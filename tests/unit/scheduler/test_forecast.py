@@ -273,14 +273,14 @@ def test_in_words() -> None:
 
 def one(seed: int) -> float:
     """Returns how far off the forecast is with jobs of all kinds before it, by what the dispatcher then really does."""
-    chance = random.Random(seed)
-    lab = Lab(hosts=chance.randint(1, 4))
+    rng = random.Random(seed)
+    lab = Lab(hosts=rng.randint(1, 4))
     lab.do(c.SetLimit("", "tag", "few", 2, lab.now))
-    for _ in range(chance.randint(3, 12)):
+    for _ in range(rng.randint(3, 12)):
         lab.submit(
-            chance.uniform(5, 50), chance.randint(4, 30), tags=("few",) if chance.random() < 0.3 else (),
-            group="g" if chance.random() < 0.3 else "", max_running=chance.choice((0, 0, 1, 3)),
-            timeout_s=60.0, priority=chance.choice((0, 0, 1)), user=chance.choice(("ann", "bob")),
+            rng.uniform(5, 50), rng.randint(4, 30), tags=("few",) if rng.random() < 0.3 else (),
+            group="g" if rng.random() < 0.3 else "", max_running=rng.choice((0, 0, 1, 3)),
+            timeout_s=60.0, priority=rng.choice((0, 0, 1)), user=rng.choice(("ann", "bob")),
         )  # fmt: skip
     lab.pass_time(lab.now + 100)
     lab.known = dict(lab.lasts)

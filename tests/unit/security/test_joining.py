@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from depalma.errors import ConfigError
-from depalma.security.joining import JoinString, UnprovenMaster, authority_hash, check_master, hash_of, trusted_context
+from depalma.security.joining import JoinString, UnauthenticatedMaster, ca_hash, check_master, hash_of, trusted_context
 from depalma.security.tls_tunnel import TlsTunnel, TunnelFailed
 from tests.support.certificates import throwaway_secrets
 
@@ -23,15 +23,13 @@ def secrets(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def others(tmp_path: Path) -> Path:
-    """Another cluster of the same name, with an authority of its own."""
+    """Another cluster of the same name, with a CA of its own."""
     throwaway_secrets(tmp_path / "others", ["m1"], cluster="lab")
     return tmp_path / "others"
 
 
 def join_string(secrets: Path) -> JoinString:
-    return JoinString(
-        "lab", "h9", ("http://10.0.0.1:7070",), authority_hash((secrets / "ca.crt").read_bytes()), "S" * 43
-    )
+    return JoinString("lab", "h9", ("http://10.0.0.1:7070",), ca_hash((secrets / "ca.crt").read_bytes()), "S" * 43)
 
 
 def test_the_string_is_one_word_and_comes_back(secrets: Path) -> None:
@@ -64,12 +62,12 @@ def test_a_string_that_cannot_be_right_is_refused(secrets: Path, change: dict[st
         JoinString.read(msgspec.structs.replace(join_string(secrets), **change).text())
 
 
-def test_only_the_authority_of_the_string_is_believed(secrets: Path, others: Path) -> None:
+def test_only_the_ca_of_the_string_is_believed(secrets: Path, others: Path) -> None:
     both = (others / "ca.crt").read_bytes() + (secrets / "ca.crt").read_bytes()
 
     assert len(trusted_context(both, join_string(secrets)).get_ca_certs()) == 1
     for bundle in ((others / "ca.crt").read_bytes(), b"", b"-----BEGIN CERTIFICATE-----\nx\n-----END CERTIFICATE-----"):
-        with pytest.raises(UnprovenMaster):
+        with pytest.raises(UnauthenticatedMaster):
             trusted_context(bundle, join_string(secrets))
 
 
@@ -77,7 +75,7 @@ def test_only_the_authority_of_the_string_is_believed(secrets: Path, others: Pat
 def test_only_a_master_of_the_cluster_is_one(uri: str) -> None:
     check_master({"subjectAltName": (("URI", "depalma://lab/master/m1"),)}, "lab")
     for names in ((("URI", uri),), (("URI", "depalma://lab/master/m1"), ("URI", uri)), (("DNS", "lab"),)):
-        with pytest.raises(UnprovenMaster):
+        with pytest.raises(UnauthenticatedMaster):
             check_master({"subjectAltName": names}, "lab")
 
 
@@ -96,9 +94,9 @@ class Wire:
         return TlsTunnel(context, send, self.queues[place].get, server_side=place == 0)
 
 
-def server_context(folder: Path) -> ssl.SSLContext:
+def server_context(directory: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(folder / "master-m1.pem")
+    context.load_cert_chain(directory / "master-m1.pem")
     return context
 
 
@@ -123,7 +121,7 @@ async def test_the_exchange_is_secret_and_with_a_master(secrets: Path) -> None:
     assert b"welcome" not in wire.seen
 
 
-async def test_who_shows_the_right_authority_but_has_no_key_of_it_is_told_nothing(secrets: Path, others: Path) -> None:
+async def test_who_shows_the_right_ca_but_has_no_key_of_it_is_told_nothing(secrets: Path, others: Path) -> None:
     wire = Wire()
     impostor = wire.end(server_context(others), 0)
     machine = wire.end(trusted_context((secrets / "ca.crt").read_bytes(), join_string(secrets)), 1)

@@ -1,4 +1,4 @@
-"""Twenty years of a master's certificates, and from one authority to the next."""
+"""Twenty years of a master's certificates, and from one CA to the next."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from depalma.ctl.commands.doctor_trust import findings_of
 from depalma.errors import ConfigError
 from depalma.files.durable import replace_file
 from depalma.security import cross_signing, preissued_certificates, secret_files
-from depalma.security.certificates import Authority, CertificateFiles
-from depalma.security.cross_signing import authorities_in, successor
+from depalma.security.certificates import CertificateAuthority, CertificateFiles
+from depalma.security.cross_signing import cas_in, successor
 
 DAY_S = 86_400
 THEN = datetime.now(UTC) - timedelta(days=1000)
 
 
 def test_each_month_of_nineteen_years_has_a_certificate_with_time_to_spare() -> None:
-    data = first = preissued_certificates.issue(Authority.make("lab"), "lab", "m1", "10.0.0.1")
+    data = first = preissued_certificates.issue(CertificateAuthority.make("lab"), "lab", "m1", "10.0.0.1")
     begin = time.time()
     for now in range(int(begin), int(begin) + 19 * 365 * DAY_S, 30 * DAY_S):
         data = preissued_certificates.advanced(data, now)
@@ -32,15 +32,15 @@ def test_each_month_of_nineteen_years_has_a_certificate_with_time_to_spare() -> 
     assert preissued_certificates.advanced(data, begin) == first  # the clock was wrong
 
 
-def old_files(folder: Path) -> tuple[Authority, CertificateFiles]:
-    authority = Authority.make("lab", now=THEN)
-    replace_file(folder / "ca.crt", authority.certificate_pem())
-    return authority, CertificateFiles.of(folder, "lab", "m1", renew_for="10.0.0.1")
+def old_files(directory: Path) -> tuple[CertificateAuthority, CertificateFiles]:
+    ca = CertificateAuthority.make("lab", now=THEN)
+    replace_file(directory / "ca.crt", ca.certificate_pem())
+    return ca, CertificateFiles.of(directory, "lab", "m1", renew_for="10.0.0.1")
 
 
 def test_a_running_master_renews_when_the_time_has_come(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    authority, files = old_files(tmp_path)
-    replace_file(files.member, preissued_certificates.issue(authority, "lab", "m1", ""))
+    ca, files = old_files(tmp_path)
+    replace_file(files.member, preissued_certificates.issue(ca, "lab", "m1", ""))
     store, later = CredentialStore(files, "m1"), time.time() + 700 * DAY_S
     store.load()
     assert store._read_if_changed() is None
@@ -51,54 +51,53 @@ def test_a_running_master_renews_when_the_time_has_come(tmp_path: Path, monkeypa
 
 
 def test_a_file_of_the_first_release_gets_a_reserve_where_the_key_is(tmp_path: Path) -> None:
-    authority, files = old_files(tmp_path)
-    replace_file(files.member, authority.issue("lab", "m1", now=THEN))
+    ca, files = old_files(tmp_path)
+    replace_file(files.member, ca.issue("lab", "m1", now=THEN))
     store = CredentialStore(files, "m1")
     store.load()
     assert store.seconds_left() < 0
-    replace_file(tmp_path / "ca.key", authority.key_pem())
+    replace_file(tmp_path / "ca.key", ca.key_pem())
     store.load()
     assert store.seconds_left() > 700 * DAY_S
     assert (
-        preissued_certificates.lasts_until(files.member.read_bytes())
-        == authority.certificate.not_valid_after_utc.timestamp()
+        preissued_certificates.lasts_until(files.member.read_bytes()) == ca.certificate.not_valid_after_utc.timestamp()
     )
 
 
 def test_a_damaged_reserve_does_not_replace_the_certificate(tmp_path: Path) -> None:
-    authority, files = old_files(tmp_path)
-    damaged = preissued_certificates.issue(authority, "lab", "m1", "") + b"# reserve 1 2 AAAA\n"
+    ca, files = old_files(tmp_path)
+    damaged = preissued_certificates.issue(ca, "lab", "m1", "") + b"# reserve 1 2 AAAA\n"
     files.member.write_bytes(damaged)
     with pytest.raises(ConfigError, match="reserve is damaged"):
         secret_files.keep_renewed(files, "m1")
     assert files.member.read_bytes() == damaged
 
 
-def test_only_a_master_of_the_trusted_authority_can_endorse() -> None:
-    ours, other = Authority.make("lab"), Authority.make("lab")
+def test_only_a_master_of_the_trusted_ca_can_endorse() -> None:
+    ours, other = CertificateAuthority.make("lab"), CertificateAuthority.make("lab")
     trusted, new = ours.certificate_pem().decode(), other.certificate_pem().decode()
     assert successor(trusted, new) == ""
-    assert successor(trusted, cross_signing.endorse(new, new, [other.issue("lab", "m1")]) + new) == ""
-    assert cross_signing.endorse(new, trusted, [ours.sign_host("lab", "h1"), b"garbage"]) == ""
+    assert successor(trusted, cross_signing.cross_sign(new, new, [other.issue("lab", "m1")]) + new) == ""
+    assert cross_signing.cross_sign(new, trusted, [ours.sign_host("lab", "h1"), b"garbage"]) == ""
 
 
 def test_endorsements_lead_forward_only_whatever_happens_to_the_text(tmp_path: Path) -> None:
-    folder, rng = tmp_path / "secrets", random.Random(15)
-    secret_files.prepare(folder, "lab", ["m1"], api_tls=True)
-    first = (folder / "ca.crt").read_text()
+    directory, rng = tmp_path / "secrets", random.Random(15)
+    secret_files.prepare(directory, "lab", ["m1"], api_tls=True)
+    first = (directory / "ca.crt").read_text()
     for _ in range(2):
-        (folder / "ca.key").unlink()
-        secret_files.add_new_authority(folder, "lab", endorsed=True)
-        secret_files.renew(folder, "lab", ["m1"])
-        secret_files.drop_old_authorities(folder, "lab", ["m1"])
-    last = (folder / "ca.crt").read_text()
-    offered = last + Authority.make("lab").certificate_pem().decode()
+        (directory / "ca.key").unlink()
+        secret_files.add_new_ca(directory, "lab", endorsed=True)
+        secret_files.renew(directory, "lab", ["m1"])
+        secret_files.drop_old_cas(directory, "lab", ["m1"])
+    last = (directory / "ca.crt").read_text()
+    offered = last + CertificateAuthority.make("lab").certificate_pem().decode()
     assert successor(first, offered) == last
     assert successor(last, cross_signing.comments_of(last) + first) == ""
     for _ in range(300):
         at = rng.randrange(len(offered))
         damaged = offered[:at] + rng.choice(["", "A", "/", "=", " ", "\n", "é"]) + offered[at + 1 :]
-        assert authorities_in(successor(first, damaged)) in ([], authorities_in(last))
+        assert cas_in(successor(first, damaged)) in ([], cas_in(last))
 
 
 @pytest.mark.parametrize(
@@ -107,7 +106,7 @@ def test_endorsements_lead_forward_only_whatever_happens_to_the_text(tmp_path: P
         (400, 7000, "a", "ok", "renew by themselves"),
         (400, 400, "a", "warn", "will not renew itself"),
         (10, 7000, "a", "fail", "was not renewed"),
-        (400, 7000, "ab", "warn", "old authority"),
+        (400, 7000, "ab", "warn", "old CA"),
     ],
 )
 def test_doctor(days: int, reserve_days: int, authorities: str, status: str, words: str) -> None:

@@ -1,4 +1,4 @@
-"""The folder of secrets: made complete, private and random; kept, renewed and replaced as told."""
+"""The directory of secrets: made complete, private and random; kept, renewed and replaced as told."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ import pytest
 from depalma.errors import ConfigError
 from depalma.security import certificates, secret_files
 from depalma.security.certificates import (
-    AUTHORITY_FILE,
-    AUTHORITY_KEY_FILE,
+    CA_FILE,
+    CA_KEY_FILE,
     HOSTS_FILE,
     HOSTS_KEY_FILE,
-    Authority,
+    CertificateAuthority,
     member_file,
 )
 
 IDS = ("m1", "m2", "m3")
 MEMBERS = tuple(member_file(name) for name in IDS)
-ALL = {"token", "agent.token", "raft.secret", AUTHORITY_FILE, AUTHORITY_KEY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, *MEMBERS}
+ALL = {"token", "agent.token", "raft.secret", CA_FILE, CA_KEY_FILE, HOSTS_FILE, HOSTS_KEY_FILE, *MEMBERS}
 
 
 @pytest.fixture
@@ -30,21 +30,21 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path / "secrets"
 
 
-def contents(folder: Path) -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in folder.iterdir()}
+def contents(directory: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in directory.iterdir()}
 
 
-def problems(folder: Path) -> list[str]:
+def problems(directory: Path) -> list[str]:
     """Returns what the masters would say of each other's certificates."""
-    authorities = certificates.load_certificates(folder / AUTHORITY_FILE)
+    cas = certificates.load_certificates(directory / CA_FILE)
     return [
-        certificates.problem_of(certificates.load_certificates(folder / member_file(name))[0], authorities, "lab", name)
+        certificates.problem_of(certificates.load_certificates(directory / member_file(name))[0], cas, "lab", name)
         for name in IDS
     ]
 
 
-def changed(before: dict[str, bytes], folder: Path) -> set[str]:
-    after = contents(folder)
+def changed(before: dict[str, bytes], directory: Path) -> set[str]:
+    after = contents(directory)
     assert after.keys() == before.keys()
     return {name for name in after if after[name] != before[name]}
 
@@ -80,9 +80,9 @@ def test_renewing_touches_the_members_only(folder: Path) -> None:
 
 
 def test_certificates_near_their_end_and_bad_ones_are_renewed_where_that_is_wanted(folder: Path) -> None:
-    authority = Authority.load(folder)
-    (folder / MEMBERS[0]).write_bytes(authority.issue("lab", "m1", days=20))
-    (folder / MEMBERS[1]).write_bytes(authority.issue("other", "m2"))
+    ca = CertificateAuthority.load(folder)
+    (folder / MEMBERS[0]).write_bytes(ca.issue("lab", "m1", days=20))
+    (folder / MEMBERS[1]).write_bytes(ca.issue("other", "m2"))
     told = secret_files.prepare(folder, "lab", IDS)
     assert [step.problem for step in told if step.file in MEMBERS] == [
         "", "is for depalma://other/master/m2, not for depalma://lab/master/m2", "",
@@ -94,28 +94,28 @@ def test_certificates_near_their_end_and_bad_ones_are_renewed_where_that_is_want
     assert problems(folder) == [""] * 3
 
 
-def test_an_authority_is_replaced_in_three_steps_each_of_which_all_masters_can_stay_at(folder: Path) -> None:
+def test_an_ca_is_replaced_in_three_steps_each_of_which_all_masters_can_stay_at(folder: Path) -> None:
     before = contents(folder)
-    secret_files.add_new_authority(folder, "lab")
-    assert changed(before, folder) == {AUTHORITY_FILE, AUTHORITY_KEY_FILE}
-    assert len(certificates.load_certificates(folder / AUTHORITY_FILE)) == 2
+    secret_files.add_new_ca(folder, "lab")
+    assert changed(before, folder) == {CA_FILE, CA_KEY_FILE}
+    assert len(certificates.load_certificates(folder / CA_FILE)) == 2
     assert problems(folder) == [""] * 3  # by the old one, still believed
 
-    with pytest.raises(ConfigError, match="two authorities already"):
-        secret_files.add_new_authority(folder, "lab")
+    with pytest.raises(ConfigError, match="two CAs already"):
+        secret_files.add_new_ca(folder, "lab")
     with pytest.raises(ConfigError, match=r"master-m1\.pem: .*renew the certificates first"):
-        secret_files.drop_old_authorities(folder, "lab", IDS)
+        secret_files.drop_old_cas(folder, "lab", IDS)
 
     secret_files.renew(folder, "lab", IDS)
     assert problems(folder) == [""] * 3
-    secret_files.drop_old_authorities(folder, "lab", IDS)
+    secret_files.drop_old_cas(folder, "lab", IDS)
     assert problems(folder) == [""] * 3
-    assert before[AUTHORITY_FILE] not in contents(folder)[AUTHORITY_FILE]
-    assert len(certificates.load_certificates(folder / AUTHORITY_FILE)) == 1
+    assert before[CA_FILE] not in contents(folder)[CA_FILE]
+    assert len(certificates.load_certificates(folder / CA_FILE)) == 1
 
 
 def test_without_the_authoritys_key_nothing_is_made_in_its_name(folder: Path) -> None:
-    (folder / AUTHORITY_KEY_FILE).unlink()
+    (folder / CA_KEY_FILE).unlink()
     assert {step.action for step in secret_files.prepare(folder, "lab", IDS)} == {"kept"}
     with pytest.raises(ConfigError, match=r"ca\.key: is missing, and without it no certificate can be made"):
         secret_files.renew(folder, "lab", IDS)
@@ -123,13 +123,13 @@ def test_without_the_authoritys_key_nothing_is_made_in_its_name(folder: Path) ->
         secret_files.prepare(folder, "lab", [*IDS, "m4"])
 
 
-def test_an_authority_without_its_certificate_is_not_replaced_by_another(folder: Path) -> None:
-    (folder / AUTHORITY_FILE).unlink()
+def test_an_ca_without_its_certificate_is_not_replaced_by_another(folder: Path) -> None:
+    (folder / CA_FILE).unlink()
     with pytest.raises(ConfigError, match=r"ca\.crt: is missing, though its key"):
         secret_files.prepare(folder, "lab", IDS)
 
 
-def test_a_folder_that_others_may_enter_is_refused(tmp_path: Path) -> None:
+def test_a_directory_that_others_may_enter_is_refused(tmp_path: Path) -> None:
     (tmp_path / "secrets").mkdir()
     (tmp_path / "secrets").chmod(0o755)
     with pytest.raises(ConfigError, match=r"secrets: others may look into it; run: chmod 700"):
@@ -140,7 +140,7 @@ def test_a_folder_that_others_may_enter_is_refused(tmp_path: Path) -> None:
 def test_a_file_is_on_the_disk_before_it_takes_the_place_of_another(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power cut would else leave an empty certificate, or an authority without a key."""
+    """A power cut would else leave an empty certificate, or a CA without a key."""
     synced: set[int] = set()
     sync, replace = os.fsync, os.replace
 
@@ -155,4 +155,4 @@ def test_a_file_is_on_the_disk_before_it_takes_the_place_of_another(
     monkeypatch.setattr(os, "fsync", noted_sync)
     monkeypatch.setattr(os, "replace", checked_replace)
     secret_files.renew(folder, "lab", IDS)
-    secret_files.add_new_authority(folder, "lab")
+    secret_files.add_new_ca(folder, "lab")

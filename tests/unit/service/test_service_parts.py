@@ -13,12 +13,12 @@ from depalma.service import autostart, cron, log_file, machine_marks, supervisor
 
 
 def test_other_lines_of_a_crontab_stay_as_they_are() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     script = Path("/home/ada/agent-h1/service")
     neighbours = [cron.with_lines("", Path(path)) for path in ("/home/ada/agent-h10/service", f"/other{script}")]
     pieces = ["\n", "# \udcff\x0c\r\n", "A=b\n", f"0 * * * * {script} status\n", *neighbours]
     for _ in range(200):
-        before, after = ("".join(chance.choices(pieces, k=chance.randrange(4))) for _ in range(2))
+        before, after = ("".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(2))
         table = cron.with_lines(before, script) + after
         assert table.count("\n") == (before + after).count("\n") + 2
         assert cron.with_lines(table, script) == table
@@ -26,7 +26,7 @@ def test_other_lines_of_a_crontab_stay_as_they_are() -> None:
     assert cron.with_lines("no line end", script).startswith("no line end\n@reboot ")
 
 
-def test_crontab_lines_run_a_script_in_any_folder(tmp_path: Path) -> None:
+def test_crontab_lines_run_a_script_in_any_directory(tmp_path: Path) -> None:
     script = tmp_path / "it's 100% $HOME"
     script.write_text('echo "$1" >>calls; echo mail')
     for line, fields in zip(cron.with_lines("", script).splitlines(), (1, 5), strict=True):
@@ -35,7 +35,7 @@ def test_crontab_lines_run_a_script_in_any_folder(tmp_path: Path) -> None:
     assert (tmp_path / "calls").read_text() == "boot\nboot\n"
 
 
-def test_with_another_home_folder_nothing_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_with_another_home_directory_nothing_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("PATH", str(tmp_path))  # should this ever fail, it finds no tool to do harm with
     assert "$HOME is not the account's" in autostart.add("x.service", tmp_path / "service")

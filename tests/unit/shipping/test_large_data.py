@@ -118,30 +118,30 @@ def test_a_handle_is_its_value_wherever_it_stands(load: Load) -> None:
 
 
 def test_any_mixture_of_sizes_comes_back(load: Load) -> None:
-    chance = random.Random(5)
+    rng = random.Random(5)
     sizes = (0, 3, 65_530, 65_535, 65_536, 200_000, MIB - 1, MIB)
     parts: list[Any] = [None, 7, list(range(30_000))]
     for size in sizes:
-        parts += [chance.randbytes(size), pickle.FRAME * size, bytearray(size), "t" * size]
+        parts += [rng.randbytes(size), pickle.FRAME * size, bytearray(size), "t" * size]
     for _ in range(150):
-        value = chance.choices(parts, k=chance.randrange(5)) if chance.random() < 0.8 else chance.choice(parts)
-        data = dumps(value, stored=chance.random() < 0.1)
+        value = rng.choices(parts, k=rng.randrange(5)) if rng.random() < 0.8 else rng.choice(parts)
+        data = dumps(value, stored=rng.random() < 0.1)
         same = load(data) == value == pickle.loads(self_contained(data))
         assert same
 
 
 def test_tables_are_skipped_by_other_readers_and_damage_raises_nothing() -> None:
-    chance = random.Random(2)
+    rng = random.Random(2)
     choices = [NOTHING, Attached(("a" * 64,)), Attached((), ("b" * 64, "c" * 64))]
     assert pickle.loads(header(choices[1:]) + pickle.dumps(5, 5)) == 5
     for _ in range(500):
-        attached = chance.choices(choices, k=4)
+        attached = rng.choices(choices, k=4)
         packed = items.pack([b"a", b"", b"c", b"d"], header(attached))
         items.check(packed)
         assert [attached_to(table_of(packed), n) for n in range(4)] == attached
         assert items.read(packed, 0) == b"a"
-        at = chance.randrange(len(packed))
-        for damaged in (packed[:at], packed[:at] + chance.randbytes(1) + packed[at + 1 :]):
+        at = rng.randrange(len(packed))
+        for damaged in (packed[:at], packed[:at] + rng.randbytes(1) + packed[at + 1 :]):
             assert all(len(bytes.fromhex(one)) == 32 for _, row in table_of(damaged) for one in row.code + row.data)
 
 

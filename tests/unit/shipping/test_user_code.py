@@ -1,4 +1,4 @@
-"""Which files are own code, when an edit is seen, and how workers keep bundles."""
+"""Which files are user code, when an edit is seen, and how workers keep bundles."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from depalma.client import functions
 from depalma.shipping import bundle, bundle_directories, import_scan, user_files
-from depalma.shipping.user_code import OwnCode
+from depalma.shipping.user_code import UserCode
 from depalma.shipping.user_files import OwnFiles
 
 Write = Callable[[dict[str, str]], None]
@@ -21,7 +21,7 @@ Write = Callable[[dict[str, str]], None]
 
 @pytest.fixture
 def write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Write:
-    """Writes files into a folder on `sys.path`."""
+    """Writes files into a directory on `sys.path`."""
     monkeypatch.syspath_prepend(tmp_path)
 
     def write(files: dict[str, str]) -> None:
@@ -60,7 +60,7 @@ def test_what_is_imported_goes_and_nothing_else(write: Write, tmp_path: Path, mo
 
 def test_every_edit_is_seen_however_fast_and_equal_code_is_one_bundle(write: Write, tmp_path: Path) -> None:
     write({"edited/__init__.py": "import later"})
-    code, digests = OwnCode(frozenset({"edited"})), []
+    code, digests = UserCode(frozenset({"edited"})), []
     for number in (*range(10), 0):
         write({"edited/n.py": f"N = {number}"})
         digests.append(code.version().bundle().digest)
@@ -79,15 +79,15 @@ def test_installed_code_has_no_bundle() -> None:
 
 
 def test_the_scan_finds_every_import_that_python_does() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     statements = (
         "import {0}", "import {0}.{1} as x, {2}", "import {0}, \\\n {1}", "from {0} import {1} as y  # it's",
         "from {0}.{1} import (  # (a)\n {2},\n {0})", "from {0} \\\n import({1})", "from {0} import {1}; import {2}",
     )  # fmt: skip
     places = ("{}", "def f():\n\t{}", "if x: {}", "x = '#'; {}", "try: {}\nexcept E: pass", "'''\nimport (\n'''\n{}")
     for _ in range(300):
-        lines = [chance.choice(places).format(chance.choice(statements)) for _ in range(3)]
-        source = "\n".join(line.format(*(f"ä{chance.randrange(999)}" for _ in range(3))) for line in lines)
+        lines = [rng.choice(places).format(rng.choice(statements)) for _ in range(3)]
+        source = "\n".join(line.format(*(f"ä{rng.randrange(999)}" for _ in range(3))) for line in lines)
         nodes = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Import | ast.ImportFrom)]
         names = {f"{getattr(node, 'module', '')}.{alias.name}".lstrip(".") for node in nodes for alias in node.names}
         assert names <= import_scan.in_source(source, ""), source

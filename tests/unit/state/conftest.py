@@ -22,11 +22,11 @@ from depalma.state.queries.events import events_after
 from depalma.state.task_states import TRANSITIONS
 from tests.support.random_policy import BAD_SPECS, order_command, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
-from tests.unit.state.fuzzed_values import wild
+from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
 from tests.unit.state.kind_examples import ACCEPTED, REFUSED
-from tests.unit.state.user_makers import PeopleMakers
+from tests.unit.state.user_makers import UsersMakers
 from tests.unit.state.webhook_makers import WebhookMakers
 
 #: Jobs above this size are not looked at task by task.
@@ -69,7 +69,7 @@ class Bench:
         words, version, event = self._words(), self.state.version, self.state.events.next_index
         data = c.encode(command)
         outcome = self.machine.apply(data, version + 1)
-        # The twin is still as both were. Digests are dear, and only needed after a refusal.
+        # The twin is still as both were. Digests are expensive, and only needed after a refusal.
         before = digest_of(self.twin.state, version=False) if isinstance(outcome, c.CommandRejected) else ""
         self.log.append(data)
         assert self.twin.apply(data, version + 1) == outcome
@@ -245,7 +245,7 @@ def make_bench() -> type[Bench]:
     return Bench
 
 
-class Fuzzer(JobMakers, CodeMakers, JoinMakers, PeopleMakers, WebhookMakers):
+class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
     """Makes commands by chance: most of them plausible for the state as it is, some of them nonsense."""
 
     def __init__(self, bench: Bench, rng: random.Random) -> None:
@@ -258,7 +258,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, PeopleMakers, WebhookMakers):
         rng = self.rng
         self.bench.tick(rng.choice([0.0, 0.5, 5.0, 400.0]))
         command = self.example() if rng.random() < 0.03 else self.make()
-        return wild(command, rng) if rng.random() < 0.03 else command
+        return fuzzed(command, rng) if rng.random() < 0.03 else command
 
     def example(self) -> c.AnyCommand:
         return self.rng.choice([*ACCEPTED.values(), *REFUSED.values()])(self.bench)
@@ -288,10 +288,10 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, PeopleMakers, WebhookMakers):
 
     def incarnation(self, host: str) -> str:
         known = self.bench.state.hosts.get(host)
-        wild = f"{host}-{self.rng.randint(1, 99)}"
+        fuzzed = f"{host}-{self.rng.randint(1, 99)}"
         if known and known.incarnation and known.state != "lost" and self.rng.random() < 0.9:
             return known.incarnation
-        return wild
+        return fuzzed
 
     def job_id(self) -> int:
         ids = list(self.bench.state.jobs)

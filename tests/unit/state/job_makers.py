@@ -1,4 +1,4 @@
-"""Makers of random commands that steer jobs: a part of the fuzzer of conftest.py."""
+"""Makers of random commands that control jobs: a part of the fuzzer of conftest.py."""
 
 from __future__ import annotations
 
@@ -129,8 +129,8 @@ class JobMakers:
         rng, size = self.rng, self.rng.randint(0, 4)
         specs = []
         for place in range(size):
-            wild = rng.random() < 0.05
-            others = range(-size - 1, 0) if wild else range(-place, 0)
+            fuzzed = rng.random() < 0.05
+            others = range(-size - 1, 0) if fuzzed else range(-place, 0)
             picked = rng.sample(list(others), min(len(others), rng.randint(0, 2)))
             after = [Dependency(job, rng.choice(["ok", "fail", "any"]), rng.random() < 0.4) for job in picked]
             specs.append(

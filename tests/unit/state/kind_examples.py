@@ -46,7 +46,7 @@ def set_stage(bench: Any) -> None:
     bench.ok(c.InviteHost("", INVITED, "h9", bench.now + 500, bench.tick()))
     bench.ok(c.ChangeMasters("", (MasterAddress("m1", "a", 1, 2),), bench.tick()))
     bench.ok(c.SetLimit("", "tag", "t", 1, bench.tick()))
-    bench.ok(c.AddPerson("", "ann", "user", (), "a" * 12, DIGEST, bench.now + 9000, bench.now))
+    bench.ok(c.AddUser("", "ann", "user", (), "a" * 12, DIGEST, bench.now + 9000, bench.now))
     bench.submit(2, gang=2)
     bench.submit(1)
     bench.ok(c.SuspendJobs("", (6,), bench.tick(), "ann", "night"))
@@ -114,14 +114,14 @@ ACCEPTED: dict[type[Any], Maker] = {
     ),
     c.SetLimit: lambda b: c.SetLimit(AGAIN, "user", "ann", 2, b.now),
     c.SetShare: lambda b: c.SetShare(AGAIN, "ann", 3.0, b.now),
-    c.SetOrder: lambda b: c.SetOrder(AGAIN, b.now, 60.0, 100.0),
-    c.AddPerson: lambda b: c.AddPerson(AGAIN, "ci", "user", ("ann",), "b" * 12, DIGEST, b.now + 99, b.now),
-    c.SetPerson: lambda b: c.SetPerson(AGAIN, "ann", b.now, "viewer"),
-    c.RemovePerson: lambda b: c.RemovePerson(AGAIN, "ann", b.now),
+    c.SetSchedulingPolicy: lambda b: c.SetSchedulingPolicy(AGAIN, b.now, 60.0, 100.0),
+    c.AddUser: lambda b: c.AddUser(AGAIN, "ci", "user", ("ann",), "b" * 12, DIGEST, b.now + 99, b.now),
+    c.SetUser: lambda b: c.SetUser(AGAIN, "ann", b.now, "viewer"),
+    c.RemoveUser: lambda b: c.RemoveUser(AGAIN, "ann", b.now),
     c.AddToken: lambda b: c.AddToken(AGAIN, "ann", "c" * 12, DIGEST, b.now + 99, b.now),
     c.RevokeTokens: lambda b: c.RevokeTokens(AGAIN, "ann", "a" * 12, b.now),
     c.NoteTokenUses: lambda b: c.NoteTokenUses({"a" * 12: b.now, "gone": b.now}, b.now),
-    c.SetHostPerson: lambda b: c.SetHostPerson(AGAIN, "h1", "ann", b.now),
+    c.SetHostUser: lambda b: c.SetHostUser(AGAIN, "h1", "ann", b.now),
     c.PauseHost: lambda b: c.PauseHost(AGAIN, "h1", b.now + 9, b.now, "ann"),
     c.UnpauseHost: lambda b: c.UnpauseHost(AGAIN, "h1", b.now),
     c.SetQuota: lambda b: c.SetQuota(AGAIN, "user", "ann", {"slots": 2.0}, b.now),
@@ -182,14 +182,14 @@ REFUSED: dict[type[Any], Maker] = {
     c.LagCode: lambda b: c.LagCode("h1", "h1-1", 5, "slow", True, b.now),
     c.SetLimit: lambda b: c.SetLimit(AGAIN, "tag", "t", -1, b.now),
     c.SetShare: lambda b: c.SetShare(AGAIN, "ann", 0.0, b.now),
-    c.SetOrder: lambda b: c.SetOrder(AGAIN, b.now, -1.0),
-    c.AddPerson: lambda b: c.AddPerson(AGAIN, "ann", "user", (), "b" * 12, DIGEST, b.now + 99, b.now),
-    c.SetPerson: lambda b: c.SetPerson(AGAIN, "ann", b.now, "king"),
-    c.RemovePerson: lambda b: c.RemovePerson(AGAIN, "nobody", b.now),
+    c.SetSchedulingPolicy: lambda b: c.SetSchedulingPolicy(AGAIN, b.now, -1.0),
+    c.AddUser: lambda b: c.AddUser(AGAIN, "ann", "user", (), "b" * 12, DIGEST, b.now + 99, b.now),
+    c.SetUser: lambda b: c.SetUser(AGAIN, "ann", b.now, "king"),
+    c.RemoveUser: lambda b: c.RemoveUser(AGAIN, "nobody", b.now),
     c.AddToken: lambda b: c.AddToken(AGAIN, "ann", "a" * 12, DIGEST, b.now + 99, b.now),
     c.RevokeTokens: lambda b: c.RevokeTokens(AGAIN, "ann", "f" * 12, b.now),
     c.NoteTokenUses: lambda b: c.NoteTokenUses({}, -1.0),
-    c.SetHostPerson: lambda b: c.SetHostPerson(AGAIN, "h1", "nobody", b.now),
+    c.SetHostUser: lambda b: c.SetHostUser(AGAIN, "h1", "nobody", b.now),
     c.PauseHost: lambda b: c.PauseHost(AGAIN, "h1", b.now - 9, b.now),
     c.UnpauseHost: lambda b: c.UnpauseHost(AGAIN, "nobody", b.now),
     c.SetQuota: lambda b: c.SetQuota(AGAIN, "user", "ann", {"slots": -1.0}, b.now),

@@ -259,7 +259,7 @@ def test_room_is_made_beside_what_something_else_uses(bench):
 
 
 def test_a_quota_of_parts(bench):
-    """Counted exactly, and told as people count."""
+    """Counted exactly, and told as users count."""
     bench.ok(c.SetQuota("", "user", "ann", {"gpus": 0.3}, bench.tick()))
     bench.host("h1", slots=99, gpus=9)
     job = bench.submit(9, gpus=0.1, user="ann")

@@ -16,7 +16,7 @@ from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.submit_directory import SUBMIT_DIR
-from depalma.model.working_directory import FolderReport
+from depalma.model.working_directory import DirectoryReport
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions
@@ -155,7 +155,7 @@ def test_secrets_arguments_results_and_outputs_are_not_kept(bench):
 def test_what_a_task_used_and_where_it_ran_are_kept(bench):
     bench.now = AT
     spec = JobSpec(kind="command", argv=("true",), env={SUBMIT_DIR: "/project"})
-    job = finished(bench, spec, usage=(1.5, 2**30), folder=FolderReport(True, 4096, 1, 5, ("model.txt",)))
+    job = finished(bench, spec, usage=(1.5, 2**30), folder=DirectoryReport(True, 4096, 1, 5, ("model.txt",)))
     bench.check_snapshot()
     (task,) = task_views(ClusterState.empty(), records.unpack(archived(job).detail))
     assert (task.cpu_s, task.peak_memory_bytes, task.disk_bytes) == (1.5, 2**30, 4096)
@@ -184,12 +184,12 @@ def test_errors_of_many_tasks_are_cut_to_their_ends(bench):
 def test_a_large_job_takes_some_bytes_a_task(bench):
     """A map of tasks that end in about the order of their index, at times that have nothing round."""
     job = Job(1, JobSpec(kind="command", argv=("true", "{}"), count=20_000), 0, AT)
-    chance, at = random.Random(1), AT
+    rng, at = random.Random(1), AT
     job.done = Completions(0)
     for index in range(20_000):
-        at += chance.expovariate(50)
-        note = (1, f"h{chance.randrange(20)}", 0, None, "", 3, "d" * 64, "a slot was free", "", None)
-        job.done.add(index, note, at, at + chance.expovariate(0.1), None)
+        at += rng.expovariate(50)
+        note = (1, f"h{rng.randrange(20)}", 0, None, "", 3, "d" * 64, "a slot was free", "", None)
+        job.done.add(index, note, at, at + rng.expovariate(0.1), None)
         job.states[index] = SUCCEEDED
     job.tally[SUCCEEDED] = 20_000
     job.end(at + 100)

@@ -8,7 +8,7 @@ from typing import Any
 from depalma.state import commands as c
 from depalma.state.commands.origin import Origin, split_origin, with_origin
 from depalma.state.machine import ClusterStateMachine
-from tests.unit.state.fuzzed_values import wild
+from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, SECRET, SPEC, set_stage
 
 ANN = Origin("ann", True, "a" * 12, "10.0.0.1")
@@ -19,7 +19,7 @@ def test_an_origin_changes_no_outcome_and_is_skipped_by_who_does_not_know_it(ben
     rng, stage = random.Random(1), list(bench.machine.snapshot())
     plain, signed = ClusterStateMachine(), ClusterStateMachine()
     for make in ACCEPTED.values():
-        for command in (*(wild(make(bench), rng) for _ in range(5)), make(bench)):
+        for command in (*(fuzzed(make(bench), rng) for _ in range(5)), make(bench)):
             plain.restore(stage)
             signed.restore(stage)
             data = with_origin(c.encode(command), ANN)

@@ -127,7 +127,7 @@ def test_work_waits_for_the_code(bench):
     assert {host for host, _ in bench.dispatch()} == {"h2"}
 
 
-def test_an_agent_with_a_wiped_folder_is_believed(bench):
+def test_an_agent_with_a_wiped_directory_is_believed(bench):
     """What it says at its start lowers its index, never raises it."""
     host = bench.host()
     add(bench)

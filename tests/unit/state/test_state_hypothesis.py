@@ -12,14 +12,14 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from depalma import items
 from depalma.model import FINAL_STATES, Dependency, Payload, Report
 from depalma.state import commands as c
-from tests.unit.state.fuzzed_values import wild
+from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, FACTS, REFUSED
 from tests.unit.state.test_state_fuzz import COMMANDS, SEED
 
 HOSTS = st.sampled_from(["h1", "h2"])
 STEPS = 40  #: commands an example, about: a rule may make none, or a few
 OUTCOMES = st.sampled_from(["succeeded", "failed", "timed_out", "cancelled", "returned"])
-STEERING = [c.HoldJobs, c.ReleaseJobs, c.RetryJobs, c.SuspendJobs, c.ResumeJobs, c.ResumeJobs]
+JOB_CONTROL = [c.HoldJobs, c.ReleaseJobs, c.RetryJobs, c.SuspendJobs, c.ResumeJobs, c.ResumeJobs]
 
 
 def machine_for(bench_class, fuzzer_class):
@@ -95,7 +95,7 @@ def machine_for(bench_class, fuzzer_class):
         def cancel(self, job) -> None:
             self.bench.do(c.CancelJobs("", (job,), self.bench.tick()))
 
-        @rule(job=st.integers(1, 5), kind=st.sampled_from(STEERING))
+        @rule(job=st.integers(1, 5), kind=st.sampled_from(JOB_CONTROL))
         def steer(self, job, kind) -> None:
             self.bench.do(kind("", (job,), self.bench.tick()))
 
@@ -157,7 +157,7 @@ def machine_for(bench_class, fuzzer_class):
         @rule(make=st.sampled_from([*ACCEPTED.values(), *REFUSED.values()]), seed=st.none() | st.integers(0, 1 << 32))
         def of_any_kind(self, make, seed) -> None:
             command = make(self.bench)
-            self.bench.do(command if seed is None else wild(command, random.Random(seed)))
+            self.bench.do(command if seed is None else fuzzed(command, random.Random(seed)))
 
         @precondition(lambda self: self.bench.state.version % 3 == 0)
         @rule()

@@ -17,7 +17,7 @@ import pytest
 from depalma.state import commands as c
 from depalma.state.queries.event_kinds import KINDS
 from tests.unit.state.conftest import Bench
-from tests.unit.state.fuzzed_values import wild
+from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage
 
 EVERY: list[Any] = sorted(get_args(c.AnyCommand), key=lambda kind: kind.__struct_config__.tag)
@@ -103,7 +103,7 @@ def test_wild_values_in_any_field(stage: Any, kind: Any) -> None:
     """Whatever a field holds: no exception, replicas agree, and a refusal changes nothing."""
     rng = random.Random(NAMES[kind])
     for _ in range(25):
-        stage.do(wild((ACCEPTED if rng.random() < 0.7 else {**ACCEPTED, **REFUSED})[kind](stage), rng))
+        stage.do(fuzzed((ACCEPTED if rng.random() < 0.7 else {**ACCEPTED, **REFUSED})[kind](stage), rng))
 
 
 # ---------------------------------------------------------------- events

@@ -18,7 +18,7 @@ from depalma.state.snapshot.codec import FORMAT, BadSnapshot
 
 FORMAT_1 = Path(__file__).parent / "format1.snapshot"
 FORMAT_2 = Path(__file__).parent / "format2.snapshot"
-#: Format 2 as it was before hosts could lag, and entries be anything but modules and folders.
+#: Format 2 as it was before hosts could lag, and entries be anything but modules and directories.
 FORMAT_2_CODE = Path(__file__).parent / "format2-code.snapshot"
 
 

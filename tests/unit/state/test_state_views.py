@@ -1,4 +1,4 @@
-"""What programs and people see of the state, and the answers to "why"."""
+"""What programs and users see of the state, and the answers to "why"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makers of random commands about people: a part of the fuzzer of conftest.py."""
+"""Makers of random commands about users: a part of the fuzzer of conftest.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 from depalma.state import commands as c
 
 
-class PeopleMakers:
+class UsersMakers:
     """Needs what the fuzzer has: the bench, chance, ids of requests, names of hosts."""
 
     bench: Any
@@ -26,13 +26,13 @@ class PeopleMakers:
         name, token = rng.choice(["ann", "ann", "bob", "Ann"]), rng.choice("abcdex") * 12
         role, others = rng.choice(["viewer", "user", "admin", "king"]), rng.choice([(), (), ("ann",), ("bob", "bob")])
         commands: list[c.AnyCommand] = [
-            c.AddPerson(request, name, role, others, token, "1" * 64, now + 500, now),
-            c.SetPerson(request, name, now, rng.choice([None, role]), rng.choice([None, others])),
-            c.RemovePerson(request, name, now),
+            c.AddUser(request, name, role, others, token, "1" * 64, now + 500, now),
+            c.SetUser(request, name, now, rng.choice([None, role]), rng.choice([None, others])),
+            c.RemoveUser(request, name, now),
             c.AddToken(request, name, token, "2" * 64, now + rng.choice([-1, 5, 500]), now),
             c.RevokeTokens(request, name, rng.choice([None, token]), now),
             c.NoteTokenUses({token: now}, now),
-            c.SetHostPerson(request, self.host_name(), rng.choice(["", name]), now),
+            c.SetHostUser(request, self.host_name(), rng.choice(["", name]), now),
             c.PauseHost(request, self.host_name(), rng.choice([None, now + 5]), now, name),
             c.UnpauseHost(request, self.host_name(), now),
         ]

@@ -27,30 +27,30 @@ from depalma.web.pacing import BUDGET, LEAST_BUDGET, TICK_S, budget_at, is_due, 
 from depalma.web.patches import apply, difference
 
 
-def value_of(chance: Random, depth: int) -> Any:
-    kind = chance.randrange(4) if depth else 0
+def value_of(rng: Random, depth: int) -> Any:
+    kind = rng.randrange(4) if depth else 0
     if kind == 1:
-        return {key: value_of(chance, depth - 1) for key in chance.sample("abcd", chance.randrange(4))}
+        return {key: value_of(rng, depth - 1) for key in rng.sample("abcd", rng.randrange(4))}
     if kind:
-        return [value_of(chance, (depth - 1) * (kind - 2)) for _ in range(chance.randrange(25 if kind == 2 else 6))]
-    return chance.choice([None, 0, 0, 0, 2, "x"])
+        return [value_of(rng, (depth - 1) * (kind - 2)) for _ in range(rng.randrange(25 if kind == 2 else 6))]
+    return rng.choice([None, 0, 0, 0, 2, "x"])
 
 
-def edited(chance: Random, value: Any) -> Any:
-    if chance.random() < 0.1:
-        return value_of(chance, 2)
+def edited(rng: Random, value: Any) -> Any:
+    if rng.random() < 0.1:
+        return value_of(rng, 2)
     if isinstance(value, list):
-        return [edited(chance, each) for each in value for _ in range(chance.choice([0, 1, 1, 1, 1, 1, 2]))]
+        return [edited(rng, each) for each in value for _ in range(rng.choice([0, 1, 1, 1, 1, 1, 2]))]
     if isinstance(value, dict):
-        return {key: edited(chance, each) for key, each in value.items()}
+        return {key: edited(rng, each) for key, each in value.items()}
     return value
 
 
 def test_a_patch_makes_the_new_value_of_the_old() -> None:
-    chance = Random(1)
+    rng = Random(1)
     for _ in range(1500):
-        old = value_of(chance, 3)
-        new = edited(chance, old)
+        old = value_of(rng, 3)
+        new = edited(rng, old)
         assert apply(copy.deepcopy(old), json.loads(json.dumps(difference(old, new)))) == new
 
 
@@ -91,9 +91,9 @@ def test_the_page_names_all_modules_that_it_needs_to_start() -> None:
 
 
 def test_windows_in_either_direction_give_all_output_once_and_split_no_character() -> None:
-    chance = Random(2)
+    rng = Random(2)
     for _ in range(300):
-        data = "".join(chance.choices("aä€😀\n", [5, 2, 2, 2, 1], k=60)).encode()
+        data = "".join(rng.choices("aä€😀\n", [5, 2, 2, 2, 1], k=60)).encode()
         forward, backward = b"", b""
         while rest := data[len(forward) :]:
             forward += output_lines.first_lines(rest[:16], cut=len(rest) > 16).decode().encode()
@@ -104,15 +104,15 @@ def test_windows_in_either_direction_give_all_output_once_and_split_no_character
 
 @pytest.mark.parametrize("case", [True, False])
 def test_a_search_in_pieces_finds_the_same_lines_as_one_over_the_whole(case: bool) -> None:
-    chance = Random(3)
+    rng = Random(3)
     for _ in range(600):
-        letters = chance.choice([b"aAb", b"abB.", b"aAbB", b"aAb\0"])
-        text = bytes(chance.choices(letters, k=chance.randint(1, 4)))
-        data = b"\n".join(bytes(chance.choices(letters, k=chance.randrange(12))) for _ in range(10))
+        letters = rng.choice([b"aAb", b"abB.", b"aAbB", b"aAb\0"])
+        text = bytes(rng.choices(letters, k=rng.randint(1, 4)))
+        data = b"\n".join(bytes(rng.choices(letters, k=rng.randrange(12))) for _ in range(10))
         found, offset = [], 0
         while offset < len(data):
             piece, last = data[offset : offset + 16], offset + 16 >= len(data)
-            wanted = text, case, chance.randint(1, 3)
+            wanted = text, case, rng.randint(1, 3)
             hits, offset = output_lines.search(piece, offset, wanted, last=last)
             found += hits
         pattern = re.compile(re.escape(text.decode()), re.I * (not case))
@@ -150,19 +150,19 @@ def test_arguments_read_as_they_were_written_and_nothing_of_them_runs(tmp_path: 
 
 
 def test_damaged_arguments_give_some_short_text() -> None:
-    chance, sound = Random(4), pickle.dumps((None, (1, "a", [2, {3}], PurePosixPath("p")), {"k": {"x": 1.0}}), 5)
+    rng, sound = Random(4), pickle.dumps((None, (1, "a", [2, {3}], PurePosixPath("p")), {"k": {"x": 1.0}}), 5)
     for _ in range(2000):
         data = bytearray(sound)
-        for _ in range(chance.randint(1, 3)):
-            data[chance.randrange(len(data))] = chance.choice([*sound, chance.randrange(256)])
+        for _ in range(rng.randint(1, 3)):
+            data[rng.randrange(len(data))] = rng.choice([*sound, rng.randrange(256)])
         assert len(call_text(bytes(data)).encode().decode()) <= MAX_CHARACTERS
 
 
 def test_the_hunks_of_a_file_make_the_new_one_of_the_old() -> None:
-    chance = Random(5)
+    rng = Random(5)
     for _ in range(300):
-        old = [f"{chance.randrange(4)}\n" for _ in range(chance.randrange(40))]
-        new = [line for each in old for line in chance.choices([[each], [], [each, "new\n"]], [30, 1, 1])[0]]
+        old = [f"{rng.randrange(4)}\n" for _ in range(rng.randrange(40))]
+        new = [line for each in old for line in rng.choices([[each], [], [each, "new\n"]], [30, 1, 1])[0]]
         made, taken = [], 0
         for line in file_change("", "", "".join(old).encode(), "".join(new).encode()).diff.splitlines(keepends=True):
             if head := re.match(r"@@ -(\d+)", line):

@@ -1,4 +1,4 @@
-"""The page's files, its origins, and the socket on one master."""
+"""The web UI's files, its origins, and the socket on one master."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ async def test_a_view_follows_the_state_by_patches_and_costs_nothing_afterwards(
     assert not bench.app[WATCHERS].feeds
 
 
-async def test_people_share_a_view_only_if_they_see_the_same_and_lose_it_with_their_token(bench: Bench) -> None:
+async def test_users_share_a_view_only_if_they_see_the_same_and_lose_it_with_their_token(bench: Bench) -> None:
     tokens = [await token_of(bench, *who) for who in (("ann",), ("bob",), ("eve", "viewer"))]
     bench.submit(user="ann", argv=("secret",))
     bench.submit(user="bob")
@@ -89,14 +89,14 @@ async def test_people_share_a_view_only_if_they_see_the_same_and_lose_it_with_th
 
 
 async def test_shared_routes_tell_an_owner_no_more_than_another_reader(bench: Bench) -> None:
-    people = [{"Authorization": f"Bearer {await token_of(bench, name)}"} for name in ("ann", "bob")]
+    users = [{"Authorization": f"Bearer {await token_of(bench, name)}"} for name in ("ann", "bob")]
     bench.host_up()
     await bench.call("PATCH", "/v1/hosts/h1", 200, json={"person": "ann"})
     await bench.post("/v1/jobs/cancel", {"jobs": [bench.submit(user="ann", env={"KEY": "secret"})]})
     for route in ROUTES:
         if route.method == "GET" and route.path.startswith(SHARED) and not route.path.startswith("/v1/history"):
             url = bench.url + route.path.format(job=1, task="1.0", host="h1", index=1, group="g")
-            assert len({await (await bench.http.get(url, headers=each)).read() for each in people}) == 1, url
+            assert len({await (await bench.http.get(url, headers=each)).read() for each in users}) == 1, url
 
 
 async def test_what_cannot_be_watched_is_refused_and_the_socket_goes_on(bench: Bench) -> None:

@@ -28,15 +28,15 @@ def run(bench: Bench, job: int, task: int, outcome: str = "succeeded", **report:
 
 
 async def test_a_search_stays_right_while_jobs_change_and_move_to_the_archive(bench: Bench) -> None:
-    chance = Random(1)
+    rng = Random(1)
     bench.host_up()
     for _ in range(4):
         for _ in range(12):
-            name, user = chance.choice(["Über a", "über b", "other"]), chance.choice(["ann", "bob"])
-            job = bench.submit(name=name, user=user, priority=chance.randrange(3), count=chance.choice([1, 1, 2]))
-            run(bench, job, 0, chance.choice(["succeeded", "failed"]))
-        await bench.post("/v1/jobs/hold", {"jobs": chance.sample(list(bench.master.state.jobs), 5)})
-        bench.master.apply(ForgetJobs(tuple(chance.sample(list(bench.master.state.jobs), 5)), time.time()))
+            name, user = rng.choice(["Über a", "über b", "other"]), rng.choice(["ann", "bob"])
+            job = bench.submit(name=name, user=user, priority=rng.randrange(3), count=rng.choice([1, 1, 2]))
+            run(bench, job, 0, rng.choice(["succeeded", "failed"]))
+        await bench.post("/v1/jobs/hold", {"jobs": rng.sample(list(bench.master.state.jobs), 5)})
+        bench.master.apply(ForgetJobs(tuple(rng.sample(list(bench.master.state.jobs), 5)), time.time()))
         matching = [job for job in (await bench.get("/v1/jobs?all=1"))["jobs"] if job["name"] != "other"]
         for sort in SORTS:
             rows = [{**job, "tasks": job["tasks"]["total"]} for job in matching if job["state"] != "succeeded"]
@@ -96,14 +96,14 @@ async def test_the_figures_of_a_job_agree_with_its_tasks_all_its_life(
     monkeypatch.setattr("depalma.state.queries.job_statistics.ROWS", 16)
     monkeypatch.setattr("depalma.state.queries.job_statistics._SMALL_RUN", 20)
     monkeypatch.setattr("depalma.api.views.history.ROWS", 16)
-    chance, begin, machine = Random(2), time.time() - 1_000, bench.master.machine
+    rng, begin, machine = Random(2), time.time() - 1_000, bench.master.machine
     bench.host_up()
     machine.state.jobs[bench.submit(count=203, first_index=5)].submitted_at = begin
     for first in (5, 45, 85):
         for task in range(first, first + 40):
-            times = {"started_at": begin + task, "finished_at": begin + task + chance.uniform(0, 50)}
+            times = {"started_at": begin + task, "finished_at": begin + task + rng.uniform(0, 50)}
             usage = (0.5, 1024 * task) if task % 3 else None
-            run(bench, 1, task, chance.choice(["succeeded", "succeeded", "failed"]), usage=usage, **times)
+            run(bench, 1, task, rng.choice(["succeeded", "succeeded", "failed"]), usage=usage, **times)
         await check_against_tasks(bench, begin + first + 20.5)
         if first == 45:
             await bench.post("/v1/jobs/retry", {"jobs": [1]})

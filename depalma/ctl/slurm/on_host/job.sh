@@ -20,7 +20,7 @@ begin_job() {
     [ "$DEPALMA_ATTEMPT" -le 1 ] || export SLURM_RESTART_COUNT=$((DEPALMA_ATTEMPT - 1))
 }
 
-# file_name FOLDER PATTERN: sets _d_name.
+# file_name DIRECTORY PATTERN: sets _d_name.
 file_name() {
     _d_name='' _d_rest=$2
     case $2 in
@@ -56,7 +56,7 @@ file_name() {
     case $_d_name in /*) ;; *) _d_name=$1/$_d_name ;; esac
 }
 
-# make_file FOLDER append|truncate PATTERN: sets _d_name.
+# make_file DIRECTORY append|truncate PATTERN: sets _d_name.
 make_file() {
     file_name "$1" "$3"
     [ -n "$_d_name" ] || return 0
@@ -64,7 +64,7 @@ make_file() {
     case $2$_d_name in append* | */dev/std???) ;; *) true >"$_d_name" || exit ;; esac
 }
 
-# open_files FOLDER append|truncate INPUT OUTPUT ERROR [tell]: an empty pattern leaves its stream alone.
+# open_files DIRECTORY append|truncate INPUT OUTPUT ERROR [tell]: an empty pattern leaves its stream alone.
 open_files() {
     file_name "$1" "$3"
     [ -z "$3" ] || exec <"$_d_name" || exit

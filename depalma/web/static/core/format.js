@@ -1,4 +1,4 @@
-// Numbers, sizes and times for people, and back. Times are seconds since the epoch, shown in the chosen zone.
+// Numbers, sizes and times for humans, and back. Times are seconds since the epoch, shown in the chosen zone.
 
 import { zone } from "./preferences.js";
 

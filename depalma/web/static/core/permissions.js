@@ -1,7 +1,7 @@
-// What is offered to the person who is signed in. The masters decide what is allowed.
+// What is offered to the user who is signed in. The masters decide what is allowed.
 
 /** Returns the answer of /v1/whoami with what follows from it. */
-export function withRights(me) {
+export function withPermissions(me) {
   const admin = me.role === "admin";
   const submits = admin || me.role === "user";
   const sentFor = (job) => job.submitted_by === me.name && me.submits_for.includes(job.user);
@@ -12,7 +12,7 @@ export function withRights(me) {
     submits,
     owns,
     mayRead: (job) => owns(job) || (submits && me.others !== "list"),
-    maySteer: (job) => owns(job) || (submits && me.others === "change"),
+    mayControl: (job) => owns(job) || (submits && me.others === "change"),
     mayManage: (host) => admin || me.hosts.includes(host.name),
   };
 }

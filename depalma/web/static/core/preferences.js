@@ -1,4 +1,4 @@
-// What a person chose for this browser: theme and time zone.
+// What a user chose for this browser: theme and time zone.
 
 import { Store } from "./store.js";
 

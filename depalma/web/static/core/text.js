@@ -1,4 +1,4 @@
-// Text that people wrote, made fit to be shown or pasted into a shell.
+// Text that users wrote, made fit to be shown or pasted into a shell.
 
 const MAX_LENGTH = 10_000;
 // Control characters but tab and newline, and what is invisible or turns the direction of the text around it.

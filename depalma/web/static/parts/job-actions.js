@@ -7,7 +7,7 @@ import { FINAL } from "./state.js";
 
 const unfinished = (job) => !FINAL.includes(job.state);
 
-export const STEERING = {
+export const JOB_CONTROL = {
   retry: {
     about: "Tasks that failed, timed out or were lost are queued again.",
     fits: (job) => job.tasks.failed + job.tasks.lost > 0 && job.state !== "cancelled" && !job.archived,
@@ -31,11 +31,11 @@ export const STEERING = {
 const wording = (verb, what) => ({
   title: `${capital(verb)} ${what}`,
   verb: `${capital(verb)} ${what}`,
-  about: STEERING[verb].about,
+  about: JOB_CONTROL[verb].about,
   danger: verb === "cancel",
 });
 
-export const steerJobs = (verb, ids, done) => ({
+export const controlJobs = (verb, ids, done) => ({
   ...wording(verb, ids.length === 1 ? `job ${ids[0]}` : count(ids.length, "job")),
   command: () => ctl(verb, ids),
   async run() {
@@ -52,7 +52,7 @@ export function searchCommand({ q, archive, ...filters }) {
 }
 
 /** All that a search finds, but for jobs submitted after `newest`: nobody has seen those. */
-export const steerFound = (verb, { search, newest, total }, done) => ({
+export const controlFound = (verb, { search, newest, total }, done) => ({
   ...wording(verb, count(total, "job")),
   command: () => searchCommand({ ...search, do: verb }),
   async run() {

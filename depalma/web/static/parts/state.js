@@ -51,7 +51,7 @@ export const State = ({ state, children }) => html`
   </span>
 `;
 
-/** A host is suspect when it is silent, and when it fails a check of its health: people need to know which. */
+/** A host is suspect when it is silent, and when it fails a check of its health: users need to know which. */
 export const HostState = ({ host: { state, reason } }) =>
   html`<${State} state=${state}>${state === "suspect" && reason.startsWith("unhealthy") ? "Unhealthy" : null}<//>`;
 

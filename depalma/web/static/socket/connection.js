@@ -4,7 +4,7 @@ const SILENT_MS = 2500; // a master sends its status every second
 const LEADERLESS_MS = 3000; // a master that hears no leader may be the one that is cut off
 
 /**
- * Returns where the token may be sent: never in the clear if the page or the master has TLS. A plain page of masters
+ * Returns where the token may be sent: never in the clear if the web UI or the master has TLS. A plain page of masters
  * with TLS came through a tunnel, which finds the next master itself.
  */
 export function originsOf(own, masters) {

@@ -17,7 +17,7 @@ export function patched(value, operations) {
   return root.value;
 }
 
-// Not an assignment: keys are names that people chose, and `__proto__` is one.
+// Not an assignment: keys are names that users chose, and `__proto__` is one.
 function define(parent, key, value) {
   Object.defineProperty(parent, key, { value, writable: true, enumerable: true, configurable: true });
 }

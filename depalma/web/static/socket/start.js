@@ -1,4 +1,4 @@
-// Starts the shared worker. It imports nothing, so the worker gets ready while the rest of the page loads.
+// Starts the shared worker. It imports nothing, so the worker gets ready while the rest of the web UI loads.
 
 const WORKER = "/ui/static/socket/worker.js";
 const policy = globalThis.trustedTypes?.createPolicy("depalma", { createScriptURL: () => WORKER });

@@ -1,4 +1,4 @@
-// The audit record: who changed what.
+// The audit log: who changed what.
 
 import { dateTime, isoTime } from "../core/format.js";
 import { html, useMemo } from "../core/html.js";
@@ -21,7 +21,7 @@ function readable(detail) {
 const COLUMNS = [
   { title: "Time", cell: ({ at }) => momentLink(at) },
   {
-    title: "Person",
+    title: "User",
     cell: ({ person, proven }) => html`
       <bdi>${person || "(no name)"}</bdi> ${person && !proven && html`<span class="tag">claimed</span>`}
     `,
@@ -33,12 +33,12 @@ const COLUMNS = [
   { title: "Address", class: "minor muted", cell: ({ address }) => address },
 ];
 
-export default function Record({ query: { person, action, since: chosen, offset: after } }) {
+export default function AuditLog({ query: { person, action, since: chosen, offset: after } }) {
   const since = useMemo(() => chosen ?? Math.floor(now()) - 86400, [chosen]);
   const view = useView("/v1/audit", useSettled({ person, action, since, after, limit: 100 }));
   const show = ({ entries, next, notes }) => html`
     <${Table}
-      label="Record"
+      label="Audit log"
       stacked
       columns=${COLUMNS}
       rows=${entries}
@@ -49,14 +49,14 @@ export default function Record({ query: { person, action, since: chosen, offset:
   `;
   return html`
     <${Page}
-      title="Record"
+      title="Audit log"
       about="Every change${chosen ? "" : " of the last day"}, oldest first."
       command=${ctl("audit", flags({ since: isoTime(chosen) ?? "1d", person, action }))}
     >
       <${Card}>
         <div class="row" role="search">
           <${Filter} name="action" label="Action, such as job.cancel" wide />
-          <${Filter} name="person" label="Person" />
+          <${Filter} name="person" label="User" />
           <${MomentField} label="Since" name="since" resets=${{ offset: null }} />
         </div>
         ${loaded(view, show)}

@@ -57,7 +57,7 @@ const pairs = (object) => tags(Object.entries(object).map(([name, value]) => `${
 const factsOf = (host) => ({
   "State since": when(host.since),
   "Drain deadline": host.deadline_at && when(host.deadline_at),
-  Person: host.person,
+  User: host.person,
   Address: host.address,
   Groups: tags(host.groups),
   Labels: pairs(host.labels),

@@ -25,7 +25,7 @@ const COLUMNS = [
   { title: "CPU", sort: "cpu", class: "minor", cell: (host) => measured(host, host.cpu_percent) },
   { title: "Memory", sort: "memory", class: "minor", cell: (host) => measured(host, host.memory_percent) },
   { title: "Groups", class: "minor", cell: (host) => tags(host.groups) },
-  { title: "Person", class: "minor muted", cell: (host) => host.person },
+  { title: "User", class: "minor muted", cell: (host) => host.person },
   { title: "Note", class: "fill minor muted", cell: (host) => html`<span title=${host.reason}>${host.reason}</span>` },
 ];
 
@@ -44,7 +44,7 @@ function List({ query: { q, state, group, person, sort = "name" } }) {
       <div class="row" role="search">
         <${Filter} name="q" label="Search hosts" wide />
         <${Filter} name="group" label="Group" />
-        <${Filter} name="person" label="Person" />
+        <${Filter} name="person" label="User" />
         <${Choice} name="state" label="State" options=${[["", "All"], ...states]} />
       </div>
       ${loaded(view, show)}

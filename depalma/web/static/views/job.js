@@ -7,7 +7,7 @@ import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Chart, perSecond } from "../parts/chart.js";
-import { editJob, STEERING, steerJobs } from "../parts/job-actions.js";
+import { editJob, JOB_CONTROL, controlJobs } from "../parts/job-actions.js";
 import { elapsed, jobTitle } from "../parts/job-columns.js";
 import { TaskList, TaskMap } from "../parts/job-tasks.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, tags, taskLink } from "../parts/layout.js";
@@ -157,7 +157,7 @@ function Actions({ job, me }) {
   // A held job counts as running while its last tasks run; only its waiting tasks tell.
   const map = useView(job.tasks.running > 0 && job.tasks.queued > 0 && `/v1/jobs/${job.id}/map`).data;
   const held = job.state === "held" || Boolean(map?.states.held);
-  const verbs = Object.keys(STEERING).filter((verb) => me.maySteer(job) && STEERING[verb].fits({ ...job, held }));
+  const verbs = Object.keys(JOB_CONTROL).filter((verb) => me.mayControl(job) && JOB_CONTROL[verb].fits({ ...job, held }));
   return [
     job.tasks.queued > 0 &&
       html`
@@ -165,8 +165,8 @@ function Actions({ job, me }) {
           Why does it wait?
         </a>
       `,
-    me.maySteer(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
-    verbs.map((verb) => html`<${ActionButton} key=${verb} action=${steerJobs(verb, [job.id])}>${capital(verb)}<//>`),
+    me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
+    verbs.map((verb) => html`<${ActionButton} key=${verb} action=${controlJobs(verb, [job.id])}>${capital(verb)}<//>`),
   ];
 }
 

@@ -5,7 +5,7 @@ import { html, useLayoutEffect, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, setQuery } from "../core/router.js";
 import { ActionButton } from "../parts/actions.js";
-import { searchCommand, steerFound, STEERING, steerJobs } from "../parts/job-actions.js";
+import { searchCommand, controlFound, JOB_CONTROL, controlJobs } from "../parts/job-actions.js";
 import { JOB } from "../parts/job-columns.js";
 import { Card, loaded, Notes, Page } from "../parts/layout.js";
 import { FAILED, RUNNING, WAITING } from "../parts/state.js";
@@ -43,7 +43,7 @@ function Filters({ query, states = {} }) {
 function Selection({ selection: { ids, found }, select, all }) {
   if (!found && !ids.length) return null;
   const clear = () => select(NONE);
-  const action = (verb) => (found ? steerFound(verb, found, clear) : steerJobs(verb, ids, clear));
+  const action = (verb) => (found ? controlFound(verb, found, clear) : controlJobs(verb, ids, clear));
   return html`
     <div class="selection row apart" role="group" aria-label="Selected jobs">
       <div class="row">
@@ -55,7 +55,7 @@ function Selection({ selection: { ids, found }, select, all }) {
         <button onClick=${clear}>Clear</button>
       </div>
       <div class="row">
-        ${Object.keys(STEERING).map((verb) => html`<${ActionButton} action=${action(verb)}>${capital(verb)}<//>`)}
+        ${Object.keys(JOB_CONTROL).map((verb) => html`<${ActionButton} action=${action(verb)}>${capital(verb)}<//>`)}
       </div>
     </div>
   `;
@@ -97,7 +97,7 @@ export default function Jobs({ query, me }) {
       `
     : query.archive ? "No jobs yet." : "No recent jobs.";
   const show = ({ jobs, total, notes }) => {
-    const selectable = jobs.filter((job) => me.maySteer(job) && !job.archived).map((job) => job.id);
+    const selectable = jobs.filter((job) => me.mayControl(job) && !job.archived).map((job) => job.id);
     const ticks = selectable.length > 0 && tickColumn(selectable, selection, select);
     const columns = [
       ticks,

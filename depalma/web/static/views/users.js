@@ -1,4 +1,4 @@
-// People, their roles and their tokens.
+// Users, their roles and their tokens.
 
 import { call, post } from "../core/api.js";
 import { count, dateTime, parseDuration, time } from "../core/format.js";
@@ -24,7 +24,7 @@ const ALL = "all";
 const shownOnce = ({ name, token }) => ({ secret: token, message: `Give this token to ${name}.` });
 
 const ADD = {
-  title: "Add a person",
+  title: "Add a user",
   verb: "Add",
   fields: [{ name: "name", label: "Name", required: true }, ROLE, VALID],
   command: ({ name, ...options }) => ctl("user", "add", name || "NAME", flags(options)),
@@ -81,7 +81,7 @@ const token = ({ id, expires_at: end, used_at: used }) => html`
   </div>
 `;
 
-export default function People({ me }) {
+export default function Users({ me }) {
   const actions = me.admin ? [setRole, newToken, revoke, remove] : [revoke];
   const columns = [
     {
@@ -109,15 +109,15 @@ export default function People({ me }) {
       `,
     },
   ];
-  const empty = "Everybody uses the shared token, and is an administrator. Add people to give them names and roles.";
+  const empty = "Everybody uses the shared token, and is an administrator. Add users to give them names and roles.";
   const show = ({ users }) => html`
-    <${PagedTable} label="People" stacked columns=${columns} rows=${users} rowKey="name" empty=${empty} />
+    <${PagedTable} label="Users" stacked columns=${columns} rows=${users} rowKey="name" empty=${empty} />
   `;
   return html`
     <${Page}
-      title="People"
+      title="Users"
       command="depalmactl user ls"
-      actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a person<//>`}
+      actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a user<//>`}
     >
       <${Card}>${loaded(useView("/v1/users"), show)}<//>
     <//>

@@ -160,7 +160,7 @@ export default function Workstation({ query, me }) {
         <p>
           No workstation is yours yet. With a personal token, you see here who computes on yours, and can say “not now”.
         </p>
-        <p>An administrator gives a host to a person:</p>
+        <p>An administrator gives a host to a user:</p>
         <${Command} text=${ctl("host", "set", "HOST", "--person", me.name || "NAME")} />
       <//>
     <//>

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from depalma.agent.code.code_directory import CodeFolder
+from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.log_replay import CodeLogReplay, EntryApplied, EntryFailed
 from depalma.agent.code.reconciler import pause_after
@@ -35,7 +35,7 @@ class Masters:
 class Host:
     def __init__(self, root: Path) -> None:
         self.masters: Any = Masters()
-        self.folder = CodeFolder(root / "agent")
+        self.folder = CodeDirectory(root / "agent")
         self.sync = CodeLogReplay(self.folder, self.masters, Environments(self.folder, self.masters, None, 1))  # type: ignore[arg-type]
         self._source = root / "m.py"
 
@@ -69,7 +69,7 @@ async def test_entries_that_cannot_be_written_down_do_not_count_and_are_tried_ag
         reached += more
 
     assert [each.index for each in reached] == [1, 2]
-    assert CodeFolder(host.folder.root.parent).index == 2
+    assert CodeDirectory(host.folder.root.parent).index == 2
 
 
 async def test_entries_of_the_new_log_are_not_forgotten_behind_one_of_the_old(host: Host) -> None:

@@ -7,29 +7,29 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.code.code_directory import CodeFolder
+from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> CodeFolder:
-    return CodeFolder(tmp_path)
+def folder(tmp_path: Path) -> CodeDirectory:
+    return CodeDirectory(tmp_path)
 
 
-def made(folder: CodeFolder, *needs: str, used_s: float) -> str:
+def made(directory: CodeDirectory, *needs: str, used_s: float) -> str:
     name = Environments.lock_of(needs)
-    mark = folder.root / "envs" / name / ".complete"
+    mark = directory.root / "envs" / name / ".complete"
     mark.parent.mkdir(parents=True)
     mark.touch()
     os.utime(mark, (used_s, used_s))
     return name
 
 
-def environments(folder: CodeFolder, keep: int) -> Environments:
-    return Environments(folder, None, None, keep)  # type: ignore[arg-type]  # nothing is installed
+def environments(directory: CodeDirectory, keep: int) -> Environments:
+    return Environments(directory, None, None, keep)  # type: ignore[arg-type]  # nothing is installed
 
 
-def test_the_latest_used_stay_and_those_in_use(folder: CodeFolder) -> None:
+def test_the_latest_used_stay_and_those_in_use(folder: CodeDirectory) -> None:
     names = [made(folder, f"needs {n}", used_s=float(n)) for n in range(6)]
     kept = environments(folder, 2)
 
@@ -39,7 +39,7 @@ def test_the_latest_used_stay_and_those_in_use(folder: CodeFolder) -> None:
     assert kept.evict(()) == []
 
 
-def test_what_was_not_finished_is_removed_at_the_start(folder: CodeFolder) -> None:
+def test_what_was_not_finished_is_removed_at_the_start(folder: CodeDirectory) -> None:
     good = made(folder, "a", used_s=1.0)
     (folder.root / "envs" / "half" / "bin").mkdir(parents=True)
 
@@ -53,7 +53,7 @@ def test_equal_requirements_are_one_environment() -> None:
     assert len({Environments.lock_of(needs) for needs in ((), ("a",), ("b",), ("a", "b"))}) == 4
 
 
-async def test_an_environment_follows_the_agent_to_a_new_release(folder: CodeFolder) -> None:
+async def test_an_environment_follows_the_agent_to_a_new_release(folder: CodeDirectory) -> None:
     site = folder.root / "envs" / made(folder, "a", used_s=1.0) / "lib/python3.11/site-packages"
     site.mkdir(parents=True)
     (site / "zz_depalma.pth").write_text("/a/release/that/was/removed\n")

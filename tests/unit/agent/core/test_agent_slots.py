@@ -67,7 +67,7 @@ def test_a_moved_task_is_told_to_stop_and_reported_as_moved_even_if_it_ends_well
 
 
 def test_tasks_that_need_less_than_a_cpu_share_slots(rig_of: Any) -> None:
-    """Each has a slot number of its own, and so a scratch folder; a whole one starts when there is a whole slot."""
+    """Each has a slot number of its own, and so a scratch directory; a whole one starts when there is a whole slot."""
     rig = rig_of(slots=2)
     rig.assign(*[(1, task, 1) for task in range(6)], spec=part(0.4))
     assert len({executor.slot for executor in rig.core.executors.by_id.values()}) == 4

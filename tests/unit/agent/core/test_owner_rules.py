@@ -1,4 +1,4 @@
-"""Whether the owner is there, and how far tasks have to make way: decided from measurements alone."""
+"""Whether the owner is there, and how far tasks have to make room: decided from measurements alone."""
 
 from __future__ import annotations
 

@@ -10,7 +10,14 @@ from typing import Any
 
 import pytest
 
-from depalma.agent.files.agent_directory import FolderInUse, OutputFiles, ReportJournal, cut, lock_folder, read_slice
+from depalma.agent.files.agent_directory import (
+    DirectoryInUse,
+    OutputFiles,
+    ReportJournal,
+    cut,
+    lock_directory,
+    read_slice,
+)
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.model import Payload, Report
 from depalma.model.output_tail import AttemptTail, unpack
@@ -72,22 +79,22 @@ def test_committed_reports_leave_the_file(tmp_path: Path) -> None:
     journal.close()
 
 
-def test_a_folder_has_one_owner(tmp_path: Path) -> None:
-    first = lock_folder(tmp_path / "new" / "folder", 0.0)
+def test_a_directory_has_one_owner(tmp_path: Path) -> None:
+    first = lock_directory(tmp_path / "new" / "folder", 0.0)
     shared = os.dup(first)
-    with pytest.raises(FolderInUse, match=f"agent process {os.getpid()}"):
-        lock_folder(tmp_path / "new/folder", 0.1)
+    with pytest.raises(DirectoryInUse, match=f"agent process {os.getpid()}"):
+        lock_directory(tmp_path / "new/folder", 0.1)
     os.close(first)
-    with pytest.raises(FolderInUse):
-        lock_folder(tmp_path / "new/folder", 0.0)  # the monitor still has it
+    with pytest.raises(DirectoryInUse):
+        lock_directory(tmp_path / "new/folder", 0.0)  # the monitor still has it
     os.close(shared)
 
-    os.close(lock_folder(tmp_path / "new/folder", 0.0))
+    os.close(lock_directory(tmp_path / "new/folder", 0.0))
 
 
-async def test_waiting_for_a_folder_ends_with_its_owner(tmp_path: Path) -> None:
-    first = lock_folder(tmp_path, 0.0)
-    waiting = asyncio.create_task(asyncio.to_thread(lock_folder, tmp_path, 10.0))
+async def test_waiting_for_a_directory_ends_with_its_owner(tmp_path: Path) -> None:
+    first = lock_directory(tmp_path, 0.0)
+    waiting = asyncio.create_task(asyncio.to_thread(lock_directory, tmp_path, 10.0))
     await asyncio.sleep(0)
     os.close(first)
 

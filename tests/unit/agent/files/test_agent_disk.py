@@ -1,4 +1,4 @@
-"""A disk that is full, folders that tasks have locked, and what one of them left for the next."""
+"""A disk that is full, directories that tasks have locked, and what one of them left for the next."""
 
 from __future__ import annotations
 
@@ -111,13 +111,13 @@ def test_what_a_dead_worker_wrote_is_lost_on_a_full_disk_and_nothing_else(tmp_pa
 
 
 @pytest.mark.parametrize("mode", [0o500, 0o000])
-def test_folders_that_a_task_has_locked_are_moved_and_removed(tmp_path: Path, mode: int) -> None:
-    """Caches of modules are such folders. They must not stay for ever, let alone end the agent."""
+def test_directories_that_a_task_has_locked_are_moved_and_removed(tmp_path: Path, mode: int) -> None:
+    """Caches of modules are such directories. They must not stay for ever, let alone end the agent."""
     tmp_path.chmod(0o777)
     program = (
         "import os\n"
         "from pathlib import Path\n"
-        "from depalma.agent.files.agent_directory import OutputFiles, empty_folder\n"
+        "from depalma.agent.files.agent_directory import OutputFiles, empty_directory\n"
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "root = Path('agent')\n"
         "for name in ('spool', 'scratch/w1/below/further', 'trash', 'elsewhere'): (root / name).mkdir(parents=True)\n"
@@ -128,7 +128,7 @@ def test_folders_that_a_task_has_locked_are_moved_and_removed(tmp_path: Path, mo
         f"for name in ('w1/below/further', 'w1/below', 'w1'): (root / 'scratch' / name).chmod({mode})\n"
         "OutputFiles(root).salvage('w1', None, root / 'trash/w1.1')\n"
         "assert not (root / 'scratch/w1').exists()\n"
-        "empty_folder(root / 'trash')\n"
+        "empty_directory(root / 'trash')\n"
         "assert list((root / 'trash').iterdir()) == []\n"
         "assert (root / 'elsewhere').stat().st_mode & 0o777 == 0o500 and (root / 'elsewhere/file').exists()\n"
     )
@@ -179,8 +179,8 @@ def test_output_that_cannot_be_kept_is_not_the_next_tasks(tmp_path: Path) -> Non
     assert (tmp_path / "output/7/1.1.out").read_bytes() == b"of the second"
 
 
-def test_a_function_may_do_away_with_its_scratch_folder(tmp_path: Path) -> None:
-    """It has returned: that is what counts, and the next one gets a folder again."""
+def test_a_function_may_do_away_with_its_scratch_directory(tmp_path: Path) -> None:
+    """It has returned: that is what counts, and the next one gets a directory again."""
     with worker(tmp_path) as one:
         shutil.rmtree(one.scratch)
 
@@ -201,7 +201,7 @@ def test_a_result_for_which_there_is_no_room_takes_none(tmp_path: Path) -> None:
     assert list((tmp_path / "blobs/out").iterdir()) == []
 
 
-def test_a_function_may_lock_its_scratch_folder(tmp_path: Path) -> None:
+def test_a_function_may_lock_its_scratch_directory(tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
     program = (
         "import os, socket, types\n"

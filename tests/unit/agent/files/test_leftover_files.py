@@ -35,20 +35,20 @@ def test_beginning_and_end_are_kept_and_the_rest_is_counted(tmp_path: Path, limi
 
 def test_the_oldest_and_the_oversized_make_way_and_output_stays(tmp_path: Path) -> None:
     output = OutputFiles(tmp_path)
-    folders = [leftover_files.folder_of(output.root, (1, task, 1)) for task in range(3)]
+    directories = [leftover_files.directory_of(output.root, (1, task, 1)) for task in range(3)]
     for number, size in enumerate((600_000, 600_000, 2_000_000)):
         (tmp_path / "scratch").mkdir(exist_ok=True)
         (tmp_path / "scratch/a").write_bytes(os.urandom(size))
         os.utime(tmp_path / "scratch/a", (0, 0))  # as `tar` leaves it: what counts is when the task ended
-        leftover_files.keep(str(tmp_path / "scratch"), folders[number], lambda entry: False)
-    os.utime(folders[0], (0, folders[0].stat().st_mtime - 5))
+        leftover_files.keep(str(tmp_path / "scratch"), directories[number], lambda entry: False)
+    os.utime(directories[0], (0, directories[0].stat().st_mtime - 5))
     output.final(1, 0, 1, "stdout").write_text("hello")
 
     OutputRetention(output, 1, 1_000_000, {}).sweep()
 
     assert sorted(os.listdir(output.root / "1")) == ["0.1.out", "1.1.files"]
-    assert leftover_files.read(folders[1], LEFT_BYTES, 0, 0) == (b"", 600_000)
-    os.utime(folders[1], (0, 0))
+    assert leftover_files.read(directories[1], LEFT_BYTES, 0, 0) == (b"", 600_000)
+    os.utime(directories[1], (0, 0))
     OutputRetention(output, 1, 1_000_000, {}).sweep()
     with pytest.raises(FileNotFoundError):
-        leftover_files.read(folders[1], LEFT_BYTES, 0, 1)
+        leftover_files.read(directories[1], LEFT_BYTES, 0, 1)

@@ -32,7 +32,7 @@ def sweeper(output: OutputFiles, *, keep_bytes: int = 1 << 30, **days_of_tag: fl
 
 
 def test_what_is_too_old_goes_and_that_is_remembered(tmp_path: Path) -> None:
-    """Attempt by attempt: an open job goes on for long. Also by the next agent of the folder."""
+    """Attempt by attempt: an open job goes on for long. Also by the next agent of the directory."""
     output = OutputFiles(tmp_path)
     old, new = wrote(output, 1, 0, days_ago=8), wrote(output, 1, 1, days_ago=6)
     wrote(output, 2, days_ago=1)
@@ -80,7 +80,7 @@ def test_no_more_is_kept_than_there_is_room_for(tmp_path: Path) -> None:
     assert output.gone == {2: "the host keeps 250 bytes of output"}
 
 
-def test_folders_without_output_go_when_nobody_can_be_about_to_write(tmp_path: Path) -> None:
+def test_directories_without_output_go_when_nobody_can_be_about_to_write(tmp_path: Path) -> None:
     output = OutputFiles(tmp_path)
     mine = sweeper(output, audit=90.0)
     mine.noted((started(1, "audit"), started(2, "audit")))

@@ -1,4 +1,4 @@
-"""The folder of staged files: what a sweep takes, and what it must leave alone."""
+"""The directory of staged files: what a sweep takes, and what it must leave alone."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from depalma import archive
-from depalma.agent.files.staging import StagingFolder
+from depalma.agent.files.staging import StagingDirectory
 from depalma.files import task_files
 
 
 def test_sweep_takes_what_belongs_to_no_attempt(tmp_path: Path) -> None:
-    stage = StagingFolder(tmp_path, 1000)
+    stage = StagingDirectory(tmp_path, 1000)
     for name in ("1.0.1", "1.1.1", "1.1.1.done", "1.2.1.done", "of.somebody.else"):
         (tmp_path / "staged" / name).mkdir()
 
@@ -24,8 +24,8 @@ def test_sweep_takes_what_belongs_to_no_attempt(tmp_path: Path) -> None:
 
 
 def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It happened: a sweep between the first file of an attempt's inputs and the last took their folder away."""
-    stage = StagingFolder(tmp_path, 1000)
+    """It happened: a sweep between the first file of an attempt's inputs and the last took their directory away."""
+    stage = StagingDirectory(tmp_path, 1000)
     (tmp_path / "a").write_text("alpha")
     packed = tmp_path / "archive"
     with packed.open("wb") as file:

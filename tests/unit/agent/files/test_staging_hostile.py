@@ -8,29 +8,29 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.files.staging import StagingFolder
+from depalma.agent.files.staging import StagingDirectory
 from depalma.archive import ArchiveError
 from depalma.files import task_files
 
 
 @pytest.fixture
 def done(tmp_path: Path) -> Path:
-    """The scratch folder of attempt 1.0.1, which has ended."""
+    """The scratch directory of attempt 1.0.1, which has ended."""
     (tmp_path / "blobs/out").mkdir(parents=True)
-    StagingFolder(tmp_path, 1 << 20)
-    folder = tmp_path / "staged/1.0.1.done"
-    folder.mkdir()
-    return folder
+    StagingDirectory(tmp_path, 1 << 20)
+    directory = tmp_path / "staged/1.0.1.done"
+    directory.mkdir()
+    return directory
 
 
 def collect(done: Path, *globs: str) -> None:
     aside = done.rename(done.parent.parent / "aside")
-    stage = StagingFolder(aside.parent, 1 << 20)  # which begins empty
+    stage = StagingDirectory(aside.parent, 1 << 20)  # which begins empty
     aside.rename(done)
     stage.collect((1, 0, 1), globs)
 
 
-def test_a_folder_in_a_folder_a_thousand_times_is_refused(done: Path) -> None:
+def test_a_directory_in_a_directory_a_thousand_times_is_refused(done: Path) -> None:
     """It ended the agent, and then the next one that the task was given to."""
     here = os.open(done, os.O_RDONLY)
     for _ in range(1500):
@@ -40,7 +40,7 @@ def test_a_folder_in_a_folder_a_thousand_times_is_refused(done: Path) -> None:
         here = below
     os.close(here)
 
-    with pytest.raises(ArchiveError, match="deeper than 40 folders"):
+    with pytest.raises(ArchiveError, match="deeper than 40 directories"):
         collect(done, "a")
 
     assert not done.exists()

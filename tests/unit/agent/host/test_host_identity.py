@@ -19,7 +19,7 @@ def begin(root: Path, hardware: str, incarnation: str) -> tuple[str, ...]:
     return record.over
 
 
-def test_a_copied_folder_proves_nothing(tmp_path: Path) -> None:
+def test_a_copied_directory_proves_nothing(tmp_path: Path) -> None:
     begin(tmp_path / "a", "card", "i1")
     assert begin(shutil.copytree(tmp_path / "a", tmp_path / "b"), "card", "i2") == ()
     assert begin(tmp_path / "a", "card", "i3") == ("i1",)
@@ -47,8 +47,8 @@ def test_another_boot_is_a_restart_only_on_the_same_hardware(
 )
 def test_hardware(tmp_path: Path, flags: str, bus: str, address: str, assigned: str, counts: bool) -> None:
     card = tmp_path / "sys/class/net" / socket.if_nameindex()[0][1]
-    for folder in (card, tmp_path / "proc", tmp_path / bus):
-        folder.mkdir(parents=True)
+    for directory in (card, tmp_path / "proc", tmp_path / bus):
+        directory.mkdir(parents=True)
     (tmp_path / "proc/cpuinfo").write_text(f"flags : {flags}\n")
     (card / "device").symlink_to(tmp_path / bus)
     (card / "address").write_text(f"{address}\n")

@@ -1,4 +1,4 @@
-"""What the next agent of a folder knows of those before it."""
+"""What the next agent of a directory knows of those before it."""
 
 from __future__ import annotations
 
@@ -23,10 +23,11 @@ def test_on_the_same_machine_all_earlier_ones_are_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("machines", [("m1", "m2"), ("", "m2"), ("m1", ""), ("", "")])
-def test_what_another_machine_did_in_the_folder_is_not_known_to_be_over(
+def test_what_another_machine_did_in_the_directory_is_not_known_to_be_over(
     tmp_path: Path, machines: tuple[str, str]
 ) -> None:
-    """A folder in a home that many machines mount, or a machine that has no name: the kernel's is enough by itself."""
+    """A directory in a home that many machines mount, or a machine that has no name: the kernel's is enough by
+    itself."""
     Incarnations(tmp_path, machines[0], "b1").begin("i1")
     other = Incarnations(tmp_path, machines[1], "b2")
     other.begin("i2")
@@ -47,7 +48,7 @@ def test_only_the_latest_are_kept_and_whatever_is_no_line_is_passed_over(tmp_pat
     assert again.over == ("i7",)
 
 
-def test_a_folder_that_cannot_be_written_to_costs_the_next_one_a_lease(
+def test_a_directory_that_cannot_be_written_to_costs_the_next_one_a_lease(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     lives = Incarnations(tmp_path, "m1", "b1")

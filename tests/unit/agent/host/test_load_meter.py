@@ -180,9 +180,9 @@ def test_the_load_tells_tasks_from_everything_else(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- GPUs
 
 
-def program(folder: Path, text: str) -> str:
+def program(directory: Path, text: str) -> str:
     """Returns the path of a program that stands in for the driver's."""
-    path = folder / "nvidia-smi"
+    path = directory / "nvidia-smi"
     path.write_text(f"#!/bin/sh\n{text}\n")
     path.chmod(0o755)
     return str(path)

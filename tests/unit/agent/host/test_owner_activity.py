@@ -196,13 +196,13 @@ def ticks_of(pid: int) -> int:
     return int(words[11]) + int(words[12])
 
 
-def program(folder: Path, name: str, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def program(directory: Path, name: str, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Puts a program first on the path that says what the real one says."""
-    file = folder / name
+    file = directory / name
     file.write_text(f"#!/bin/sh\ncat <<'END'\n{text}END\n")
     file.chmod(0o755)
     monkeypatch.setattr(owner_activity, "_PROGRAM_S", 60.0)
-    monkeypatch.setenv("PATH", f"{folder}:{os.environ['PATH']}")
+    monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
 
 
 PMON = """\

@@ -1,4 +1,4 @@
-"""The supervisor by itself: what it does when nobody tells it anything."""
+"""The monitor by itself: what it does when nobody tells it anything."""
 
 from __future__ import annotations
 
@@ -331,7 +331,7 @@ def test_children_get_the_usual_signals_and_no_foreign_descriptors(monitor) -> N
     lines = (monitor.root / "output/1.out").read_text().split()
     of_the_c_library = (1 << 31) | (1 << 32)
     assert [int(lines[number], 16) & ~of_the_c_library for number in (1, 3)] == [0, 0]
-    assert int(lines[4]) <= 5  # 0, 1, 2, the folder that ls reads, the pipe
+    assert int(lines[4]) <= 5  # 0, 1, 2, the directory that ls reads, the pipe
 
 
 def test_it_answers_and_shows_trees(monitor) -> None:

@@ -1,4 +1,4 @@
-"""What users run inside tasks, as the supervisor has it: it is there as long as its task, and no longer."""
+"""What users run inside tasks, as the monitor has it: it is there as long as its task, and no longer."""
 
 from __future__ import annotations
 
@@ -79,7 +79,10 @@ def test_it_runs_beside_the_task_and_ends_with_its_own_code(task, visit, tmp_pat
     assert visitor.end() == (3, "", "")
     assert visitor.output() == os.fsencode(tmp_path) + b"\nvisitor\n\0in\xff"
     assert visit(101, 1, "nosuch").end() == (127, "nosuch: command not found", "")
-    assert visit(102, 1, "true", cwd="/nosuch").end()[:2] == (126, "working folder /nosuch: No such file or directory")
+    assert visit(102, 1, "true", cwd="/nosuch").end()[:2] == (
+        126,
+        "working directory /nosuch: No such file or directory",
+    )
     assert 1 not in task.exits, "the task goes on"
 
 
@@ -105,7 +108,7 @@ def test_it_neither_prolongs_a_task_nor_changes_how_that_ends(task, visit):
     (task.root / "done").touch()
 
     assert task.exit(2) == (5, "")
-    task.listen(lambda: len(task.below()) == 1, "end of the visit, and of nothing else")
+    task.listen(lambda: len(task.below()) == 1, "end of the exec session, and of nothing else")
     assert 1 not in task.exits
 
 

@@ -1,4 +1,4 @@
-"""The supervisor where the machine does not play along: a log that nobody reads, processes of others, full disks."""
+"""The monitor where the machine does not play along: a log that nobody reads, processes of others, full disks."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.monitor.messages import SpawnRequest
-from depalma.agent.monitor.spawner import SlotFolders, SpawnedProcess
+from depalma.agent.monitor.spawner import SlotDirectories, SpawnedProcess
 from depalma.monitor import say
 
 NOBODY = 65534
@@ -157,7 +157,7 @@ def test_a_start_that_is_refused_after_a_stall_is_not_told_before_the_end_of_the
     assert (done.stdout, done.stderr) == ("expired\n", "")
 
 
-# ---------------------------------------------------------------- folders of slots
+# ---------------------------------------------------------------- directories of slots
 
 
 def ended(slot: int, tmp_path: Path, keep: str = "") -> SpawnedProcess:
@@ -166,19 +166,19 @@ def ended(slot: int, tmp_path: Path, keep: str = "") -> SpawnedProcess:
     return spawned
 
 
-def test_what_a_killed_monitor_left_in_a_scratch_folder_is_not_the_next_ones(tmp_path: Path) -> None:
+def test_what_a_killed_monitor_left_in_a_scratch_directory_is_not_the_next_ones(tmp_path: Path) -> None:
     """Its agent goes on with a new monitor, which knows nothing of what ran."""
-    scratch = Path(SlotFolders(str(tmp_path), 1000).scratch_of(0))
+    scratch = Path(SlotDirectories(str(tmp_path), 1000).scratch_of(0))
     (scratch / "secret").write_text("of the task before")
 
-    again = Path(SlotFolders(str(tmp_path), 1000).scratch_of(0))
+    again = Path(SlotDirectories(str(tmp_path), 1000).scratch_of(0))
 
     assert again == scratch
     assert list(again.iterdir()) == []
 
 
 def test_the_next_task_does_not_see_what_is_left_when_output_cannot_be_kept(tmp_path: Path) -> None:
-    slots = SlotFolders(str(tmp_path), 1000)
+    slots = SlotDirectories(str(tmp_path), 1000)
     scratch = Path(slots.scratch_of(0))
     (scratch / "secret").write_text("of the task before")
     os.write(slots.spools(0)[0], b"printed")
@@ -207,14 +207,14 @@ def test_the_next_task_does_not_see_the_inputs_of_one_whose_program_is_none(moni
 
 
 def test_any_name_can_be_written_to_the_log(capfd: pytest.CaptureFixture[str]) -> None:
-    """It is said where a task hangs, and a folder may have any bytes as its name."""
+    """It is said where a task hangs, and a directory may have any bytes as its name."""
     say(f"hangs in {os.fsdecode(bytes([0xE9]))}")
     assert "hangs in " in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("instead", ["file", "link", "nothing"])
-def test_a_scratch_folder_that_is_none_any_more_spoils_no_slot(tmp_path: Path, instead: str) -> None:
-    slots = SlotFolders(str(tmp_path / "agent"), 1000)
+def test_a_scratch_directory_that_is_none_any_more_spoils_no_slot(tmp_path: Path, instead: str) -> None:
+    slots = SlotDirectories(str(tmp_path / "agent"), 1000)
     scratch = Path(slots.scratch_of(0))
     scratch.rmdir()
     if instead == "file":
@@ -230,16 +230,16 @@ def test_a_scratch_folder_that_is_none_any_more_spoils_no_slot(tmp_path: Path, i
     assert list(again.iterdir()) == []
 
 
-def test_a_task_that_locks_its_scratch_folder_keeps_its_outputs_and_leaves_nothing(tmp_path: Path) -> None:
-    """Unpacking an archive does it: a folder that must not be written cannot be moved either, except by root."""
+def test_a_task_that_locks_its_scratch_directory_keeps_its_outputs_and_leaves_nothing(tmp_path: Path) -> None:
+    """Unpacking an archive does it: a directory that must not be written cannot be moved either, except by root."""
     tmp_path.chmod(0o777)
     program = (
         "import os\n"
         "from pathlib import Path\n"
-        "from depalma.agent.monitor.spawner import SlotFolders, SpawnedProcess\n"
+        "from depalma.agent.monitor.spawner import SlotDirectories, SpawnedProcess\n"
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "root = Path('agent')\n"
-        "slots = SlotFolders(str(root), 1000)\n"
+        "slots = SlotDirectories(str(root), 1000)\n"
         "for count in range(2):\n"
         "    scratch = Path(slots.scratch_of(0))\n"
         "    assert list(scratch.iterdir()) == []\n"
@@ -255,7 +255,7 @@ def test_a_task_that_locks_its_scratch_folder_keeps_its_outputs_and_leaves_nothi
 
 
 def test_a_spool_that_cannot_be_made_costs_no_descriptor(tmp_path: Path) -> None:
-    slots = SlotFolders(str(tmp_path), 1000)
+    slots = SlotDirectories(str(tmp_path), 1000)
     (tmp_path / "spool/0.err").mkdir()
     before = len(os.listdir("/proc/self/fd"))
     for _ in range(3):

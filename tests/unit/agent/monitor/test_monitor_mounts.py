@@ -79,7 +79,7 @@ def command(name: str, hanging: Path, tmp_path: Path) -> tuple[tuple[str, ...], 
     link.symlink_to(hanging / "folder")
     return {
         "folder": (("true",), {"cwd": f"{hanging}/folder"}),
-        "folder by a link": (("true",), {"cwd": f"{link}"}),
+        "directory by a link": (("true",), {"cwd": f"{link}"}),
         "program": ((f"{hanging}/program",), {}),
         "search": (("some-program",), {"PATH": f"/none:{hanging}:/bin"}),
         "interpreter": ((str(script),), {}),
@@ -87,7 +87,7 @@ def command(name: str, hanging: Path, tmp_path: Path) -> tuple[tuple[str, ...], 
     }[name]
 
 
-@pytest.mark.parametrize("name", ["folder", "folder by a link", "program", "search", "interpreter", "own call"])
+@pytest.mark.parametrize("name", ["folder", "directory by a link", "program", "search", "interpreter", "own call"])
 def test_a_task_that_hangs_holds_up_nothing_else_and_can_be_ended(
     monitor, hanging: Path, tmp_path: Path, name: str
 ) -> None:
@@ -104,7 +104,7 @@ def test_a_task_that_hangs_holds_up_nothing_else_and_can_be_ended(
     code, said = monitor.exit(2)
     assert code == -signal.SIGKILL
     assert f"killed, but process {pid} hangs in the kernel" in said
-    assert (str(hanging) if name != "own call" else "cat in ") in said or name in ("folder by a link", "interpreter")
+    assert (str(hanging) if name != "own call" else "cat in ") in said or name in ("directory by a link", "interpreter")
     assert monitor.exit(3)[0] == 5
     assert process_tree.is_stuck(pid)
     assert pid in process_tree.children(monitor.process.pid)
@@ -131,7 +131,7 @@ def test_a_task_with_limits_hangs_by_itself_too(monitor, hanging: Path) -> None:
     hung(monitor, hanging)
     others_go_on(monitor, 2, slot=1)
     monitor.say(("kill", 1, 0.0))
-    assert f"entering the working folder {hanging}/folder" in monitor.exit(1)[1]
+    assert f"entering the working directory {hanging}/folder" in monitor.exit(1)[1]
 
 
 def test_the_end_of_the_lease_kills_all_others_in_time_and_work_goes_on_after_it(monitor, hanging: Path) -> None:
@@ -154,7 +154,7 @@ def test_the_end_of_the_lease_kills_all_others_in_time_and_work_goes_on_after_it
     assert monitor.process.poll() is None
 
 
-def test_a_monitor_whose_tasks_hang_ends_and_leaves_the_folder_to_others(monitor, hanging: Path) -> None:
+def test_a_monitor_whose_tasks_hang_ends_and_leaves_the_directory_to_others(monitor, hanging: Path) -> None:
     monitor.lease()
     monitor.spawn(1, "true", slot=0, cwd=f"{hanging}/folder")
     (pid,) = hung(monitor, hanging)

@@ -1,4 +1,4 @@
-"""The supervisor suspends trees and lowers their priority, and the lease still ends them."""
+"""The monitor suspends trees and lowers their priority, and the lease still ends them."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ def test_several_threads_may_ask_at_once() -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("unshare") is None, reason="only root may mount")
-def test_a_folder_with_any_name_may_have_something_mounted_on_it(tmp_path: Path) -> None:
+def test_a_directory_with_any_name_may_have_something_mounted_on_it(tmp_path: Path) -> None:
     program = (
         "from depalma.agent.monitor.cgroups import own_places\n"
         "from depalma.agent.monitor.mounts import begins_at\n"

@@ -24,7 +24,7 @@ PATIENCE_S = 30.0
 
 
 class Agent:
-    """Its folder with the lock, its watchdog, and what it has started."""
+    """Its directory with the lock, its watchdog, and what it has started."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -76,7 +76,7 @@ def soon(look: Callable[[], object]) -> None:
 
 def has_read_all(watchdog: subprocess.Popen[bytes]) -> bool:
     """Returns whether it sleeps until something happens."""
-    return psutil.Process(watchdog.pid).name() == "task-warden" and process_tree.stat(watchdog.pid).state == "S"  # type: ignore[union-attr]
+    return psutil.Process(watchdog.pid).name() == "task-watchdog" and process_tree.stat(watchdog.pid).state == "S"  # type: ignore[union-attr]
 
 
 def test_when_both_are_dead_what_they_started_dies_and_nothing_else(agent: Agent, tmp_path: Path) -> None:
@@ -130,7 +130,7 @@ def test_in_good_order_it_goes_and_kills_nothing(agent: Agent, monkeypatch: pyte
     assert task.poll() is None
 
 
-def test_the_next_agent_of_the_folder_has_seen_to_what_was_left(agent: Agent) -> None:
+def test_the_next_agent_of_the_directory_has_seen_to_what_was_left(agent: Agent) -> None:
     agent.link.hold(boottime() + FAR_S)
     task = agent.task()
     (agent.root / "lock").write_text("1\n")
@@ -139,7 +139,7 @@ def test_the_next_agent_of_the_folder_has_seen_to_what_was_left(agent: Agent) ->
     assert task.poll() is None
 
 
-def test_a_folder_that_is_gone(agent: Agent) -> None:
+def test_a_directory_that_is_gone(agent: Agent) -> None:
     agent.link.hold(boottime() + FAR_S)
     task = agent.task()
     (agent.root / "lock").unlink()
@@ -212,7 +212,7 @@ def test_one_that_was_stopped_while_another_agent_came_ends_nothing_of_that_one(
 def test_it_does_not_look_like_the_others(agent: Agent) -> None:
     """Who ends all processes of a name does not end the one that then ends the tasks."""
     agent.link.hold(0.0)
-    soon(lambda: psutil.Process(agent.watchdog.pid).name() == "task-warden")
+    soon(lambda: psutil.Process(agent.watchdog.pid).name() == "task-watchdog")
     command = " ".join(psutil.Process(agent.watchdog.pid).cmdline())
     assert "depalma" not in command.removeprefix(os.path.realpath(psutil.Process(agent.watchdog.pid).exe()))
     assert str(agent.root) not in command

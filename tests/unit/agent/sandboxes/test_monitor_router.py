@@ -12,12 +12,12 @@ import psutil
 import pytest
 
 from depalma import config
-from depalma.agent.files.agent_directory import lock_folder
+from depalma.agent.files.agent_directory import lock_directory
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.sandboxes import monitor_router
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
-from depalma.agent.sandboxes.task_directories import TaskFolders
+from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.monitor import boottime
 from tests.support.fake_leader import wait_until
 
@@ -25,7 +25,7 @@ from tests.support.fake_leader import wait_until
 class Agent:
     def __init__(self, root: Path) -> None:
         self.heard: list[Any] = []
-        self.folders = TaskFolders(root)
+        self.directories = TaskDirectories(root)
         sandboxes = Sandboxes(root, config.parse("masters: [{id: m1, host: m1, dir: /nowhere}]"), root / "cluster.yaml")
         self.router = MonitorRouter(sandboxes, self.heard.extend, lambda: None)
 
@@ -33,9 +33,9 @@ class Agent:
         self.router.send(message)
         self.router.flush()
 
-    def spawn(self, key: int, person: str, *argv: str) -> None:
-        self.folders.prepare(person)
-        self.say("spawn", *SpawnRequest(key, list(map(os.fsencode, argv)), 0, {}, "", ("", ""), 0, person=person))
+    def spawn(self, key: int, user: str, *argv: str) -> None:
+        self.directories.prepare(user)
+        self.say("spawn", *SpawnRequest(key, list(map(os.fsencode, argv)), 0, {}, "", ("", ""), 0, person=user))
 
     async def answer(self, *question: Any, name: str) -> Any:
         since = len(self.heard)
@@ -54,21 +54,21 @@ class Agent:
 
 @pytest.fixture
 async def agent(tmp_path: Path) -> AsyncIterator[Agent]:
-    made, lock = Agent(tmp_path), lock_folder(tmp_path, 0)
+    made, lock = Agent(tmp_path), lock_directory(tmp_path, 0)
     made.router.start(tmp_path, lock, 1000)
     made.router.renew(boottime() + 600)
     yield made
     made.router.end()
     assert await asyncio.to_thread(made.router.wait, 30)
     os.close(lock)
-    made.folders.sweep([], made.router.has_sandbox)
+    made.directories.sweep([], made.router.has_sandbox)
 
 
 async def test_a_new_sandbox_obeys_the_owner_and_a_recall_takes_back_everybodys_commands(agent: Agent) -> None:
     agent.say("suspend", None, "owner")
     agent.say("lower", True)
-    for key, person in enumerate(("ann", "ann", "", "bob"), 1):
-        agent.spawn(key, person, "true")
+    for key, user in enumerate(("ann", "ann", "", "bob"), 1):
+        agent.spawn(key, user, "true")
     assert await agent.answer("recall", 7, 0, name="recalled") == [1, 2, 3, 4]
 
     agent.say("resume", None, "owner")

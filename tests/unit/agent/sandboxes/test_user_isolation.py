@@ -1,4 +1,4 @@
-"""The parts of keeping people apart that need no agent."""
+"""The parts of keeping users apart that need no agent."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ def test_keys_that_no_agent_needs_are_found(tmp_path: Path, monkeypatch: pytest.
     assert found == ["token", "ca.key", "depalmactl-context", "ssh-key"]
 
 
-def test_only_the_one_line_of_a_person_gives_her_an_account() -> None:
-    chance = random.Random(1)
+def test_only_the_one_line_of_a_user_gives_her_an_account() -> None:
+    rng = random.Random(1)
     others = ["", " ", "# ann root", "#ann", "anna root", "bob ann", "аnn root", "Ann x y z", "bob # \x0cann root"]
     for _ in range(300):
-        own = chance.choices(["ann", " ann\tsmith # root", "ann smith root"], k=chance.randrange(3))
-        lines = own + chance.choices(others, k=5)
-        chance.shuffle(lines)
+        own = rng.choices(["ann", " ann\tsmith # root", "ann smith root"], k=rng.randrange(3))
+        lines = own + rng.choices(others, k=5)
+        rng.shuffle(lines)
         if len(own) == 1 and own != ["ann smith root"]:
             assert run_as.account_name("\n".join(lines), "ann") == ("ann" if own == ["ann"] else "smith")
         else:
@@ -88,14 +88,14 @@ def test_a_view_pins_the_way_to_what_it_hides_and_keeps_links_to_software(tmp_pa
     assert (view[str(tmp_path.parent)], "/" in view) == (SHARED, False)
 
 
-def test_a_folder_that_becomes_a_link_while_outputs_are_packed_is_refused(tmp_path: Path) -> None:
+def test_a_directory_that_becomes_a_link_while_outputs_are_packed_is_refused(tmp_path: Path) -> None:
     scratch = tmp_path / "scratch"
     (scratch / "out").mkdir(parents=True)
     (scratch / "out" / "token").touch()
     members = task_files.output_members(scratch, ["out/*"])
     (scratch / "out").rename(tmp_path / "secrets")
     (scratch / "out").symlink_to(tmp_path / "secrets")
-    with pytest.raises(ArchiveError, match="not in the scratch folder"):
+    with pytest.raises(ArchiveError, match="not in the scratch directory"):
         task_files.pack(members, io.BytesIO(), 1000, str(scratch))
 
 

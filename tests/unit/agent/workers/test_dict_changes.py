@@ -30,7 +30,7 @@ def changes(request):
 
 def test_exactly_those_that_have_changed_are_named(changes):
     """More would be no error but for the time: a worker asks after each task."""
-    chance, modules = random.Random(0), [ModuleType("watched") for _ in range(20)]
+    rng, modules = random.Random(0), [ModuleType("watched") for _ in range(20)]
     for module in modules:
         changes.add(vars(module), urgent=True)
     assert changes.take() == list(range(20))
@@ -40,9 +40,9 @@ def test_exactly_those_that_have_changed_are_named(changes):
             module.old = 1
         changes.any_urgent_changed()
         changes.take()
-        chosen = sorted(chance.sample(range(20), chance.randrange(4)))
+        chosen = sorted(rng.sample(range(20), rng.randrange(4)))
         for at in chosen:
-            chance.choice(CHANGES)(modules[at])
+            rng.choice(CHANGES)(modules[at])
 
         assert changes.any_urgent_changed() == bool(chosen)
         assert changes.take() == chosen
