@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from depalma.model.function_names import find, name_of
-from depalma.shipping import initializer, loaded_functions, pickling, repeated_functions, results
+from depalma.shipping import initializer, loaded_functions, pickling, results
 from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
@@ -32,7 +32,7 @@ def python_version() -> str:
 def dumps(value: object, name: str = "the function", *, stored: bool = False) -> bytes:
     """Returns the pickle of any value. Errors: those of pickling, with the part of `name` that is to blame."""
     try:
-        return pickling.dumps(value, stored=True) if stored else repeated_functions.dumps(value)
+        return pickling.dumps(value, stored=stored)
     except Exception as error:
         _explain(error, {name: value})
         raise

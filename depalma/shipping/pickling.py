@@ -59,7 +59,7 @@ def dumps(value: object, *, stored: bool = False) -> bytes:
     `stored`: it is known to be used often, and its arrays arrive read-only. Errors: whatever pickling raises.
     """
     of_script = type(value) is types.FunctionType and value.__module__ == "__main__"
-    if not (of_script or by_value_wanted()):
+    if not (of_script or _by_value_wanted()):
         try:
             return _Dump(stored).of(value, _PlainPickler)
         except (pickle.PicklingError, AttributeError, TypeError):
@@ -79,7 +79,7 @@ def self_contained(data: bytes) -> bytes:
     return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=given), whole), PROTOCOL)
 
 
-def by_value_wanted() -> bool:
+def _by_value_wanted() -> bool:
     """Returns whether the user asked cloudpickle to send whole modules (`cloudpickle.register_pickle_by_value`)."""
     if "cloudpickle" not in sys.modules:
         return False
