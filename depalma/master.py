@@ -29,7 +29,6 @@ from depalma.api.app import API, make_app
 from depalma.api.connection import HttpServerConnections
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.api.listener import Listener, ServerKeys
-from depalma.api.master_status import master_statuses
 from depalma.audit.log import AuditArchive
 from depalma.backup.schedule import BackupSchedule
 from depalma.blobs.service import BlobService, BlobStore
@@ -165,9 +164,7 @@ class Master:
         self.blobs = BlobService.for_master(config, secrets, master_id, BlobStore(directory / "blobs"), self.trust)
         grace_s = max(config.settings.blob_grace_s, 3 * config.settings.lease_s * (1 + config.settings.lease_margin))
         self._blob_upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest_version, grace_s)
-        self._blob_upkeep_task: asyncio.Task[None] | None = None
         self.audit = AuditArchive(directory / "audit", self.blobs)
-        self._audit_task: asyncio.Task[None] | None = None
         self._leader_services = LeaderServices(self)
         self.archive = JobArchive(
             master_id,
@@ -177,13 +174,12 @@ class Master:
             self.blobs,
             Disposal().take,
         )
-        self._archive_task: asyncio.Task[None] | None = None
         self.history = ClusterHistory(
             master_id, directory, config.settings.archive_days, lambda: self.machine.state, self.replica, self.blobs
         )
-        self._history_task: asyncio.Task[None] | None = None
         self.backups = BackupSchedule(config, master_id, secrets.folder, lambda: self.state, self._current_snapshot)
         self._backup_task: asyncio.Task[None] | None = None
+        self._background_tasks: list[asyncio.Task[None]] = []
         self._runner: web.AppRunner | None = None
         self._listener: Listener | None = None
         self._own_config = own
@@ -253,12 +249,9 @@ class Master:
         """Returns how many connections the API's port refused, by reason."""
         return dict(self._listener.refused) if self._listener is not None else {}
 
-    async def all_masters_know(self, kind: type[AnyCommand]) -> bool:
-        """Returns whether no master that answers is too old for a kind of command."""
-        if self._runner is None:
-            return False
-        statuses = await master_statuses(self._runner.app[API])
-        return all(kind.__struct_config__.tag in status.commands for status in statuses)
+    async def masters_have(self, level: int) -> bool:
+        """Returns whether all masters have a feature level."""
+        return self._runner is not None and await self._runner.app[API].features.allows(level)
 
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""
@@ -316,14 +309,15 @@ class Master:
         self._listener = Listener(HttpServerConnections(self._runner.server), keys, plain=plain)
         self._runner.app[API].listener = self._listener
         await self._listener.start(self._own_config.host, self._own_config.port)
-        self._audit_task = asyncio.create_task(self.audit.run(), name="audit")
-        self._audit_task.add_done_callback(self._task_ended)
-        self._blob_upkeep_task = asyncio.create_task(self._blob_upkeep.run(), name="blobs")
-        self._blob_upkeep_task.add_done_callback(self._task_ended)
-        self._archive_task = asyncio.create_task(self.archive.run(), name="archive")
-        self._archive_task.add_done_callback(self._task_ended)
-        self._history_task = asyncio.create_task(self.history.run(), name="history")
-        self._history_task.add_done_callback(self._task_ended)
+        self._background_tasks = [
+            asyncio.create_task(self.audit.run(), name="audit"),
+            asyncio.create_task(self._blob_upkeep.run(), name="blobs"),
+            asyncio.create_task(self.archive.run(), name="archive"),
+            asyncio.create_task(self.history.run(), name="history"),
+            asyncio.create_task(self._runner.app[API].features.raise_when_possible(), name="feature level"),
+        ]
+        for task in self._background_tasks:
+            task.add_done_callback(self._task_ended)
         self._backup_task = asyncio.create_task(self.backups.run(), name="backups")
         self._backup_task.add_done_callback(self._task_ended)
         url = self.config.url(self._own_config)
@@ -336,14 +330,8 @@ class Master:
 
     async def stop(self) -> None:
         """Stops everything in order; a leader hands over leadership."""
-        if self._audit_task is not None:
-            self._audit_task.cancel()
-        if self._blob_upkeep_task is not None:
-            self._blob_upkeep_task.cancel()
-        if self._archive_task is not None:
-            self._archive_task.cancel()
-        if self._history_task is not None:
-            self._history_task.cancel()
+        for task in self._background_tasks:
+            task.cancel()
         self._leader_services.end()
         self.event_loop_lag.stop()
         if self._listener is not None:

@@ -27,7 +27,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_directory import ReportJournal, empty_directory, lock_directory
 from depalma.agent.files.blob_transfer import BlobTransfer
-from depalma.agent.files.disk_space import PreissuedCertificates, write_problem
+from depalma.agent.files.disk_space import Ballast, write_problem
 from depalma.agent.files.output_tails import OutputTails
 from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
@@ -135,7 +135,7 @@ class Agent:
 
     async def _claim_directory(self) -> None:
         """Locks the agent's directory, and kills the processes that an earlier agent has left running."""
-        self._reserve = PreissuedCertificates(self._root)
+        self._reserve = Ballast(self._root)
         if write_problem(self._root):
             self._reserve.release()  # the disk may be full, and the start needs some room
         self._lock = await asyncio.to_thread(lock_directory, self._root, _LOCK_WAIT_S)

@@ -18,8 +18,10 @@ from aiohttp.typedefs import Handler, Middleware
 
 from depalma.api.caller import SERVED
 from depalma.api.context import Api, now
+from depalma.api.feature_level import FeatureGate
 from depalma.api.forwarding import FORWARDED, Forwarder
 from depalma.api.job_totals import JobTotals
+from depalma.api.master_status import ask_status
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import check_query, query_choice, too_large
 from depalma.api.route import Mode, Route
@@ -130,6 +132,7 @@ def make_app(services: Services) -> web.Application:
     totals = JobTotals()
     services.notifier.watch(totals.changed)
     api = Api(services, forwarder, streams, totals, ROUTES)
+    api.features = FeatureGate(services, partial(ask_status, api))
     app = web.Application(
         middlewares=[_guard(api)],
         client_max_size=services.config.settings.max_body_bytes,

@@ -21,12 +21,12 @@ from depalma.api.request_parsing import query_integer, query_wait_s, read_body
 from depalma.api.stored_names import as_stored
 from depalma.leader.change_notifier import ANY, LEADER, Key
 from depalma.leader.known_masters import known_masters, urls
-from depalma.model import MasterAddress
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AddSchedule, AnyCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
 from depalma.state.commands.origin import Origin
 
 if TYPE_CHECKING:
+    from depalma.api.feature_level import FeatureGate
     from depalma.api.forwarding import Forwarder
     from depalma.api.job_totals import JobTotals
     from depalma.api.listener import Listener
@@ -65,7 +65,7 @@ class Api:
         self.authentication = Authentication(services)
         self.access = Access(self)
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
-        self.commands_of_masters: dict[MasterAddress, tuple[str, ...]] = {}  #: the kinds that each said it knows
+        self.features: FeatureGate  #: set by `make_app`
         self._code_names = CodeNames(services)
         # Whose a name is must not change between the check of a command and its turn in the log.
         code, schedules = asyncio.Lock(), asyncio.Lock()
@@ -126,8 +126,9 @@ class Api:
     async def execute(self, command: AnyCommand) -> Applied:
         """Commits a command in the caller's name, if they may, and so puts it into the audit log.
 
-        Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
+        Errors: Problem of status 401 or 403, Problem old_masters, Rejected, NotLeader, OutcomeUnknown.
         """
+        await self.features.require(command.needed_level())
         command = as_stored(command, self.state)
         lock = self._locks.get(type(command))
         if lock is None:

@@ -7,20 +7,22 @@ from typing import get_args
 
 import aiohttp
 import msgspec
+from msgspec.structs import replace
 
 import depalma
 from depalma.api.context import Api
-from depalma.api.problems import Problem
 from depalma.api.schemas import MasterStatus
 from depalma.blobs.service import master_token
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress, MasterView
+from depalma.model.features import (
+    UNNUMBERED,
+)
 from depalma.security.trust import verifying
-from depalma.state.commands import AnyCommand, Command
+from depalma.state.commands import AnyCommand
 
 ASK_MASTER_S = 0.5
-#: Long at first, so that an old master which is only busy is not passed over; then short, or a dead one slows all.
-_ASK_FIRST_S, _ASK_AGAIN_S = 3.0, 0.3
+#: Leaders of 0.2 and 0.3 look for a kind of command here before they propose it.
 _COMMANDS = tuple(str(kind.__struct_config__.tag) for kind in get_args(AnyCommand))
 _status = msgspec.json.Decoder(MasterStatus)
 
@@ -58,19 +60,6 @@ async def master_statuses(api: Api) -> list[MasterStatus]:
     return [answer for answer in answers if answer is not None]
 
 
-async def require_known(api: Api, kind: type[Command]) -> None:
-    """Returns unless a master would stop at a new kind of command, by its last answer. Errors: Problem old_masters."""
-    masters, said = known_masters(api.state, api.services.config), api.commands_of_masters
-
-    async def ask(master: MasterAddress) -> None:
-        status = await ask_status(api, master, _ASK_AGAIN_S if master in said else _ASK_FIRST_S)
-        said[master] = said.get(master, _COMMANDS) if status is None else status.commands
-
-    await asyncio.gather(*map(ask, masters))
-    if old := [master.id for master in masters if kind.__struct_config__.tag not in said[master]]:
-        raise Problem("old_masters", f"this needs a newer release on all masters; upgrade {', '.join(old)} first")
-
-
 async def ask_status(api: Api, master: MasterAddress, within_s: float = ASK_MASTER_S) -> MasterStatus | None:
     """Returns the status of a master; None if it does not answer in time."""
     if master.id == api.services.master_id:
@@ -82,6 +71,13 @@ async def ask_status(api: Api, master: MasterAddress, within_s: float = ASK_MAST
         async with api.forwarder.http().get(
             url, headers=headers, timeout=timeout, allow_redirects=False, ssl=verifying(api.services.trust)
         ) as answer:
-            return _status.decode(await answer.read()) if answer.status == 200 else None
+            return _with_true_release(_status.decode(await answer.read())) if answer.status == 200 else None
     except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
         return None
+
+
+def _with_true_release(status: MasterStatus) -> MasterStatus:
+    """Tells the releases apart that report the same version: 0.2 added `commands`, and 0.3 added `masters`."""
+    if status.view.version != UNNUMBERED or not status.commands:
+        return status
+    return replace(status, view=replace(status.view, version="0.3.0" if status.masters else "0.2.0"))

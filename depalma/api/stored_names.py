@@ -1,6 +1,6 @@
 """Spells the names in a command as the state has them.
 
-The first release stored names as they came, also with decomposed accents, and the state compares them as they are. As
+Release 0.1 stored names as they came, also with decomposed accents, and the state compares them as they are. As
 long as a limit, quota, share, label or webhook has such a name, it stands for the normalised one (`model/names.py`).
 """
 

@@ -13,7 +13,7 @@ import mmap
 import time
 from collections import OrderedDict
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
 
@@ -42,11 +42,10 @@ MAPPED_FILES = 64
 KNOWN_DIGESTS = 50_000
 #: How long another master is assumed to still have a blob: a small part of the shortest grace period.
 TRUST_S = 20.0
-#: Header with which masters that know attachments tell each other that they lack a blob.
+#: By this header, leaders of 0.2 and 0.3 recognise a master that keeps attachments.
 TAKES_ATTACHMENTS = "Depalma-Attachments"
 _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
-_BRIEF_TIMEOUT = aiohttp.ClientTimeout(total=0.3)
 _TABLES = 4096
 
 
@@ -93,8 +92,6 @@ class BlobService:
         self._cache_bytes = 0
         self._mapped: OrderedDict[str, memoryview] = OrderedDict()
         self._tables: OrderedDict[str, Table] = OrderedDict()
-        self._older_peers: set[str] = set()  #: of a release without attachments, when they last answered
-        self._ask_peers_at = 0.0
 
     @classmethod
     def for_master(
@@ -273,23 +270,6 @@ class BlobService:
                 return int(answer.headers.get("Depalma-Index", ""))
         except (aiohttp.ClientError, TimeoutError, ValueError):
             return None
-
-    async def peers_take_attachments(self) -> bool:
-        """Returns False if another master is known to be too old: it would neither keep nor assign them."""
-
-        async def ask(peer: str) -> None:
-            url = self._url(peer, "0" * 64)
-            with suppress(aiohttp.ClientError, TimeoutError):
-                async with self._http().head(url, timeout=_BRIEF_TIMEOUT, ssl=verifying(self._trust)) as answer:
-                    if TAKES_ATTACHMENTS in answer.headers:
-                        self._older_peers.discard(peer)
-                    elif answer.status == 404:
-                        self._older_peers.add(peer)
-
-        if time.monotonic() >= self._ask_peers_at:
-            await asyncio.gather(*map(ask, self._peers))
-            self._ask_peers_at = time.monotonic() + TRUST_S
-        return self._older_peers.isdisjoint(self._peers)
 
     def peers(self) -> Collection[str]:
         """Returns the ids of the other masters."""

@@ -67,6 +67,7 @@ class JobOptions(TypedDict, total=False):
     timeout_s: float
     grace_s: float  #: between SIGTERM and SIGKILL
     restartable: bool
+    survive_s: float  #: how long an attempt may go on without a leader (a quarter of the time that it has run)
     hold: bool
     code_index: int
     stdout: str

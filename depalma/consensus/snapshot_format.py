@@ -6,7 +6,7 @@
     end: stored length 0, number of pieces; then BLAKE2b over everything before it
 
 The format number is raised when an older release could not read what this one writes; it then refuses with a message.
-Format 1 (the first release) was one zlib stream, its digest in the header.
+Format 1 (release 0.1) was one zlib stream, its digest in the header.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ _PYTHONS = (
 KEEPER = (
     'S=$HOME/.local/state/depalma; D=$S/env; run() { if [ -f "$1/complete" ] && '
     '"$1/bin/python" -I -S "$1/complete" </dev/null 2>/dev/null; then '
-    'M=machine; [ -s "$1/complete" ] || M=keeper; '  # the first release has only the remote helper
+    'M=machine; [ -s "$1/complete" ] || M=keeper; '  # release 0.1 has only the remote helper
     'exec "$1/bin/python" -I -m depalma.deploy.$M; fi; }; '
     'A=$(uname -m); for E in "$D/$1-$A"-*; do run "$E"; done; '
     'if [ "$3" ]; then for E in $(ls -t "$D" 2>/dev/null); do case $E in *-"$A"*) run "$D/$E";; esac; done; '

@@ -9,6 +9,10 @@ from collections.abc import Callable, Iterable, Mapping
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
+from depalma.model.features import (
+    LEVEL_0_1,
+    LEVEL_0_2,
+)
 from depalma.model.output_lines import Search
 from depalma.model.protocol import (
     Answer,
@@ -44,13 +48,8 @@ class AgentQueries:
     async def load_history(
         self, names: Iterable[str], last_s: float, timeout_s: float
     ) -> tuple[dict[str, LoadHistory], list[str]]:
-        """Returns the load of the last seconds by host, and the hosts that did not answer in time.
-
-        The latter include agents of older releases, which do not know this query.
-        """
-        answers, missing = await self._ask_all(
-            names, lambda number: AskLoadHistory(number, last_s), timeout_s, lambda session: session.tells_history
-        )
+        """Returns the load of the last seconds by host, and the hosts that did not answer in time."""
+        answers, missing = await self._ask_all(names, lambda number: AskLoadHistory(number, last_s), timeout_s)
         return {
             host: answer.history for host, answer in answers.items() if isinstance(answer, LoadHistoryAnswer)
         }, missing
@@ -58,9 +57,7 @@ class AgentQueries:
     async def installed(self, modules: tuple[str, ...], timeout_s: float) -> dict[str, str]:
         """Returns those of the modules that are installed on a host which answers in time, each with such a host."""
         names = self._by_host.keys() | {host.name for host in self._context.state.hosts.values() if host.state == "up"}
-        answers, _ = await self._ask_all(
-            names, lambda number: AskInstalled(number, modules), timeout_s, lambda session: session.tells_installed
-        )
+        answers, _ = await self._ask_all(names, lambda number: AskInstalled(number, modules), timeout_s, LEVEL_0_2)
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
     async def output(
@@ -82,7 +79,7 @@ class AgentQueries:
             return AskOutput(number, *ref, stream, offset, limit_bytes, search)
 
         if patient:
-            answer = await self._ask_host(host, question, timeout_s, lambda session: True)
+            answer = await self._ask_host(host, question, timeout_s, LEVEL_0_1)
         else:
             session = self._by_host.get(host)
             answer = await self._ask(session, question, timeout_s) if session is not None else None
@@ -99,22 +96,22 @@ class AgentQueries:
         names: Iterable[str],
         question: Callable[[int], Question],
         timeout_s: float,
-        able: Callable[[AgentSession], bool] = lambda session: True,
+        level: int = LEVEL_0_1,
     ) -> tuple[dict[str, Answer], list[str]]:
         hosts = sorted(names)
-        answers = await asyncio.gather(*(self._ask_host(host, question, timeout_s, able) for host in hosts))
+        answers = await asyncio.gather(*(self._ask_host(host, question, timeout_s, level) for host in hosts))
         found = {host: answer for host, answer in zip(hosts, answers, strict=True) if answer is not None}
         return found, [host for host in hosts if host not in found]
 
     async def _ask_host(
-        self, host: str, question: Callable[[int], Question], timeout_s: float, able: Callable[[AgentSession], bool]
+        self, host: str, question: Callable[[int], Question], timeout_s: float, level: int
     ) -> Answer | None:
         """Asks one host, and waits for its connection if it has none to this leader yet."""
         end, pause_s = time.monotonic() + timeout_s, _POLL_S[0]
         while self._context.leading and (left_s := end - time.monotonic()) > 0:
             session = self._by_host.get(host)
             if session is not None:
-                if not able(session):
+                if session.facts.feature_level < level:
                     return None
                 answer = await self._ask(session, question, left_s)
                 if answer is not None:

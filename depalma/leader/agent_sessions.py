@@ -166,9 +166,7 @@ class AgentSessions:
         if hello.host not in self._context.state.hosts:
             raise NotAdmitted(stranger(hello.host))
         session = AgentSession(hello.host, hello.incarnation, hello.facts, websocket)
-        session.tells_history, session.suspends_jobs = hello.tells_history, hello.suspends_jobs
-        session.supports_exec, session.lends_slots = hello.takes_exec_sessions, hello.lends_slots
-        session.tells_installed = hello.tells_installed
+        session.supports_exec = hello.takes_exec_sessions
         self.welcome(session)
         # No await from here on: an earlier commit is in the state that _reconcile reads, a later one finds the session.
         earlier = self.by_host.get(hello.host)
@@ -205,6 +203,7 @@ class AgentSessions:
                 tuple(urls(self._context.state, self._context.config).values()),
                 session.slots_told,
                 takes_problems=True,
+                feature_level=self._context.state.feature_level,
                 owner_policy=session.policy_told,
                 pause=host.pause,
                 owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),

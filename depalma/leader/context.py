@@ -47,8 +47,8 @@ class LeaderContext(Protocol):
     def archive(self) -> ArchiveOfJobs:
         """Keeps the finished jobs that the state forgets."""
 
-    async def all_masters_know(self, kind: type[AnyCommand]) -> bool:
-        """Returns whether no master that answers is too old for a kind of command."""
+    async def masters_have(self, level: int) -> bool:
+        """Returns whether all masters have a feature level."""
 
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""

@@ -9,6 +9,9 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import Load
+from depalma.model.features import (
+    LEVEL_0_2,
+)
 from depalma.scheduler.foreign_load import foreign_share, is_gpu_busy
 from depalma.scheduler.placement import HostOffer
 
@@ -66,7 +69,7 @@ class HostCapacity:
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
                 busy_gpus=self._busy_gpus(session, now) if session.load.gpus or session.health.problems else (),
                 holds=holdings.of(session.host),
-                lends_slots=session.lends_slots,
+                lends_slots=session.facts.feature_level >= LEVEL_0_2,
             )
             for session in sessions
         }

@@ -141,6 +141,10 @@ class LeaderServices:
                 self._killed_tasks[job_id] = job.cancelling
                 self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
+        if changes.feature_level:
+            for session in self.sessions.connected():
+                if session.host in state.hosts:
+                    self.sessions.welcome(session)
         if changes.masters:
             self.sessions.tell_masters()
         self._host_reconciler.changed(changes.hosts)

@@ -49,6 +49,5 @@ class Suspensions:
 
     def _tell(self, session: AgentSession) -> None:
         self._told |= session.suspended
-        if session.suspends_jobs:
-            jobs = tuple(sorted(session.suspended))
-            session.send(Suspended(self._orders.next_order(), self._context.term, jobs))
+        jobs = tuple(sorted(session.suspended))
+        session.send(Suspended(self._orders.next_order(), self._context.term, jobs))

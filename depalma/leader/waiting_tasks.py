@@ -91,5 +91,5 @@ class WaitingTasks:
         """Finds out whether all masters know `AssignNested`, unless they were just asked. Returns whether they do."""
         if self._context.clock() >= self._asked_s + _ASK_S:
             self._asked_s = self._context.clock()
-            self._masters_know = await self._context.all_masters_know(AssignNested)
+            self._masters_know = await self._context.masters_have(AssignNested.since)
         return self._masters_know

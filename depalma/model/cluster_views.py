@@ -22,6 +22,7 @@ class HostRow(Struct, frozen=True, kw_only=True):
     cpu_percent: int
     memory_percent: int
     code_index: int
+    version: str  #: of its agent; empty if none has connected
 
 
 class HostsFound(Struct, frozen=True):

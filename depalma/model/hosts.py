@@ -6,6 +6,10 @@ from typing import Literal
 
 from msgspec import Struct
 
+from depalma.model.features import (
+    UNNUMBERED,
+    level_of_release,
+)
 from depalma.model.identity import HostIdentity
 
 HostState = Literal["up", "suspect", "lost", "draining", "drained", "lagging", "kicked", "owner", "down"]
@@ -25,6 +29,16 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     lease_s: float = 0.0  #: the lease that this incarnation was given; the leader fills it in. 0 = that of the settings
     attachments: bool = False  #: it fetches user code and large data for calls (model/attachments.py)
     identity: HostIdentity = HostIdentity()
+
+    @property
+    def release(self) -> str:
+        """The agent's release, for humans. Agents of 0.2 and 0.3 report exactly the same."""
+        return "0.2/0.3" if self.version == UNNUMBERED and self.attachments else self.version
+
+    @property
+    def feature_level(self) -> int:
+        """What the agent understands. It follows from the version, which masters of every release store."""
+        return level_of_release(self.release)
 
 
 class GpuLoad(Struct, frozen=True, gc=False):

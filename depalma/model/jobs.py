@@ -6,11 +6,16 @@ User input is decoded with `forbid_unknown_fields`, so that a misspelt field is 
 from __future__ import annotations
 
 from math import ceil
+from operator import attrgetter
 from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
 
+from depalma.model.features import (
+    LEVEL_0_1,
+    LEVEL_0_4,
+)
 from depalma.model.gpu_fractions import normal
 from depalma.model.output_tail import OutputTail
 from depalma.model.working_directory import DirectoryReport
@@ -130,10 +135,25 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     task_start_within_s: float = 0.0
     stdin: Payload | None = None  #: of each task of a command job; None = nothing (/dev/null)
     alternatives: tuple[Alternative, ...] = ()  #: other resource requests with which a task may run, the best first
+    # Since 0.4; see `spec_level`.
+    #: how long an attempt may go on without a leader; -1 = in proportion to the time that it has run
+    survive_s: float = -1.0
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
             force_setattr(self, "gpus", normal(self.gpus))
+
+
+_options_of_0_4 = attrgetter(*JobSpec.__struct_fields__[JobSpec.__struct_fields__.index("survive_s") :])
+_DEFAULTS_OF_0_4 = _options_of_0_4(JobSpec(kind="command"))
+
+
+def spec_level(spec: JobSpec) -> int:
+    """Returns the feature level that masters and agents need to read a specification.
+
+    A field at its default is not encoded, so only options that are used count.
+    """
+    return LEVEL_0_1 if _options_of_0_4(spec) == _DEFAULTS_OF_0_4 else LEVEL_0_4
 
 
 def shown_argv(spec: JobSpec) -> tuple[str, ...]:

@@ -12,6 +12,9 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
 from depalma.model.code_tree import CodeEntry
+from depalma.model.features import (
+    LEVEL_0_1,
+)
 from depalma.model.health import HealthReport
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 
@@ -39,13 +42,14 @@ class Hello(Frame, frozen=True, tag="hello"):
     code_index: int
     running: tuple[AttemptRef, ...]
     unreported: tuple[AttemptRef, ...]
-    tells_history: bool = False  #: AskLoadHistory may be sent
-    suspends_jobs: bool = False  #: Suspended may be sent
-    takes_exec_sessions: bool = False  #: OpenExec may be sent
+    # The five flags are read only by leaders before 0.4; later ones go by `facts.feature_level`.
+    tells_history: bool = False
+    suspends_jobs: bool = False
+    takes_exec_sessions: bool = False
     #: incarnations of this host of which it is certain that nothing lives; None: an older agent, which does not say
     over: tuple[str, ...] | None = None
-    lends_slots: bool = False  #: Waiting may be sent
-    tells_installed: bool = False  #: AskInstalled may be sent
+    lends_slots: bool = False
+    tells_installed: bool = False
     health: HealthReport | None = None
 
 
@@ -154,6 +158,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     owner_policy: OwnerPolicy = OwnerPolicy()  #: when the machine may work
     owner_known: OwnerReport | None = None  #: what the cluster knows of its owner; None = it does not want to
     pause: HostPause | None = None  #: asked for through the masters
+    feature_level: int = LEVEL_0_1  #: of the cluster
 
 
 class MastersChanged(Frame, frozen=True, tag="masters"):
@@ -235,7 +240,7 @@ class Forget(Frame, frozen=True, tag="forget"):
 
 class Suspended(Frame, frozen=True, tag="suspended"):
     """The suspended jobs among those that have attempts on this host: their tasks are stopped, and no further one
-    starts. Only for agents whose hello says that they can; sent first on a connection."""
+    starts. Sent first on a connection."""
 
     order: int
     term: int
@@ -244,7 +249,7 @@ class Suspended(Frame, frozen=True, tag="suspended"):
 
 class Waiting(Frame, frozen=True, tag="waiting"):
     """All attempts on this host that wait for tasks that they have submitted: others may run in their slots. It holds
-    for this connection. Only for agents whose hello says that they lend slots."""
+    for this connection. Only for agents since 0.2."""
 
     order: int
     term: int
@@ -273,7 +278,7 @@ class AskProcesses(Frame, frozen=True, tag="ask_processes"):
 
 
 class AskLoadHistory(Frame, frozen=True, tag="ask_load_history"):
-    """The load of the last `last_s` seconds; only for agents whose hello says that they tell it."""
+    """The load of the last `last_s` seconds."""
 
     request: int
     last_s: float
@@ -300,8 +305,7 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
 
 class OpenExec(Frame, frozen=True, tag="visit_open"):
     """Run this inside a running attempt (no words: a shell), with a terminal or without; see `model/exec_protocol.py`.
-    Its number is one of this connection; the exec session ends with it. Only for agents whose hello says that they do
-    it."""
+    Its number is one of this connection; the exec session ends with it."""
 
     visit: int
     job: int

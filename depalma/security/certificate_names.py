@@ -27,7 +27,7 @@ def role_of(certificate: Any) -> str:
 
 
 def uri_hosts(cluster: str) -> tuple[str, str]:
-    """Returns the host part of a cluster's URIs, and the one that the first release wrote.
+    """Returns the host part of a cluster's URIs, and the one that release 0.1 wrote.
 
     Go refuses a whole certificate if that part is no domain name, so other names stand there in hex.
     """

@@ -107,7 +107,7 @@ def renew(
 
 
 def keep_renewed(files: CertificateFiles, master_id: str) -> None:
-    """Takes a master's next certificate from its reserve when it is due. A file without a reserve, as the first release
+    """Takes a master's next certificate from its reserve when it is due. A file without a reserve, as release 0.1
     made them, gets one if the CA's key is here. Errors: ConfigError, OSError."""
     directory, data = files.member.parent, files.member.read_bytes()
     if (due := preissued_certificates.advanced(data, time.time())) != data:

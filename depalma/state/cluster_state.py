@@ -8,6 +8,9 @@ from msgspec import Struct, field
 
 from depalma.model import JobSpec, MasterAddress
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
+from depalma.model.features import (
+    LEVEL_0_1,
+)
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.origin import Origin
 from depalma.state.event_log import Detail, EventLog
@@ -45,6 +48,7 @@ class Changes(Struct, gc=False):
     forgotten: list[Job] = field(default_factory=list)  #: to be freed by whoever drains, at the pace that suits it
     audited: list[AuditEntry] = field(default_factory=list)  #: to be written to the files of the audit log
     restored: bool = False  #: the state came from a snapshot
+    feature_level: bool = False
 
 
 class ClusterState:
@@ -52,6 +56,7 @@ class ClusterState:
 
     __slots__ = (
         "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
+        "feature_level",
         "host_index", "hosts", "invitations", "jobs", "limits", "masters", "nested", "next_job", "origin", "people",
         "quotas", "ready", "removed", "revocations", "schedules", "shares", "term", "timers", "version", "webhooks",
     )  # fmt: skip
@@ -59,6 +64,7 @@ class ClusterState:
     def __init__(self) -> None:
         self.version = 0  #: commands applied, refused ones included
         self.term = 0  #: highest term of a leader that assigned tasks
+        self.feature_level = LEVEL_0_1  #: every master understands it (model/features.py)
         self.next_job = 1  #: id of the next job
         self.jobs: dict[int, Job] = {}  #: in order of id
         self.hosts: dict[str, Host] = {}

@@ -1,6 +1,6 @@
 """Keeps the arguments of `exec` and the paths of webhooks out of events, from the first user on. [pure]
 
-Until then all who read events are administrators, and events must be those that masters of the first release make.
+Until then all who read events are administrators, and events must be those that masters of release 0.1 make.
 """
 
 from __future__ import annotations

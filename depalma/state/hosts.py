@@ -7,6 +7,9 @@ from collections.abc import Container, Mapping
 from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, HostState
+from depalma.model.features import (
+    LEVEL_0_1,
+)
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
@@ -130,6 +133,11 @@ class Host:
         if self.configured_slots:
             return self.configured_slots
         return self.facts.slots if self.facts else 0
+
+    @property
+    def feature_level(self) -> int:
+        """What its agent understands."""
+        return self.facts.feature_level if self.facts is not None else LEVEL_0_1
 
     @property
     def takes_work(self) -> bool:

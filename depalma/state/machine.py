@@ -69,6 +69,7 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.AddCode: code.add_code,
     commands.AckCode: code.ack_code,
     commands.ChangeMasters: masters.change_masters,
+    commands.RaiseFeatureLevel: masters.raise_feature_level,
     commands.SetHost: host_settings.set_host,
     commands.RemoveHost: host_settings.remove_host,
     commands.DrainHost: draining.drain_host,

@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 from depalma.agent.files.agent_directory import ReportJournal
-from depalma.agent.files.disk_space import PreissuedCertificates
+from depalma.agent.files.disk_space import Ballast
 from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.health_checks import directory_check
@@ -41,7 +41,7 @@ def fill(disk: Path) -> None:
 
 def test_reports_take_the_reserve_then_wait_in_the_monitor_for_space(disk: Path) -> None:
     first, second = (Report(1, task, 1, "failed", error="x" * 9000) for task in (0, 1))
-    reserve, told = PreissuedCertificates(disk), list[int]()
+    reserve, told = Ballast(disk), list[int]()
     reserve.fill()
     with contextlib.closing(ReportJournal(disk / "reports")) as journal:
         keeper = ReportKeeper(journal, reserve, lambda records: told.append(len(records)))

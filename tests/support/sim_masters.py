@@ -98,7 +98,7 @@ class SimMaster:
         """See LeaderContext."""
         return self.node.core is not None and self.node.core.leads_term is not None
 
-    async def all_masters_know(self, kind: type[c.AnyCommand]) -> bool:
+    async def masters_have(self, level: int) -> bool:
         """See LeaderContext; all are of one release."""
         return True
 

@@ -39,7 +39,7 @@ def write_problem(directory: Path) -> str:
     return ""
 
 
-class PreissuedCertificates:
+class Ballast:
     """Space and inodes that are given up on a full disk: for reports, and for the start of an agent."""
 
     def __init__(self, root: Path) -> None:

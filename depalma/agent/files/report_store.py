@@ -9,7 +9,7 @@ from collections.abc import Callable
 import msgspec
 
 from depalma.agent.files.agent_directory import ReportJournal
-from depalma.agent.files.disk_space import PreissuedCertificates
+from depalma.agent.files.disk_space import Ballast
 from depalma.model import Report
 
 log = logging.getLogger(__name__)
@@ -19,9 +19,7 @@ class ReportKeeper:
     """Writes to the journal, if need be in the space of the reserve. `tell_monitor` takes all records that are not on
     disk even so: the monitor delivers them if the agent dies."""
 
-    def __init__(
-        self, journal: ReportJournal, reserve: PreissuedCertificates, tell_monitor: Callable[[list[bytes]], None]
-    ) -> None:
+    def __init__(self, journal: ReportJournal, reserve: Ballast, tell_monitor: Callable[[list[bytes]], None]) -> None:
         self._journal = journal
         self.load, self.close = journal.load, journal.close
         self._reserve = reserve

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from pathlib import Path
 
-from depalma.agent.files.disk_space import PreissuedCertificates, shortage, write_problem
+from depalma.agent.files.disk_space import Ballast, shortage, write_problem
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.hanging_tasks import HangingTasks
 from depalma.agent.host.host_facts import printable
@@ -97,7 +97,7 @@ class HealthChecks:
 
     async def watch(
         self,
-        reserve: PreissuedCertificates,
+        reserve: Ballast,
         make_room: Callable[[Callable[[], bool]], Awaitable[None]],
         ask_trees: Callable[[], None],
     ) -> None:

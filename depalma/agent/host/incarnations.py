@@ -66,6 +66,6 @@ class Incarnations:
 
     def _is_over(self, incarnation: str, machine: str, boot: str) -> bool:
         """Returns whether an incarnation is over: the lock proves it in this boot, and a restart of this machine
-        does. Records of the first release name the boot alone, without the lock."""
+        does. Records of release 0.1 name the boot alone, without the lock."""
         own_machine, own_boot = self._place
         return boot in (own_boot, own_boot.partition("/")[0]) or (machine == own_machine != "-")

@@ -12,6 +12,9 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import check_digest
 from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
+from depalma.model.features import (
+    LEVEL_0_2,
+)
 from depalma.state.cluster_state import ClusterState
 
 _ASKED = BodyDecoder(AttachmentsToSend)
@@ -28,7 +31,7 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
         some = asked.digests[first : first + _AT_ONCE]
         held = await asyncio.gather(*(_is_held(blobs, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
-    everywhere = _agents_take_attachments(api.state) and await blobs.peers_take_attachments()
+    everywhere = _agents_take_attachments(api.state) and await api.features.allows(LEVEL_0_2)
     return api.reply(request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes))
 
 

@@ -12,7 +12,7 @@ from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
-from depalma.api.routes.users import known_person, require_users_known
+from depalma.api.routes.users import known_person
 from depalma.api.schemas import (
     DrainToBegin,
     GroupChanged,
@@ -228,7 +228,6 @@ async def pause(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: PauseToBegin = _PAUSE.decode(request, await api.body(request) or b"{}")
     if wrong := range_problem("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
         raise Problem(wrong.code, wrong.message)
-    await require_users_known(api)
     at = now()
     until = None if wanted.for_s is None else at + wanted.for_s
     return _host(api, request, name, await api.execute(PauseHost(idempotency_key(request), name, until, at, wanted.by)))
@@ -237,7 +236,6 @@ async def pause(api: Api, request: web.Request) -> web.StreamResponse:
 async def unpause(api: Api, request: web.Request) -> web.StreamResponse:
     """Ends the pause that a host got through the masters."""
     name = request.match_info["host"]
-    await require_users_known(api)
     return _host(api, request, name, await api.execute(UnpauseHost(idempotency_key(request), name, now())))
 
 

@@ -9,7 +9,6 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
-from depalma.api.master_status import require_known
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
@@ -96,11 +95,7 @@ async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
     """Returns the newer command only where it may make a difference, and no master would stop at it."""
     if not any(job in api.state.dependents for job in jobs) and cancelled_waiters(api.state).keys().isdisjoint(jobs):
         return RetryJobs
-    try:
-        await require_known(api, RetryWithDependents)
-    except Problem:
-        return RetryJobs
-    return RetryWithDependents
+    return RetryWithDependents if await api.features.allows(RetryWithDependents.since) else RetryJobs
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:

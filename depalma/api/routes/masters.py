@@ -32,7 +32,7 @@ _ADD, _MOVE = BodyDecoder(MasterToAdd), BodyDecoder(MasterToMove)
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the masters; works without a leader."""
-    return api.reply(request, MasterList(await master_views(api)))
+    return api.reply(request, MasterList(await master_views(api), api.state.feature_level))
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
@@ -49,6 +49,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     if known is not None and known != new:
         raise Problem("name_taken", f"there is a master {new.id} at {known.host}; to move it, change its address")
     if known is None:
+        await api.features.check_new_master(new)
         await _change(api, request, {**masters, new.id: new}, wanted.wait_s)
     return api.reply(request, _places(api), status=201)
 

@@ -8,7 +8,6 @@ import hmac
 from aiohttp import web
 
 from depalma.api.context import Api, now
-from depalma.api.master_status import require_known
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_flag, read_body
 from depalma.api.route import PUBLIC_BODY_BYTES, READ_QUERY, Mode, Permission, Route
@@ -29,7 +28,6 @@ _LATELY_S = 7 * 86_400.0
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
     """Shuts a host out, and replaces the agents' common token unless it is certain that the host never had it."""
-    await require_known(api, RevokeHost)
     name, state = request.match_info["host"], api.state
     host, force = state.hosts.get(name), query_flag(request, "force")
     is_known = host is not None or name in state.removed or name in state.revocations.hosts

@@ -8,7 +8,6 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
-from depalma.api.master_status import require_known
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
@@ -39,7 +38,6 @@ async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
     if len(wanted.by) > 200:
         raise bad_field("by", wanted.by, "up to 200 characters")
     tasks = tuple(dict.fromkeys(map(_parsed, wanted.tasks)))
-    await require_known(api, CancelTasks)
     applied = await api.execute(CancelTasks(idempotency_key(request), tasks, now(), wanted.by))
     assert isinstance(applied.value, tuple | list)
     over = set(applied.value)

@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
-from depalma.api.master_status import master_statuses, require_known
+from depalma.api.master_status import master_statuses
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
@@ -94,7 +94,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a user; the response has their first token."""
     wanted: UserToAdd = _ADD.decode(request, await api.body(request))
-    key, name = idempotency_key(request), await _name_for_log(api, wanted.name)
+    key, name = idempotency_key(request), _checked_name(wanted.name)
     command = AddUser(key, name, wanted.role, wanted.submits_for, *_token_fields(api, key, wanted.valid_s))
     return await _give_token(api, request, command)
 
@@ -102,7 +102,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 async def add_token(api: Api, request: web.Request) -> web.StreamResponse:
     """Makes a further token."""
     wanted: TokenToAdd = _TOKEN.decode(request, await api.body(request) or b"{}")
-    key, name = idempotency_key(request), await _name_for_log(api, request.match_info["user"])
+    key, name = idempotency_key(request), _checked_name(request.match_info["user"])
     return await _give_token(api, request, AddToken(key, name, *_token_fields(api, key, wanted.valid_s)))
 
 
@@ -131,7 +131,7 @@ async def _give_token(api: Api, request: web.Request, command: AddUser | AddToke
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the role of a user, or for whom they submit."""
     wanted: UserChange = _CHANGE.decode(request, await api.body(request))
-    name = await _name_for_log(api, request.match_info["user"])
+    name = _checked_name(request.match_info["user"])
     applied = await api.execute(SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
     view = _view(known_person(api, name), _hosts_by_user(api), api.authentication.used_at)
     return api.reply(request, view, version=applied.version)
@@ -139,7 +139,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a user; the response names their jobs, which go on, and their schedules, which are gone."""
-    name = await _name_for_log(api, request.match_info["user"])
+    name = _checked_name(request.match_info["user"])
     schedules = schedules_of(api.state, name)
     applied = await api.execute(RemoveUser(idempotency_key(request), name, now()))
     jobs = (job for job in api.state.jobs.values() if name in (job.spec.user, job.submitted_by) and not job.is_final)
@@ -154,7 +154,7 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
         raise refusal("you may revoke only your own tokens; ask an administrator")
     if token_id is not None and not TOKEN_ID.fullmatch(token_id):  # not quoted: it may be the token itself
         raise Problem("bad_field", "id: allowed: the 12 digits and letters that `depalmactl user ls` shows")
-    applied = await api.execute(RevokeTokens(idempotency_key(request), await _name_for_log(api, name), token_id, now()))
+    applied = await api.execute(RevokeTokens(idempotency_key(request), _checked_name(name), token_id, now()))
     assert isinstance(applied.value, tuple | list)
     return api.reply(request, TokensRevoked([f"{number:012x}" for number in applied.value]), version=applied.version)
 
@@ -164,18 +164,11 @@ def _is_in_charge(api: Api, name: str) -> bool:
     return caller.role == "admin" or (caller.is_in_person and caller.name == name)
 
 
-async def _name_for_log(api: Api, name: str) -> str:
-    """Returns the name, if a command about that user may be proposed. Errors: Problem."""
+def _checked_name(name: str) -> str:
+    """Returns the name, if a user may have it. Errors: Problem."""
     if wrong := user_name_problem("name", name):
         raise Problem(wrong.code, wrong.message)
-    await require_users_known(api)
     return name
-
-
-async def require_users_known(api: Api) -> None:
-    """Returns if the masters know the commands about users and their hosts. Errors: Problem old_masters."""
-    if not api.state.people.by_name:  # later, a master that does not answer must not delay a revocation
-        await require_known(api, AddUser)
 
 
 def _hosts_by_user(api: Api) -> dict[str, tuple[str, ...]]:

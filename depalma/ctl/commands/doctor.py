@@ -19,10 +19,14 @@ from depalma.ctl.command import command
 from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.commands.doctor_trust import trust_findings
+from depalma.ctl.releases import fetch_releases, in_words
 from depalma.ctl.render.output import Column, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError, Rejected
+from depalma.model.features import (
+    CURRENT_LEVEL,
+)
 
 if TYPE_CHECKING:
     from depalma.security.trust import Trust
@@ -69,7 +73,7 @@ def _findings(session: CliSession) -> Iterator[Finding]:
     if not alive:
         yield Finding("fail", "leader", "no master answers: are they running, and is the network between up?")
         return
-    for check, probe in (("leader", _leader), ("hosts", _hosts), ("code", _code)):
+    for check, probe in (("leader", _leader), ("versions", _versions), ("hosts", _hosts), ("code", _code)):
         yield from _guarded(check, probe, session)
     yield from _guarded("certificates", trust_findings, session)
 
@@ -125,10 +129,18 @@ def _leader(session: CliSession) -> Iterator[Finding]:
     if down:
         left = (len(masters) - 1) // 2 - len(down)
         yield Finding("warn", "masters", f"out of reach: {listed(down)}; {max(0, left)} more may fail")
-    versions = sorted({master["version"] for master in masters if master["version"]} | {__version__})
-    if len(versions) > 1:
-        yield Finding("warn", "versions", f"masters and this program differ: {listed(versions)}")
     yield from map(Finding._make, backup_findings(masters))
+
+
+def _versions(session: CliSession) -> Iterator[Finding]:
+    releases = fetch_releases(session)
+    if {*releases.masters, *releases.agents} != {__version__}:
+        who = f"masters {in_words(releases.masters)}; agents {in_words(releases.agents)}; this program {__version__}"
+        yield Finding("warn", "versions", f"releases are mixed: {who}. To upgrade: depalmactl cluster up")
+    elif releases.feature_level != CURRENT_LEVEL:
+        yield Finding("warn", "versions", f"the features of {__version__} are off until every master has answered")
+    else:
+        yield Finding("ok", "versions", f"{__version__} everywhere, at feature level {releases.feature_level}")
 
 
 def _hosts(session: CliSession) -> Iterator[Finding]:

@@ -38,12 +38,12 @@ _HOST_COLUMNS = (
     Column("GROUPS", lambda host: listed(host["groups"]), cut=True),
     Column("HEARD", since_heard, right=True),
     Column("SINCE", lambda host: ago(host.get("since") or None), right=True),
+    Column("VERSION", lambda host: host.get("version", "")),
     Column("REASON", lambda host: host.get("reason") or "; ".join(_problems(host)), cut=True),
     Column("CPUS", lambda host: host["cpus"], right=True, wide=True),
     Column("SIZE", lambda host: size(host["memory_bytes"]), right=True, wide=True),
     Column("PRIORITY", lambda host: host["priority"], right=True, wide=True),
     Column("LABELS", lambda host: listed(f"{k}={v}" for k, v in host["labels"].items()), wide=True, cut=True),
-    Column("VERSION", lambda host: host.get("version", ""), wide=True),
     Column("PYTHON", lambda host: host.get("python", ""), wide=True),
     Column("ADDRESS", lambda host: host.get("address", ""), wide=True),
 )

@@ -3,18 +3,33 @@
 from __future__ import annotations
 
 import platform
+from contextlib import suppress
 
 import click
 
 from depalma import __version__
 from depalma.ctl.command import command
+from depalma.ctl.failures import Failure
+from depalma.ctl.releases import fetch_releases, in_words
 from depalma.ctl.render.output import show_value
 from depalma.ctl.session import CliSession
+from depalma.errors import DepalmaError
+
+_ASK_S = 2.0
 
 
 @command("version", examples=("depalmactl version", "depalmactl version -o json | jq -r .version"))
 @click.pass_obj
 def version(session: CliSession) -> None:
-    """Print the version of this program (`master ls -o wide` and `host ls -o wide` show the cluster's)."""
-    value = {"version": __version__, "python": platform.python_version()}
-    show_value(session, value, [("depalmactl", __version__), ("Python", value["python"])], key="version")
+    """Print the version of this program, and those of the cluster's masters and agents if it answers."""
+    value: dict[str, object] = {"version": __version__, "python": platform.python_version()}
+    lines = [("depalmactl", value["version"]), ("Python", value["python"])]
+    session.timeout_s = min(session.timeout_s, _ASK_S)
+    # Scripts call this where there is no cluster, to see whether the program is installed.
+    with suppress(DepalmaError, Failure):
+        releases = fetch_releases(session)
+        value |= releases._asdict()
+        lines += [("Masters", in_words(releases.masters)), ("Agents", in_words(releases.agents))]
+        if releases.feature_level is not None:
+            lines.append(("Feature level", releases.feature_level))
+    show_value(session, value, lines, key="version")

@@ -28,7 +28,7 @@ from depalma.ctl.option_values import (
     parse_gang,
 )
 from depalma.ctl.session import FORMATS, CliSession
-from depalma.ctl.spec import dependency_options, mail_options
+from depalma.ctl.spec import dependency_options, long_job_options, mail_options
 from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.time_options import MOMENT
 from depalma.model.nesting import JOB_USER, parent_variables
@@ -161,6 +161,7 @@ _COMMON = (
         help="Directory to run in, on the host (a scratch directory; for a script or ./program this one, if shared).",
     ),
     click.option("--in-scratch", is_flag=True, help="Run a script in a scratch directory even if this one is shared."),
+    *long_job_options.OPTIONS,
     *mail_options.OPTIONS,
     click.option("--user", metavar="USER", help="Owner of the job (your login name)."),
     click.option(
@@ -265,6 +266,7 @@ def build_spec(
         "gang": options.get("gang"),
         "stdout": _file(options.get("stdout"), cwd),
         "stderr": _file(options.get("stderr"), cwd),
+        **long_job_options.spec_fields(options),
     }
     if array is not None:
         spec |= {"count": array.tasks, "first_index": array.first, "max_running": array.max_running or None}

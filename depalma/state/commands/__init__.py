@@ -48,7 +48,7 @@ from depalma.state.commands.jobs import (
     SubmitJob,
     SuspendJobs,
 )
-from depalma.state.commands.masters import ChangeMasters
+from depalma.state.commands.masters import ChangeMasters, RaiseFeatureLevel
 from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
@@ -118,6 +118,7 @@ __all__ = [
     "PassTime",
     "PauseHost",
     "QueueMail",
+    "RaiseFeatureLevel",
     "ReleaseJobs",
     "RemoveGroup",
     "RemoveHost",
@@ -194,6 +195,7 @@ AnyCommand = (
     | AddToGroup
     | RemoveGroup
     | ChangeMasters
+    | RaiseFeatureLevel
     | AddUser
     | SetUser
     | RemoveUser

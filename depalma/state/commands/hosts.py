@@ -5,6 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from depalma.model import AttemptRef, HostFacts
+from depalma.model.features import (
+    LEVEL_0_2,
+)
 from depalma.state.commands.base import Command
 
 
@@ -157,6 +160,8 @@ class JoinHost(Command, frozen=True, tag="host.join"):
 class RevokeHost(Command, frozen=True, tag="host.revoke"):
     """Ends the credentials of a host for good, and removes it by force if it is there. `token_hash`: of the agents'
     common token, if that ends too. Answers Applied(1 if it did)."""
+
+    since = LEVEL_0_2
 
     request: str
     host: str

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec, Payload
+from depalma.model.features import (
+    LEVEL_0_2,
+)
+from depalma.model.jobs import spec_level
 from depalma.state.commands.base import Command
 
 
@@ -13,6 +17,10 @@ class SubmitJob(Command, frozen=True, tag="job.submit"):
     spec: JobSpec
     at: float
 
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return spec_level(self.spec)
+
 
 class SubmitGraph(Command, frozen=True, tag="job.submit_graph"):
     """Creates jobs that wait for each other (`after` with a negative number names one of them), all or none.
@@ -21,6 +29,10 @@ class SubmitGraph(Command, frozen=True, tag="job.submit_graph"):
     request: str
     specs: tuple[JobSpec, ...]
     at: float
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return max(map(spec_level, self.specs), default=self.since)
 
 
 class AddTasks(Command, frozen=True, tag="job.add_tasks"):
@@ -94,6 +106,8 @@ class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents
     """Also lets the jobs and tasks wait again that were cancelled because these had failed. It is a kind of its own, so
     that logs of earlier releases give the state that they gave."""
 
+    since = LEVEL_0_2
+
 
 class SetJobs(Command, frozen=True, tag="job.set"):
     """Changes what is given of jobs that live; None leaves as it is. What is on a host stays there. Answers
@@ -120,6 +134,8 @@ class CancelJobs(Command, frozen=True, tag="job.cancel"):
 class CancelTasks(Command, frozen=True, tag="task.cancel"):
     """The same for single tasks, each with its gang. Answers Applied(places in `tasks` of those that had ended): the
     answer is kept for an hour, and these are few."""
+
+    since = LEVEL_0_2
 
     request: str
     tasks: tuple[tuple[int, int], ...]  #: job and index

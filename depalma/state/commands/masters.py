@@ -1,8 +1,11 @@
-"""Who the masters are. [pure]"""
+"""Who the masters are, and what all of them understand. [pure]"""
 
 from __future__ import annotations
 
 from depalma.model import MasterAddress
+from depalma.model.features import (
+    LEVEL_0_4,
+)
 from depalma.state.commands.base import Command
 
 
@@ -13,3 +16,13 @@ class ChangeMasters(Command, frozen=True, tag="master.change"):
     masters: tuple[MasterAddress, ...]
     at: float
     by: str = ""
+
+
+class RaiseFeatureLevel(Command, frozen=True, tag="cluster.raise_level"):
+    """All of `masters` have said that they have this level. Refused if the cluster has another master by now."""
+
+    since = LEVEL_0_4
+
+    level: int
+    masters: tuple[str, ...]
+    at: float

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec
+from depalma.model.jobs import spec_level
 from depalma.state.commands.base import Command
 
 
@@ -20,6 +21,10 @@ class AddSchedule(Command, frozen=True, tag="schedule.add"):
     catch_up: str = "one"
     overlap: str = "run"
     by: str = ""
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return spec_level(self.spec)
 
 
 class RemoveSchedule(Command, frozen=True, tag="schedule.remove"):

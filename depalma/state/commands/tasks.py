@@ -5,6 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from depalma.model import AttemptRef, Report
+from depalma.model.features import (
+    LEVEL_0_2,
+)
 from depalma.state.commands.base import Command
 
 
@@ -38,6 +41,8 @@ class AssignGang(Command, frozen=True, tag="task.assign_gang"):
 class AssignNested(Command, frozen=True, tag="task.assign_nested"):
     """An assignment for which limits and quotas of slots do not count the tasks that wait for their own tasks.
     Proposed only while one of these is under a limit or a quota, and all masters know it."""
+
+    since = LEVEL_0_2
 
     assignment: AssignTasks | AssignGang
     at: float

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from depalma.model.features import (
+    LEVEL_0_2,
+)
 from depalma.state.commands.base import Command
 
 
 class AddUser(Command, frozen=True, tag="user.add"):
     """Adds a user with a first token. Answers Applied(the token's id, as a number)."""
+
+    since = LEVEL_0_2
 
     request: str
     name: str
@@ -21,6 +26,8 @@ class AddUser(Command, frozen=True, tag="user.add"):
 class SetUser(Command, frozen=True, tag="user.set"):
     """Changes what is given; None leaves as it is."""
 
+    since = LEVEL_0_2
+
     request: str
     name: str
     at: float
@@ -31,6 +38,8 @@ class SetUser(Command, frozen=True, tag="user.set"):
 class RemoveUser(Command, frozen=True, tag="user.remove"):
     """Removes a user with all tokens. Jobs and schedules stay."""
 
+    since = LEVEL_0_2
+
     request: str
     name: str
     at: float
@@ -38,6 +47,8 @@ class RemoveUser(Command, frozen=True, tag="user.remove"):
 
 class AddToken(Command, frozen=True, tag="user.token"):
     """Gives a user a further token. Answers Applied(its id, as a number)."""
+
+    since = LEVEL_0_2
 
     request: str
     name: str
@@ -50,6 +61,8 @@ class AddToken(Command, frozen=True, tag="user.token"):
 class RevokeTokens(Command, frozen=True, tag="user.revoke"):
     """Ends one token of a user, or all. Answers Applied(their ids, as numbers)."""
 
+    since = LEVEL_0_2
+
     request: str
     name: str
     token_id: str | None
@@ -59,12 +72,16 @@ class RevokeTokens(Command, frozen=True, tag="user.revoke"):
 class NoteTokenUses(Command, frozen=True, tag="user.note_uses"):
     """When tokens were last used, by id. Unknown ones are skipped."""
 
+    since = LEVEL_0_2
+
     uses: dict[str, float]
     at: float
 
 
 class SetHostUser(Command, frozen=True, tag="host.set_person"):
     """Says whose workstation a host is; empty = nobody's."""
+
+    since = LEVEL_0_2
 
     request: str
     host: str
@@ -75,6 +92,8 @@ class SetHostUser(Command, frozen=True, tag="host.set_person"):
 class PauseHost(Command, frozen=True, tag="host.pause"):
     """The host evicts its tasks as if its owner were there, until a time or until UnpauseHost."""
 
+    since = LEVEL_0_2
+
     request: str
     host: str
     until: float | None
@@ -84,6 +103,8 @@ class PauseHost(Command, frozen=True, tag="host.pause"):
 
 class UnpauseHost(Command, frozen=True, tag="host.unpause"):
     """Ends PauseHost."""
+
+    since = LEVEL_0_2
 
     request: str
     host: str

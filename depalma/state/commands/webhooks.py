@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from depalma.model.features import (
+    LEVEL_0_2,
+)
 from depalma.state.commands.base import Command
 
 
@@ -79,5 +82,7 @@ class DeliverWebhooks(Command, frozen=True, tag="webhook.deliver"):
 
 class QueueMail(Command, frozen=True, tag="mail.queue"):
     """From now on, the mail that jobs ask for is collected; warnings of time limits that are due by `at` are queued."""
+
+    since = LEVEL_0_2
 
     at: float

@@ -1,4 +1,4 @@
-"""The command about masters. [pure]
+"""The commands about masters. [pure]
 
 The log entry that carries the command decides which masters make a majority, from the moment it is appended
 (consensus/DESIGN.md). The state keeps who the masters are, their addresses and what changed when, for everybody else.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from depalma.model import MasterAddress
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, ChangeMasters, CommandRejected
+from depalma.state.commands import Applied, ChangeMasters, CommandRejected, RaiseFeatureLevel
 from depalma.state.event_log import Detail
 
 
@@ -26,6 +26,17 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Com
             state.events.add(kind, command.at, detail=_detail(master, command.by))
     state.changes.masters = True
     return Applied(None, state.version)
+
+
+def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Applied | CommandRejected:
+    """Raises the feature level, which never falls. Answers Applied(the level)."""
+    not_asked = sorted(state.masters.keys() - set(command.masters))
+    if not_asked:
+        return CommandRejected("old_masters", f"the release of the new master {not_asked[0]} is not known; ask again")
+    if command.level > state.feature_level:
+        state.feature_level = command.level
+        state.changes.feature_level = True
+    return Applied(state.feature_level, state.version)
 
 
 def _detail(master: MasterAddress, by: str) -> Detail:

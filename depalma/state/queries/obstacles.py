@@ -25,6 +25,7 @@ OBSTACLES = {
     "unhealthy": "are unhealthy",
     "owner": "are used by their owners",
     "code": "do not have the job's code yet",
+    "release": "need a newer agent for the job's options",
     "drained": "are drained",
     "down": "are not connected",
     "slots": "have too few slots",
@@ -90,6 +91,8 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "label"
     if not host.takes_work:
         return "unhealthy" if failed_check(host.reason) else _OF_STATE.get(host.shown_state, "down")
+    if host.feature_level < request.feature_level:
+        return "release"
     if host.code_index < request.code_index:
         return "code"
     if host.slots < request.slots:

@@ -7,6 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from depalma.model.features import (
+    LEVEL_0_1,
+    release_of_level,
+)
 from depalma.state.hosts import Host
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import ResourceRequest
@@ -31,6 +35,8 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
         return f"kicked out, as it is behind the code log: {host.lag.reason}"
     if not host.takes_work:
         return f"{host.shown_state}: {host.shown_reason}"
+    if request.feature_level > LEVEL_0_1 and host.feature_level < request.feature_level:
+        return f"its agent is too old: the job needs Depalma {release_of_level(request.feature_level)} or newer"
     if host.code_index < request.code_index:
         return f"has code index {host.code_index}, the job needs {request.code_index}"
     if slots < request.slots:

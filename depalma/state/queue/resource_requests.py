@@ -7,8 +7,11 @@ from math import frexp, ldexp
 from typing import NamedTuple
 
 from depalma.model import JobSpec, slots_of
+from depalma.model.features import (
+    LEVEL_0_1,
+)
 from depalma.model.gpu_fractions import WHOLE, gpus_of, in_words, parts_of
-from depalma.model.jobs import spec_as
+from depalma.model.jobs import spec_as, spec_level
 
 #: Names of what is counted on every host; other names are of resources that the cluster file or `host set` gives it.
 MEMORY = "memory_bytes"
@@ -35,6 +38,7 @@ class ResourceRequest(NamedTuple):
     gang: int = 0  #: so many tasks start at once or none; 0 = each for itself
     alternatives: tuple[ResourceRequest, ...] = ()  #: what a task may take instead, the best first; they have no others
     python: str = ""  #: the version that its pickles need; empty = any
+    feature_level: int = LEVEL_0_1  #: that the host's agent must have
 
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
@@ -57,7 +61,7 @@ def request_of(spec: JobSpec, code_index: int) -> ResourceRequest:
         alternatives += (request_of(spec_as(spec, number + 1), code_index),)
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
-        ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "",
+        ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "", spec_level(spec),
     )  # fmt: skip
 
 

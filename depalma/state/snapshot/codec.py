@@ -16,6 +16,9 @@ from msgspec import Struct
 from depalma.errors import DepalmaError
 from depalma.model import MasterAddress, Payload
 from depalma.model.code_tree import CodeEntry
+from depalma.model.features import (
+    LEVEL_0_1,
+)
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.cluster_state import ClusterState
@@ -156,6 +159,12 @@ class RevocationsPiece(_Piece, tag="revocations"):
     revocations: list[Revocations]
 
 
+class FeatureLevelPiece(_Piece, tag="feature_level"):
+    """Only there once the level was raised. It stops releases before 0.4, which would skip fields that matter."""
+
+    levels: list[int]
+
+
 class EndPiece(_Piece, tag="end"):
     """The last one: without it something is missing."""
 
@@ -179,6 +188,7 @@ AnyPiece = (
     | InvitationsPiece
     | UsersPiece
     | RevocationsPiece
+    | FeatureLevelPiece
     | EndPiece
 )
 
@@ -207,6 +217,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
     )
     pieces = 1
     for data in chain(
+        _batches("feature_level", [state.feature_level] if state.feature_level > LEVEL_0_1 else []),
         _batches("code", state.code),
         _batches("hosts", map(host_record, state.hosts.values())),
         _jobs(state.jobs.values()),
@@ -336,6 +347,8 @@ class _Reader:
     def _take(self, piece: AnyPiece) -> None:
         state = self._state
         match piece:
+            case FeatureLevelPiece():
+                (state.feature_level,) = piece.levels
             case CodePiece():
                 state.code += piece.entries
             case HostsPiece():

@@ -1,4 +1,4 @@
-"""Reads the state as the first release wrote it, in one piece. [pure]"""
+"""Reads the state as release 0.1 wrote it, in one piece. [pure]"""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.machine import ClusterStateMachine
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
-FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version="0", python="3.11", address="127.0.0.1")
+FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version="0.4.0", python="3.11", address="127.0.0.1")
 
 
 @dataclass
@@ -298,11 +298,11 @@ async def bench(tmp_path: Path, settings: Settings, others: tuple[MasterConfig, 
 
 
 @asynccontextmanager
-async def connect(bench: Bench, host: str = "h1", *, tells_history: bool = True) -> AsyncIterator[Agent]:
+async def connect(bench: Bench, host: str = "h1") -> AsyncIterator[Agent]:
     """An agent that the master has welcomed."""
     headers = {"Authorization": f"Bearer {SECRETS.agent_token}", protocol.HOST_HEADER: host}
     async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=headers) as websocket:
-        hello = Hello(protocol.PROTOCOL_VERSION, host, f"{host}-1", FACTS, 0, (), (), tells_history)
+        hello = Hello(protocol.PROTOCOL_VERSION, host, f"{host}-1", FACTS, 0, (), ())
         await websocket.send_bytes(protocol.encode(hello))
         welcome = protocol.decode_to_agent((await websocket.receive()).data)
         assert isinstance(welcome, protocol.Welcome), welcome

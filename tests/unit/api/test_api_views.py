@@ -52,7 +52,8 @@ async def test_agents_are_asked_for_the_history_of_their_load(
     agent.history = LoadHistory(100.0, 5.0, (LoadPoint(105.0, 5, figures, figures),))
     bench.host_up("h2")
     bench.host_up("h3")
-    async with connect(bench, "h3", tells_history=False):  # of an older version: it would not understand
+    async with connect(bench, "h3") as frozen:
+        frozen.silent = True
         answer = await bench.get("/v1/load?history=5m")
     assert answer["missing"] == ["h2", "h3"]
     histories = {row["host"]: row["history"] for row in answer["hosts"]}

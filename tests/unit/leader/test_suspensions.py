@@ -45,9 +45,8 @@ class StubLeader:
         for command in commands:
             assert isinstance(self.machine.apply(c.encode(command), 1), c.Applied)
 
-    def connect(self, host: str, *, new: bool = True) -> None:
-        session = self.sessions[host] = AgentSession(host, "i1", FACTS, web.WebSocketResponse())
-        session.suspends_jobs = new
+    def connect(self, host: str) -> None:
+        self.sessions[host] = AgentSession(host, "i1", FACTS, web.WebSocketResponse())
 
     def follow(self, *commands: c.AnyCommand) -> dict[str, list[tuple[int, ...]]]:
         """Applies commands and follows them up; returns what each agent is told."""
@@ -87,10 +86,3 @@ def test_an_agent_that_connects_is_told_what_holds_also_if_it_is_nothing() -> No
     assert leader.follow(c.ResumeJobs("", (2,), 2.0)) == {"h1": [()], "h2": [()]}
     leader.suspensions.begin(leader.sessions["h1"])
     assert leader.told() == {"h1": [()]}
-
-
-def test_an_older_agent_is_told_nothing() -> None:
-    leader = StubLeader()
-    leader.connect("h1", new=False)
-    leader.suspensions.begin(leader.sessions["h1"])
-    assert leader.follow(c.SuspendJobs("", (1,), 2.0)) == {}

@@ -118,6 +118,7 @@ def every_command() -> list[commands.AnyCommand]:
         commands.ResumeJobs("r", (1,), 1.0, "ann"),
         commands.RetryWithDependents("r", (1,), 1.0, "ann"),
         commands.QueueMail(1.0),
+        commands.RaiseFeatureLevel(4, ("m1",), 1.0),
         commands.RetryJobs("r", (1,), 1.0, "ann"),
         commands.SetJobs("r", (1,), 1.0, "ann", 3, "n", ("t",)),
         commands.SubmitGraph("r", (spec, msgspec.structs.replace(spec, after=(model.Dependency(-1),))), 1.0),
@@ -161,6 +162,7 @@ def test_every_command_survives_its_encoding():
 def test_tags_of_commands_never_change():
     """A log may hold any of them; a tag that changed its meaning would divide old and new masters."""
     assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyCommand)) == [
+        "cluster.raise_level",
         "code.ack", "code.add", "code.append", "code.fail", "code.lag", "group.add", "group.remove", "group.set",
         "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_owner", "host.pause",
         "host.recovered", "host.remove", "host.revoke",

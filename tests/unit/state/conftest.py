@@ -35,7 +35,7 @@ WATCHED_TASKS = 300
 
 def facts(slots: int = 2, **changes: object) -> HostFacts:
     values: dict[str, object] = {
-        "slots": slots, "cpus": slots, "memory_bytes": 8 << 30, "gpus": 0, "version": "0.1.0", "python": "3.11",
+        "slots": slots, "cpus": slots, "memory_bytes": 8 << 30, "gpus": 0, "version": "0.4.0", "python": "3.11",
         "address": "10.0.0.11",
     }  # fmt: skip
     return HostFacts(**(values | changes))  # type: ignore[arg-type]
@@ -425,6 +425,8 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
 
     def change_masters(self) -> c.AnyCommand:
         names = self.rng.sample(["m1", "m2", "m3"], self.rng.randint(1, 3))
+        if self.rng.random() < 0.3:
+            return c.RaiseFeatureLevel(4, tuple(names), self.bench.now)
         masters = tuple(MasterAddress(name, self.rng.choice(["a", "b"]), 1, 2) for name in names)
         return c.ChangeMasters(self.request(), masters, self.bench.now, "fuzz")
 

@@ -26,6 +26,7 @@ const COLUMNS = [
   { title: "Memory", sort: "memory", class: "minor", cell: (host) => measured(host, host.memory_percent) },
   { title: "Groups", class: "minor", cell: (host) => tags(host.groups) },
   { title: "User", class: "minor muted", cell: (host) => host.person },
+  { title: "Version", class: "minor muted", cell: (host) => host.version },
   { title: "Note", class: "fill minor muted", cell: (host) => html`<span title=${host.reason}>${host.reason}</span>` },
 ];
 

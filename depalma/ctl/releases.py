@@ -1,0 +1,38 @@
+"""Which masters and agents run which release, for `version` and `doctor`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from depalma.ctl.render.text_format import listed
+from depalma.ctl.session import CliSession
+
+
+class Releases(NamedTuple):
+    """Names by release. Masters that do not answer, and hosts that never had an agent, are left out."""
+
+    masters: dict[str, list[str]]
+    agents: dict[str, list[str]]
+    feature_level: int | None  #: None: the master that answered is older than 0.4
+
+
+def fetch_releases(session: CliSession) -> Releases:
+    """Asks any master; it needs no leader. Errors: DepalmaError."""
+    masters = session.get("/v1/masters")
+    hosts = session.get("/v1/hosts", consistency="stale")["hosts"]
+    return Releases(_by_release(masters["masters"], "id"), _by_release(hosts, "name"), masters.get("feature_level"))
+
+
+def in_words(names_by_release: Mapping[str, list[str]]) -> str:
+    """Returns a text like `0.3.0 (m1), 0.4.0 (m2, m3)`."""
+    parts = [f"{release} ({listed(names, limit=5)})" for release, names in sorted(names_by_release.items())]
+    return ", ".join(parts) or "none"
+
+
+def _by_release(rows: Iterable[Mapping[str, Any]], name_key: str) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for row in rows:
+        if row.get("version"):
+            found.setdefault(row["version"], []).append(row[name_key])
+    return found
