@@ -42,8 +42,18 @@ from depalma.agent.monitor.messages import (
     ProcessExit,
     SpawnRequest,
 )
+from depalma.agent.monitor.output_pipes import OutputCopier
 from depalma.agent.monitor.process_suspender import ProcessSuspender
-from depalma.agent.monitor.spawner import FORK_SERVER, SANDBOX, SlotDirectories, SpawnedProcess, Spawner, marker
+from depalma.agent.monitor.spawner import (
+    FORK_SERVER,
+    HELPER,
+    NO_TASKS,
+    SANDBOX,
+    SlotDirectories,
+    SpawnedProcess,
+    Spawner,
+    marker,
+)
 from depalma.agent.monitor.spool_labels import SpoolLabels
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -65,6 +75,11 @@ _REMEMBERED = 256
 _SANDBOX_ENDS_S = 5.0
 #: Moving a process to another control group can take ten times as long as a short command: those are never moved.
 _OWN_GROUP_AFTER_S = 1.0
+#: After less output than this the pipes are left alone for a moment: a program that prints line by line would keep the
+#: monitor as busy as itself.
+_LITTLE_OUTPUT_BYTES, _OUTPUT_REST_S = 16_384, 0.005
+#: How long the output of a task that was killed may take to reach a file on a server.
+_RELAY_ENDS_S = 1.0
 _PR_SET_DUMPABLE = 4
 
 
@@ -88,6 +103,7 @@ class Monitor:
         self.spawner = Spawner(self.slot_directories, groups)
         self.suspender = ProcessSuspender(groups)
         self.unkillable = UnkillableProcesses()
+        self.output = OutputCopier()
         self._children = process_tree.OwnChildren()
         self.lease_until = 0.0  #: 0 = nothing may run
         self.by_pid: dict[int, SpawnedProcess] = {}
@@ -206,7 +222,7 @@ class Monitor:
         """Gives each task a control group of its own, so that one that takes all memory is killed alone."""
         before = time.time() - _OWN_GROUP_AFTER_S
         for process in self.by_key.values():
-            is_task = process.status is None and process.slot not in (FORK_SERVER, SANDBOX)
+            is_task = process.status is None and process.slot not in NO_TASKS
             if is_task and process.leaf is None and process.started_at < before:
                 process.leaf = self.groups.leaf(str(process.key), process.settled_pids)
 
@@ -238,6 +254,9 @@ class Monitor:
         except SpawnError as error:
             process.cut_lifeline()
             self._discard_group(process)
+            self.output.finish(process.pipes)
+            if process.relay is not None:
+                process.relay.cut_lifeline()
             self.slot_directories.finish(process)  # its inputs may be there already
             now = time.time()
             end = ProcessExit(request.key, error.exit_code << 8, now, now, str(error))
@@ -257,6 +276,9 @@ class Monitor:
     def _look_after(self, process: SpawnedProcess) -> None:
         self.by_pid[process.pid] = self.by_key[process.key] = process
         self.suspender.look_soon()
+        self.output.add(process.pipes)
+        if process.relay is not None:
+            self._look_after(process.relay)
 
     def _start_next(self, slot: int) -> None:
         """Starts the next command of a slot that is free now."""
@@ -314,7 +336,6 @@ class Monitor:
             self._tell_exit(ProcessExit(request.key, error.exit_code << 8, now, now, str(error)))
         else:
             task.exec_processes = [other for other in task.exec_processes if other.key in self.by_key] + [process]
-            task.spool_shared = True  # it may have opened what the task writes to
             self._look_after(process)
         finally:
             for fd in fds:
@@ -403,6 +424,7 @@ class Monitor:
             end = boottime() + grace_s
             while self.by_key and boottime() < min(end, self.lease_until):
                 time.sleep(0.01)
+                self.output.copy()
                 self.reap()
 
     # ------------------------------------------------------------ ends
@@ -435,12 +457,21 @@ class Monitor:
             self._forget_orphan(pid)
             return
         process.cut_lifeline()
+        if process.slot >= 0 and process.kill_at is None:
+            process.left_running = self._left_running(process)
         with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
             os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
         peak_bytes = process.reap()
         if process.limit_watch is not None and process.status is not None:
+            self.output.copy()  # all of it counts towards its limit
             process.cause = process.cause or process.limit_watch.at_end(process.status, peak_bytes)
             process.limit_watch.group.kill()
+
+    def _left_running(self, command: SpawnedProcess) -> tuple[str, ...]:
+        """Returns the names of the processes that a command has left running when it ended."""
+        for pid in self._children() - self.by_pid.keys() - self.unkillable.pids - {command.pid}:
+            self._attribute(pid)
+        return tuple(sorted({process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}))
 
     def sweep(self) -> None:
         """Finds orphans, kills those whose task has ended, and tells the end of tasks of which nothing is left."""
@@ -452,11 +483,20 @@ class Monitor:
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
             process.orphans &= known
             for pid in process.orphans:
-                process.spool_shared = True
                 process_tree.send_tree(pid, signal.SIGKILL)
                 process_tree.send(pid, own, signal.SIGKILL)
-            if not process.orphans and not self._kill_exec_processes(process):
+            if not process.orphans and not self._kill_exec_processes(process) and not self._end_relay(process):
                 self._finish(process)
+
+    def _end_relay(self, task: SpawnedProcess) -> bool:
+        """Has the relay of a task that has ended write the rest of its output. Returns whether it is still at it."""
+        relay = task.relay
+        if relay is None or relay.key not in self.by_key:
+            return False
+        relay.cut_lifeline()
+        if task.kill_at is not None and relay.kill_at is None:
+            relay.kill_at = boottime() + _RELAY_ENDS_S
+        return True
 
     def _attribute(self, pid: int) -> None:
         """Finds the task that an orphan came from, by its process group, its session or its marker.
@@ -482,7 +522,7 @@ class Monitor:
                     return  # a worker that was just forked
                 mark = ""  # it may come from any worker that was forked there
         # It hid its environment: it may belong to any task that lived when it was first seen.
-        tasks = {key for key, process in self.by_key.items() if process.slot not in (FORK_SERVER, SANDBOX)}
+        tasks = {key for key, process in self.by_key.items() if process.slot not in NO_TASKS}
         candidates = self.unattributed.setdefault(pid, tasks)
         candidates &= self.by_key.keys()
         if not candidates or mark.startswith(marker(0)[:-1]):
@@ -491,21 +531,34 @@ class Monitor:
 
     def _finish(self, process: SpawnedProcess) -> None:
         del self.by_key[process.key]
+        if process.slot == HELPER:
+            return
         self.suspender.forget(process.key)
+        lost_output = self._finish_output(process)
         # Both are called in any case: its inputs may be there although it did not start.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
         self._discard_group(process)
         status = process.status or 0
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
-        cause = process.cause or LimitExceeded(code, problem or output_problem)
+        cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         began, ended = process.started_at, process.ended_at
-        traces = process.wrote, process.usage, process.left_files, process.in_submit_dir
+        traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
         self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces))
         if process.slot >= 0:
             self._start_next(process.slot)
         else:
             self._tell_now = True
+
+    def _finish_output(self, process: SpawnedProcess) -> LimitExceeded | None:
+        """Copies the rest of the output. If some is lost the task fails: its program saw no error."""
+        errno = self.output.finish(process.pipes)
+        if process.relay is not None and not errno:
+            errno = os.waitstatus_to_exitcode(process.relay.status or 0)
+        if not errno:
+            return None
+        why = os.strerror(errno) if errno > 0 else "the process that copied it was killed"
+        return LimitExceeded("bad_outputs", f"its output could not be written: {why}")
 
     def _discard_group(self, process: SpawnedProcess) -> None:
         if process.leaf is not None:
@@ -535,9 +588,9 @@ class Monitor:
             )
         self.groups.go_on()
         for process in self.by_key.values():
-            process.spool_shared = True
             self._discard_group(process)
             process.start_failure()
+            self.output.finish(process.pipes)
             if problem := self.slot_directories.finish(process):
                 say(f"a killed task: {problem}")
         for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):
@@ -579,13 +632,17 @@ def serve(monitor: Monitor, wakeup: socket.socket) -> str:
     poller.register(channel.sock, select.POLLIN)
     alarm = Alarm()
     poller.register(alarm.fd, select.POLLIN)
-    pending = waits = False
+    poller.register(monitor.output, select.POLLIN)
+    pending = waits = output_rests = False
     while not monitor.stopping:
         if pending != waits:
             poller.modify(channel.sock, select.POLLIN | (select.POLLOUT if pending else 0))
             waits = pending
         alarm.set(monitor.lease_until)
-        ready = {fd for fd, _ in poller.poll(monitor.wait_s() * 1000)}
+        ready = {fd for fd, _ in poller.poll(1000 * (_OUTPUT_REST_S if output_rests else monitor.wait_s()))}
+        if output_rests or monitor.output.fileno() in ready:
+            output_rests = 0 < monitor.output.copy() < _LITTLE_OUTPUT_BYTES
+            poller.modify(monitor.output, 0 if output_rests else select.POLLIN)
         if alarm.fd in ready:
             alarm.silence()
         try:

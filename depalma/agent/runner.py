@@ -55,6 +55,7 @@ from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.jobs import JOB_SLOT
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER
+from depalma.model.working_directory import KILLED_AT_END, DirectoryReport
 
 log = logging.getLogger(__name__)
 
@@ -168,6 +169,7 @@ class Runner:
         They replace those of the job: whoever submits from within a task may pass on all of that task's environment.
         """
         return {
+            "PYTHONUNBUFFERED": "1",  # or what it prints comes at its end, and never if it is killed
             **environment_of(job.spec),
             "DEPALMA_JOB_ID": str(job.id),
             JOB_USER: job.spec.user,
@@ -267,6 +269,10 @@ class Runner:
         exit_code, number = (None, -code) if code < 0 else (code, None)
         report = self._report(command.attempt, outcome, exit_code, number, error, end.started_at, end.ended_at)
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
+        if end.left_running and outcome == "succeeded":
+            note = printable(KILLED_AT_END + ", ".join(end.left_running[:5]))
+            report = msgspec.structs.replace(report, error=f"{note}; {error}" if error else note)
+            directory = directory or DirectoryReport()  # the masters look for such notes only in jobs that have one
         return msgspec.structs.replace(report, error_code=end.error_code, usage=end.usage, folder=directory)
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:

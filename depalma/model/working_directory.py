@@ -7,6 +7,8 @@ from msgspec import Struct
 #: Streams that a host has of an attempt besides its output: the list of its leftover files, and their bytes in that
 #: order.
 LEFT_INDEX, LEFT_BYTES = "left-index", "left-bytes"
+#: How the `error` of a command begins that succeeded while processes of it still ran; their names follow.
+KILLED_AT_END = "processes that it left running were killed: "
 
 
 class DirectoryReport(Struct, frozen=True, array_like=True, gc=False):
@@ -43,6 +45,8 @@ class JobDirectories(Struct, frozen=True):
     not_shared_by: tuple[str, ...]  #: hosts that ran it in a scratch directory instead
     tasks_with_files: int
     first_tasks: dict[str, LeftoverFiles]
+    tasks_with_killed: int = 0  #: tasks that succeeded while processes of them still ran
+    first_killed: dict[str, str] = {}  #: the first of these tasks, each with its `error`
 
 
 def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:

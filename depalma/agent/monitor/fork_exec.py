@@ -66,9 +66,14 @@ def not_started(name: bytes, error: OSError) -> SpawnError:
 
 def leave_spare(fd: int, name: str) -> None:
     """Closes a descriptor if it is one of the spare ones. Errors: OSError, as if there were none left."""
-    if fd >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - _SPARE_DESCRIPTORS:
-        os.close(fd)
-        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE), name)
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if fd < soft - _SPARE_DESCRIPTORS:
+        return
+    if soft < hard:  # raised only when it has to be, because tasks inherit it
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))
+        return
+    os.close(fd)
+    raise OSError(errno.EMFILE, os.strerror(errno.EMFILE), name)
 
 
 def memory_file(name: bytes) -> int:

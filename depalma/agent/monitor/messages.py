@@ -55,6 +55,7 @@ class ProcessExit(NamedTuple):
     usage: tuple[float, int] | None = None  #: processor seconds, and the most bytes that a process had (0 = few)
     left_files: bool = False  #: its scratch directory went to `keep_scratch`
     in_submit_dir: bool = False
+    left_running: tuple[str, ...] = ()  #: names of the processes that were killed because it had ended
 
 
 #: In place of a path: the terminal comes with the message, as the three standard streams.

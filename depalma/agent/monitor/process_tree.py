@@ -21,6 +21,8 @@ _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 4
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on all architectures
 _RLIMIT_LOCKS = 10
+#: Helpers that Python's process pools and PyTorch start.
+_END_WITH_THEIR_PARENT = (b".resource_tracker import", b"multiprocessing.forkserver import", b"torch_shm_manager")
 #: What was killed is dead by then, or hangs in the kernel.
 PATIENCE_S = 1.0
 #: Every process that the monitor starts carries this variable, and its children inherit it.
@@ -102,6 +104,16 @@ def _thread_is_stuck(pid: int, thread: str) -> bool:
         if line.startswith(b"SigPnd:"):
             return bool(int(line.split()[1], 16) >> (signal.SIGKILL - 1) & 1)
     return False
+
+
+def would_go_on(pid: int) -> bool:
+    """Returns whether an orphan was not about to end anyway, as after `kill $!`."""
+    found = stat(pid)
+    if found is None or found.state == "D":  # reading its command line might hang
+        return found is not None
+    has_signal = b"\nShdPnd:\t0000000000000000\n" not in read(f"/proc/{pid}/status")
+    command_line = read(f"/proc/{pid}/cmdline")
+    return not (has_signal or is_stuck(pid) or any(word in command_line for word in _END_WITH_THEIR_PARENT))
 
 
 def age_s(found: ProcessStat) -> float:

@@ -8,20 +8,23 @@ something in it is renamed to the output file of the task; a scratch directory w
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import signal
+import socket
 import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
-from depalma.agent.monitor import fork_exec, mounts, output_limit, process_tree, submit_directory
+from depalma.agent.monitor import fork_exec, mounts, output_limit, output_pipes, process_tree, submit_directory
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.monitor.lifeline import DEADLINE
 from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
+from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
 from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
 from depalma.agent.monitor.task_limits import LimitExceeded, LimitWatch, TaskLimits, shim, watched
@@ -30,6 +33,10 @@ from depalma.agent.monitor.task_limits import LimitExceeded, LimitWatch, TaskLim
 FORK_SERVER = -2
 #: The same for the process around a user's sandbox (`sandbox.py`). The monitor in there looks after what runs there.
 SANDBOX = -3
+#: The same for a process that the monitor forks for itself. The agent does not hear of it.
+HELPER = -4
+NO_TASKS = (FORK_SERVER, SANDBOX, HELPER)
+_helper_keys = itertools.count(-(1 << 50), -1)  # far from all keys of the agent
 _SETTLED_S = 0.5
 _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
 
@@ -60,8 +67,8 @@ class SpawnedProcess:
 
     __slots__ = (
         "cause", "ended_at", "exec_processes", "exec_task", "in_submit_dir", "keep_scratch", "key", "kill_at", "leaf",
-        "left_files", "lifeline", "limit_watch", "messages", "orphans", "output_paths", "pid", "slot", "spool_shared",
-        "started_at", "status", "stuck", "usage", "wrote",
+        "left_files", "left_running", "lifeline", "limit_watch", "messages", "orphans", "output_paths", "pid", "pipes",
+        "relay", "slot", "started_at", "status", "stuck", "usage", "wrote",
     )  # fmt: skip
 
     def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
@@ -77,7 +84,6 @@ class SpawnedProcess:
         self.kill_at: float | None = None  #: the end of its grace time (CLOCK_BOOTTIME), once it was told to end
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
-        self.spool_shared = False  #: another process may still have its spool open
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
         self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
@@ -86,18 +92,21 @@ class SpawnedProcess:
         self.stuck = ""  #: where it hung in the kernel when it was killed
         self.usage: tuple[float, int] | None = None  #: see `ProcessExit`
         self.leaf: TaskGroup | None = None  #: its control group, once it has run for a while
-        self.lifeline = -1  #: of a sandbox (`lifeline.py`)
+        self.lifeline = -1  #: of a sandbox (`lifeline.py`) or a relay: they end when it is closed
+        self.pipes: list[OutputPipe] = []  #: of its output, as far as the monitor copies it
+        self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
+        self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
 
     def extend_lifeline(self, until_s: float) -> None:
         """Tells a sandbox until when it may live."""
-        if self.lifeline >= 0:
+        if self.lifeline >= 0 and self.slot == SANDBOX:
             try:
                 os.write(self.lifeline, DEADLINE.pack(until_s))
             except OSError:  # it has ended, or has not read for hours
                 self.cut_lifeline()
 
     def cut_lifeline(self) -> None:
-        """Has a sandbox killed."""
+        """Has a sandbox killed, or a relay finish."""
         if self.lifeline >= 0:
             os.close(self.lifeline)
             self.lifeline = -1
@@ -228,7 +237,7 @@ class SlotDirectories:
             if pair is not None:
                 sizes_bytes = [os.fstat(fd).st_size for fd in pair]
                 process.wrote = any(sizes_bytes)
-                if process.spool_shared or process.wrote:
+                if process.wrote:
                     # First of all: whatever fails below, the next task gets new files.
                     del self._open[slot]
                     self._keep(slot, pair, sizes_bytes, process.output_paths)
@@ -313,7 +322,7 @@ class Spawner:
                 streams = (stdin, fd, streams[2])
             limited = partial(self._under_limits, process, TaskLimits(*request.limits)) if request.limits else None
             program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
-            self._begin(process, program, opened)
+            self._begin(process, program, opened, pipes=not request.has_descriptor)
 
     def spawn_in_task(
         self,
@@ -329,28 +338,45 @@ class Spawner:
         opened: list[int] = []
         with told(), closed(opened):
             program = ProgramRequest(argv, environment, cwd, True, tuple(fds), terminal, under_limits)
-            self._begin(process, program, opened)
+            self._begin(process, program, opened, pipes=False)
 
     def _environment(self, request: SpawnRequest | ExecRequest) -> dict[bytes, bytes]:
         known = self.environments.get(request.environment, {})
         return {**self.defaults, **known, **request.variables, MARKER.encode(): marker(request.key).encode()}
 
-    def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int]) -> None:
+    def _begin(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
+        """Starts the process. With `pipes`, it does not get its output files themselves (`output_pipes.py`)."""
         try:
             if submit_directory.SUBMIT_DIR_ID in request.environment:
                 request, process.in_submit_dir = self._with_directory(request, None)
             program = self.resolver.resolve(request, opened, None)
+            if pipes:
+                output_pipes.insert_pipes(program.descriptors, process.pipes, opened)
             process.started_at = time.time()
             process.pid = self._posix_spawn(program, request.terminal)
         except (MayHang, NotImplementedError):  # the `posix_spawn` of conda's Python cannot make a session
-            streams = tuple(self._open_if_local(stream, request.cwd, opened) for stream in request.streams)
-            request = request._replace(streams=streams)
-            if request.limited is not None:  # the monitor itself has to make the control groups and watch the limits
-                prefix = request.limited([], [stream for stream in streams[1:3] if isinstance(stream, int)])
-                request = request._replace(limited=lambda argv, _: [*prefix, *argv])
-            given = [stream for stream in streams if isinstance(stream, int)]
-            process.started_at = time.time()
-            process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
+            while process.pipes:
+                process.pipes.pop().close()
+            self._fork(process, request, opened, pipes=pipes)
+
+    def _fork(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
+        streams = tuple(self._open_if_local(stream, request.cwd, opened) for stream in request.streams)
+        request = request._replace(streams=streams)
+        if request.limited is not None:  # the monitor itself has to make the control groups and watch the limits
+            prefix = request.limited([], [stream for stream in streams[1:3] if isinstance(stream, int)])
+            request = request._replace(limited=lambda argv, _: [*prefix, *argv])
+        descriptors = [stream if isinstance(stream, int) else -1 for stream in streams]
+        if pipes:
+            output_pipes.insert_pipes(descriptors, process.pipes, opened)
+            if -1 in descriptors:
+                near, far = (end.detach() for end in socket.socketpair(type=socket.SOCK_SEQPACKET))
+                opened += near, far
+                process.relay = fork_helper(output_pipes.relay, [far])
+                process.relay.lifeline = os.dup(near)
+                descriptors.append(near)
+        given = [fd for fd in descriptors if fd >= 0]
+        process.started_at = time.time()
+        process.pid, process.messages = fork_exec.fork(partial(self._resolve_in_child, request), given)
 
     def _with_directory(self, request: ProgramRequest, messages: ChildMessages | None) -> tuple[ProgramRequest, bool]:
         """Returns the request with its directory, and whether its job was submitted there. Errors: MayHang."""
@@ -375,7 +401,11 @@ class Spawner:
         numbers = iter(given)
         streams = tuple(next(numbers) if isinstance(stream, int) else stream for stream in request.streams)
         with told():
-            return self.resolver.resolve(request._replace(streams=streams), [], messages)
+            program = self.resolver.resolve(request._replace(streams=streams), [], messages)
+            relay_socket = next(numbers, None)
+            if relay_socket is not None:
+                output_pipes.hand_to_relay(program.descriptors, relay_socket)
+            return program
 
     def _under_limits(
         self, process: SpawnedProcess, limits: TaskLimits, argv: list[bytes], files: list[int]
@@ -421,6 +451,14 @@ class Spawner:
         except OSError as error:
             self.resolver.forget()
             raise fork_exec.not_started(argv[0], error) from error
+
+
+def fork_helper(work: Callable[[ChildMessages, list[int]], NoReturn], descriptors: list[int]) -> SpawnedProcess:
+    """Forks the monitor for work that may hang. It gets the new numbers of the descriptors. Errors: OSError."""
+    helper = SpawnedProcess(next(_helper_keys), HELPER, ("", ""))
+    helper.pid, messages = fork_exec.fork(work, descriptors)
+    messages.close()
+    return helper
 
 
 def _rename(source: str, target: str) -> None:

@@ -39,7 +39,6 @@ class UnkillableProcesses:
         if not pids or not all(process_tree.is_stuck(pid) for pid in pids):
             return False
         process.stuck = "; ".join(_describe(pid, process) for pid in sorted(pids) if not _is_dead(pid))
-        process.spool_shared = True
         process.orphans.clear()
         if process.status is None:
             process.status, process.ended_at = int(signal.SIGKILL), time.time()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
-from depalma.model.working_directory import JobDirectories, LeftoverFiles, left_files
+from depalma.model.working_directory import KILLED_AT_END, JobDirectories, LeftoverFiles, left_files
 from depalma.state.jobs import Job
 
 _ROWS = 2_000
@@ -17,7 +17,8 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     submit_dir = job.spec.env.get(SUBMIT_DIR, "") if SUBMIT_DIR_ID in job.spec.env else ""
     hosts: set[str] = set()
     first: dict[str, LeftoverFiles] = {}
-    tasks = 0
+    first_killed: dict[str, str] = {}
+    tasks = tasks_with_killed = 0
     for start in range(0, job.done.rows if submit_dir or job.done.has_folders else 0, _ROWS):
         for index, outcome, _, _ in job.done.attempts(start, start + _ROWS):
             has_run = outcome.exit_code is not None or outcome.signal is not None
@@ -27,5 +28,9 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
                 tasks += 1
                 if tasks <= _NAMED:
                     first[f"{job.id}.{index}"] = left
+            if outcome.error.startswith(KILLED_AT_END):
+                tasks_with_killed += 1
+                if tasks_with_killed <= _NAMED:
+                    first_killed[f"{job.id}.{index}"] = outcome.error
         yield
-    return JobDirectories(job.spec.cwd, submit_dir, tuple(sorted(hosts)), tasks, first)
+    return JobDirectories(job.spec.cwd, submit_dir, tuple(sorted(hosts)), tasks, first, tasks_with_killed, first_killed)

@@ -59,9 +59,9 @@ def test_the_deadline_kills_although_the_log_is_gone(monitor) -> None:
 
 
 def test_the_deadline_kills_although_all_descriptors_are_in_use(monitor) -> None:
-    """A host may have more slots than a process may have files, of which each takes two."""
+    """A host may have more slots than a process may have files, of which each takes six."""
     used = len(os.listdir(f"/proc/{monitor.process.pid}/fd"))
-    resource.prlimit(monitor.process.pid, resource.RLIMIT_NOFILE, (used + 25, used + 25))
+    resource.prlimit(monitor.process.pid, resource.RLIMIT_NOFILE, (used + 40, used + 40))
     monitor.lease()
     hides = "setsid sleep 3013 & sleep 3013"
     for slot in range(20):
@@ -266,7 +266,7 @@ def test_a_spool_that_cannot_be_made_costs_no_descriptor(tmp_path: Path) -> None
 
 def test_the_deadline_kills_although_tasks_that_went_their_own_way_hold_descriptors(monitor) -> None:
     used, slots = len(os.listdir(f"/proc/{monitor.process.pid}/fd")), 30
-    resource.prlimit(monitor.process.pid, resource.RLIMIT_NOFILE, (used + 80, used + 80))
+    resource.prlimit(monitor.process.pid, resource.RLIMIT_NOFILE, (used + 100, used + 100))
     monitor.lease()
     for slot in range(slots):  # each has its two files from now on
         monitor.spawn(slot + 1, "true", slot=slot)

@@ -1,0 +1,61 @@
+"""Output behaves like a pipe, and a command is told which of its processes were killed at its end."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+import psutil
+import pytest
+
+from depalma.agent.monitor.messages import SpawnRequest
+
+REOPENS = "echo a; echo b > /dev/stdout; echo c | sort -o /dev/stdout; echo d >&2; echo e > /dev/stderr; echo f"
+#: The monitor takes every path through /proc for one that may hang, like a file on NFS.
+HERE_AND_AFAR = pytest.mark.parametrize("prefix", ["", "/proc/self/root"], ids=["by the monitor", "by a relay"])
+
+
+def run_into_file(monitor: Any, prefix: str, script: str) -> tuple[int, str]:
+    monitor.lease()
+    target = f">{prefix}{monitor.root}/log"
+    monitor.say(("spawn", *SpawnRequest(1, [b"sh", b"-c", script.encode()], 1, {}, "", (target, target), 0)))
+    return monitor.exit(1)
+
+
+def test_opening_the_output_again_erases_nothing(monitor: Any) -> None:
+    monitor.lease()
+    monitor.spawn(1, "sh", "-c", REOPENS)
+    assert monitor.exit(1) == (0, "")
+    assert (monitor.root / "output/1.out").read_text().split() == list("abcf")
+    assert (monitor.root / "output/1.err").read_text().split() == list("de")
+
+
+@HERE_AND_AFAR
+def test_a_file_of_the_user_gets_both_streams_whole_and_in_order(monitor: Any, prefix: str) -> None:
+    assert run_into_file(monitor, prefix, f"{REOPENS}; seq 100000") == (0, "")
+    assert (monitor.root / "log").read_text().split() == [*"abcdef", *map(str, range(1, 100_001))]
+
+
+@HERE_AND_AFAR
+def test_output_that_cannot_be_written_fails_the_command(monitor: Any, prefix: str) -> None:
+    psutil.Process(monitor.process.pid).rlimit(psutil.RLIMIT_FSIZE, (100, 100))
+    assert run_into_file(monitor, prefix, "seq 100000") == (0, "its output could not be written: File too large")
+    assert monitor.exits[1].error_code == "bad_outputs"
+
+
+@pytest.mark.parametrize(
+    ("script", "names"),
+    [
+        ("sleep 100 & until grep -q sleep /proc/$!/comm; do :; done", ("sleep",)),
+        ("setsid sleep 100 & until grep -qa ^sleep /proc/$!/cmdline; do :; done", ("sleep",)),
+        ("sleep 100 & kill $!", ()),
+        ("true & wait", ()),
+        (f"{sys.executable} -c 'import multiprocessing as m; lock = m.get_context(\"spawn\").Lock()'", ()),
+    ],
+    ids=["background", "own session", "killed by it", "waited for", "helper of multiprocessing"],
+)
+def test_processes_that_are_killed_at_the_end_are_named(monitor: Any, script: str, names: tuple[str, ...]) -> None:
+    monitor.lease()
+    monitor.spawn(1, "sh", "-c", script)
+    assert monitor.exit(1) == (0, "")
+    assert monitor.exits[1].left_running == names
