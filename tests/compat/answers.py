@@ -68,6 +68,9 @@ def read_all(cluster: StoredCluster) -> dict[str, Any]:
     events = cluster.get("/v1/events", after=0, limit=10_000)["events"]
     assert events[-1]["index"] - events[0]["index"] < 9_999, "one page does not take all events"
     read(f"/v1/events?after=0&limit={events[-1]['index']}")
+    lost_at = max(event["at"] for event in events if event["kind"] == "host.lost")
+    read(f"/v1/history/marks?since=0&until={lost_at + 1}&limit=1000")
+    read(f"/v1/history/moment?at={lost_at - 0.01}")
     return answers
 
 

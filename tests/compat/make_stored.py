@@ -27,6 +27,7 @@ from tests.compat.stored_cluster import (
     MASTERS,
     PORT,
     RAFT_PORT,
+    SMTP,
     StoredCluster,
     alone,
     wait_until,
@@ -40,6 +41,7 @@ KEPT = {
     "lease_s": 30.0, "heartbeat_s": 0.5, "history_days": 100_000, "archive_days": 100_000, "output_keep_days": 36_500,
     "open_job_idle_s": 1e9, "blob_grace_s": 1e9,
 }  # fmt: skip
+MAIL = {"smtp": f"{SMTP[0]}:{SMTP[1]}", "mail_from": "cluster@example.org"}
 #: A leader's log begins this many entries before its snapshot; who lacks older ones is given the snapshot.
 ENTRIES_KEPT = 1000
 PACKAGE = {
@@ -53,6 +55,13 @@ PICKY = {
 }  # fmt: skip
 #: Defined as if in a program of ada's, so that it is sent by value and names no file of this machine.
 BY_VALUE = "def squared(number):\n    return {'square': number**2}\n"
+NESTED = """
+def parent(text):
+    from depalma import Client
+
+    with Client() as client:
+        return list(client.map("words:count", [text], name="nested-child").results())
+"""
 
 
 def write_cluster_file(directory: Path, **settings: object) -> None:
@@ -226,6 +235,26 @@ class Maker:
         self.patch("/v1/hosts/h3", person="bob")
         self.post("/v1/hosts/h3/pause", by="bob")
 
+    def nested(self) -> None:
+        """A task that has lent its slot to its child: its user may run only one task at a time."""
+        self.put("/v1/limits/user/eve", limit=1)
+        program: dict[str, Any] = {"__name__": "__main__"}
+        exec(compile(NESTED, "nested.py", "exec"), program)
+        parent = self.client.map(program["parent"], ["p q"], name="nested-parent", user="eve")
+        assert list(parent.results()) == [[2]]
+
+    def mail(self) -> None:
+        """Two mails that wait for the mail server."""
+        wait_until(lambda: self.cluster.get("/v1/mail")["enabled"])
+        self.until(self.job("false", name="mails", env={"DEPALMA_MAIL_TYPE": "begin,fail"}), "failed")
+
+    def revoked_host(self) -> None:
+        """A host that may have had the agents' common token, so that the others fetch a new one."""
+        self.post("/v1/hosts", name="stolen", slots=1)
+        assert self.cluster.call("POST", "/v1/hosts/stolen/revoke")["token_replaced"]
+        for host in ("h1", "h2"):
+            self.until(self.job("true", name=f"after-revocation-{host}", on_host=host), "succeeded")
+
     def waiting(self) -> None:
         """Jobs that wait: held, for another, for a time, for a host; and one whose answer is asked for again."""
         held = self.job("echo", "released", name="held", hold=True, priority=7, env={"COLOUR": "blue"})
@@ -288,7 +317,7 @@ def make(directory: Path) -> dict[str, Any]:
         maker.early_jobs()
         maker.many_entries()
         maker.client.close()
-    write_cluster_file(directory)
+    write_cluster_file(directory, **MAIL)
     with StoredCluster(directory) as cluster:
         cluster.start(*MASTERS, "h1", "h2")
         wait_until(lambda: [host["state"] for host in cluster.get("/v1/hosts")["hosts"]] == ["up", "up"])
@@ -299,6 +328,9 @@ def make(directory: Path) -> dict[str, Any]:
         cluster.send("GET", "/v1/snapshot")  # the leader writes one; the others have none
         maker.finished()
         maker.mended()
+        maker.nested()
+        maker.mail()
+        maker.revoked_host()
         output = read_output(cluster)
         maker.running()
         maker.waiting()

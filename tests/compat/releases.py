@@ -21,6 +21,8 @@ import pytest
 import depalma
 
 ROOT = Path(__file__).parents[2]
+#: The commit of each release, oldest first.
+COMMITS = {"0.1": "3de037ee3b85", "0.2": "07f7d262d52a", "0.3": "e3db430d10cb"}
 #: What is taken of a release: the package, and the page whose blocks are a program.
 PARTS = ("depalma", "docs/python.md")
 
@@ -63,18 +65,18 @@ def today() -> Release:
     return Release("today", Path(depalma.__file__).parents[1])
 
 
-def released(commit: str, temporary: pytest.TempPathFactory) -> Release:
-    """Returns the source of a released commit, from the history of the checkout.
+def released(version: str, temporary: pytest.TempPathFactory) -> Release:
+    """Returns the source of a release, given by number or commit, from the history of the checkout.
 
     Skips the test if it is not there; under CI that is a failure, as nothing would be tested.
     """
     run_directory = temporary.getbasetemp()
     if "PYTEST_XDIST_WORKER" in os.environ:
         run_directory = run_directory.parent  # that of all workers
-    source = run_directory / f"released-{commit}"
-    release = Release(commit, source)
+    source = run_directory / f"released-{version}"
+    release = Release(version, source)
     if not source.exists():
-        _unpack(_archive(commit), source)
+        _unpack(_archive(COMMITS.get(version, version)), source)
         # Compiles them once; else each process of a cluster that starts would.
         release.run("-c", "import depalma.master, depalma.remote", folder=run_directory)
     return release

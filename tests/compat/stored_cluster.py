@@ -26,6 +26,8 @@ MASTERS = {"m1": "127.86.0.1", "m2": "127.86.0.2", "m3": "127.86.0.3"}
 PORT, RAFT_PORT = 7470, 7471
 #: Where the stored webhook delivers to. The port is held and nobody listens there.
 DEAF = ("127.86.0.9", 7470)
+#: The stored cluster's mail server. Mail waits in the outbox until a test starts one there.
+SMTP = ("127.86.0.9", 7425)
 CLUSTER_FILE = "cluster.yaml"
 START_S = 60.0
 

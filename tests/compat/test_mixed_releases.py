@@ -23,12 +23,9 @@ import pytest
 
 from depalma import Client, Rejected
 from tests.compat.mixed_cluster import AGENTS, MASTERS, MixedCluster, wait_until
-from tests.compat.releases import Release, released, today
+from tests.compat.releases import COMMITS, Release, released, today
 
-#: Commits that count as released. A new release is a line here.
-RELEASES = (
-    "3de037ee3b85",
-)  # fmt: skip
+RELEASES = tuple(COMMITS)
 LOAD = Path(__file__).with_name("steady_load.py")
 #: What the program of docs/python.md prints, whatever the release.
 PRINTED = (
@@ -53,7 +50,7 @@ def old(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 
 
 def _need_agents_of(release: Release) -> None:
-    if release.name == RELEASES[0] and not hasattr(os, "pidfd_open"):
+    if release.name == "0.1" and not hasattr(os, "pidfd_open"):
         pytest.skip("agents of the first release need os.pidfd_open, which the Pythons of conda lack")
 
 
@@ -148,8 +145,8 @@ class Exchange:
 def exchange(old: Release, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Exchange]:
     """A cluster that began with a release and has become today's, under load.
 
-    First the masters that follow, then the agents, the leader last: so the old leader has led all kinds of the new.
-    Then one master and one agent go back: so the new leader leads both of the old.
+    First the followers, then the agents: so the old leader has led new masters and agents. One follower goes back
+    before the leader is upgraded, as none can once all are new. In the end a new leader has an old master and agent.
     """
     _need_agents_of(old)
     directory = tmp_path_factory.mktemp("exchange")
@@ -220,9 +217,11 @@ def _exchange_all(it: Exchange) -> None:
         _add_code(it, client, 2)  # while one agent and the leader are old
     it.step(AGENTS[2], new, 2)
     (last,) = (name for name in MASTERS if it.cluster.releases[name] == old)
-    it.step(last, new, 2)
-    follower = next(name for name in MASTERS if name != it.cluster.leader())
+    follower = next(name for name in MASTERS if name != last)
     it.step(follower, old, 2)
+    it.step(last, new, 2)
+    with it.cluster.client() as client:
+        client.transfer(last)
     it.step(AGENTS[0], old, 2)
 
 
@@ -271,13 +270,18 @@ def test_events_have_no_hole(exchange: Exchange) -> None:
     assert indices == list(range(1, len(indices) + 1))
 
 
-def test_the_record_is_kept_and_users_wait_for_the_old_master(exchange: Exchange) -> None:
+def test_the_audit_log_is_kept_and_users_need_masters_that_know_them(exchange: Exchange) -> None:
     with exchange.cluster.client() as client:
         client.transfer(next(name for name in MASTERS if exchange.cluster.releases[name] != exchange.old))
         job = client.command(["true"], user="ann").wait(60)
         assert [(one.target, one.token) for one in client.audit(person="ann")] == [(str(job.id), "shared")]
-        with pytest.raises(Rejected, match="needs a newer release on all masters"):
+        if exchange.old.name == "0.1":
+            (old_master,) = (name for name in MASTERS if exchange.cluster.releases[name] == exchange.old)
+            with pytest.raises(Rejected, match=old_master):
+                client.add_user("ann")
+        else:
             client.add_user("ann")
+            assert [user.name for user in client.users()] == ["ann"]
         wait_until(client.masters, lambda views: len({one.state_hash for one in views}) == 1, what="one state")
 
 
@@ -294,6 +298,7 @@ def test_the_webhook_was_told_everything_in_order(exchange: Exchange) -> None:
     assert [job for job in jobs if ended[job] != 1] == []
 
 
+@pytest.mark.parametrize("old", ["0.1"], indirect=True)  # with one release only, as it waits for up to a minute
 def test_a_schedule_goes_on(exchange: Exchange) -> None:
     """One job for each minute that has begun since it was made, by whichever release led then."""
     with exchange.cluster.client() as client:

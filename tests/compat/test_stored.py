@@ -23,7 +23,8 @@ from depalma import Client
 from depalma.errors import HostMismatch
 from tests.compat.answers import FINAL, answer, differences
 from tests.compat.packing import AGENTS, unpack
-from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS, StoredCluster, alone, wait_until
+from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS, SMTP, StoredCluster, alone, wait_until
+from tests.mail_server import running_mail_server
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
 CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")
@@ -66,6 +67,9 @@ def test_all_that_was_stored_is_there_and_work_goes_on(opened: tuple[StoredClust
     an_invitation_is_known(cluster, secrets["join"])
     if "tokens" in secrets:
         tokens_are_known(cluster, **secrets["tokens"])
+    if "mails" in ids:
+        the_waiting_mail_is_sent(cluster)
+        assert cluster.get("/v1/trust")["revoked"] == ["stolen"]
 
 
 def all_is_there(cluster: StoredCluster, reads: dict[str, Any]) -> None:
@@ -184,6 +188,14 @@ def the_outbox_is_delivered(cluster: StoredCluster, secret: str) -> None:
         wait_until(lambda: cluster.get("/v1/webhooks/deaf")["waiting"] == 0)
         assert list(dict.fromkeys(ids))[:last] == list(range(1, last + 1))
         cluster.call("DELETE", "/v1/webhooks/deaf?by=ada")
+
+
+def the_waiting_mail_is_sent(cluster: StoredCluster) -> None:
+    with running_mail_server(SMTP) as server:
+        cluster.call("POST", "/v1/webhooks/@mail/replay", {"from": 1})  # ends the pause before the next try
+        wait_until(lambda: cluster.get("/v1/webhooks/@mail")["waiting"] == 0)
+    sent = [(mail["To"], mail["Subject"].split()[-1]) for mail in server.mails.values()]
+    assert sent == [("ada@example.org", "began"), ("ada@example.org", "failed")]
 
 
 def schedules_can_be_changed(cluster: StoredCluster) -> None:

@@ -11,7 +11,6 @@ from depalma.state import commands as c
 from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.machine import ClusterStateMachine
 from tests.compat.releases import released
-from tests.compat.test_mixed_releases import RELEASES
 from tests.unit.state.kind_examples import SPEC
 
 REPLAY = """
@@ -44,6 +43,6 @@ def test_the_first_release_reads_todays_snapshot_and_log(
             machine.apply(data, 1)
     (tmp_path / "log").write_bytes(msgspec.msgpack.encode((pieces, log)))
 
-    done = released(RELEASES[0], tmp_path_factory).run("-c", REPLAY, folder=tmp_path)
+    done = released("0.1", tmp_path_factory).run("-c", REPLAY, folder=tmp_path)
 
     assert done.stdout.split() == [machine.state_hash, "2"]
