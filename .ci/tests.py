@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Runs pytest for CI, and in the end once more, alone on the machine, what has failed.
 
-.ci/tests.py run RECORDS [pytest arguments]    one run, by the Python that runs this; what came of it goes to the
-directory
-                                              RECORDS. Exit code 0: it has run to its end, even if tests failed
-.ci/tests.py judge RECORDS                    tries again what failed in any of the runs, and sums up. Exit code 0:
-                                              everything has passed, at most three of them only now (FLAKY)
+.ci/tests.py run RECORDS [pytest arguments]
+    One run, by the Python that runs this; its outcome goes to the directory RECORDS.
+    Exit code 0: it has run to its end, even if tests failed.
+.ci/tests.py judge RECORDS
+    Prints the slowest tests, tries again what failed in any of the runs, and sums up.
+    Exit code 0: everything has passed, at most three tests only now (FLAKY).
 
 A test that failed is tried by itself. Where it was a fixture, its whole file is: other tests share what the fixture
 made, or may be those that left something behind. That is one flake, however many tests it hit.
@@ -18,11 +19,13 @@ import os
 import subprocess
 import sys
 import tempfile
+from collections import Counter
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 MOST_FLAKY = 3
+SLOWEST_SHOWN = 25
 
 
 class Recorder:
@@ -31,10 +34,12 @@ class Recorder:
     def __init__(self) -> None:
         self.outcomes: dict[str, str] = {}
         self.shared: set[str] = set()  #: files in which a fixture failed
+        self.seconds: dict[str, float] = {}  #: by test, with its fixtures
         self.collected = 0
         self.uncollected: list[str] = []
 
     def pytest_runtest_logreport(self, report: Any) -> None:
+        self.seconds[report.nodeid] = self.seconds.get(report.nodeid, 0.0) + report.duration
         if report.failed:
             self.outcomes[report.nodeid] = "failed"
             if report.when in ("setup", "teardown"):
@@ -88,6 +93,7 @@ def run(records: Path, arguments: list[str]) -> int:
         "passed": recorder.count("passed"),
         "skipped": recorder.count("skipped"),
         "again": recorder.again(),
+        "seconds": recorder.seconds,
     }
     (records / f"{uuid4().hex}.json").write_text(json.dumps(record), encoding="utf-8")
     return 0
@@ -106,9 +112,24 @@ def passes_alone(first_run: dict[str, Any], what: str, tests: list[str], records
     return not record["again"] and record["passed"] >= len(tests)
 
 
+def print_slowest(runs: list[dict[str, Any]]) -> None:
+    """Prints where the time went. A test that ran on several Pythons counts each time."""
+    tests: Counter[str] = Counter()
+    files: Counter[str] = Counter()
+    for record in runs:
+        for test, seconds in record["seconds"].items():
+            tests[test] += seconds
+            files[file_of(test)] += seconds
+    for title, totals in (("files", files), ("tests", tests)):
+        print(f"\nthe slowest {title}, of {totals.total():.0f} s in all processes:", flush=True)
+        for name, seconds in totals.most_common(SLOWEST_SHOWN):
+            print(f"{seconds:7.1f} s  {name[:160]}", flush=True)
+
+
 def judge(records: Path) -> int:
     """Returns the exit code. Once it is certain that CI fails, nothing more is tried."""
     runs = [json.loads(path.read_text(encoding="utf-8")) for path in sorted(records.glob("*.json"))]
+    print_slowest(runs)
     passed, failed = sum(run["passed"] for run in runs), 0
     flaky, lines = 0, []
     for first_run, what, tests in ((run, *pair) for run in runs for pair in run["again"].items()):

@@ -22,16 +22,16 @@ find_python() {
   die "Python 3.11 or newer is needed; tried python3, python3.11 to python3.15 (python3 is: $(python3 -V 2>&1 || true))"
 }
 
-# make_venv PYTHON FOLDER: a virtual environment with pip, or one clear line.
+# make_venv PYTHON DIRECTORY: a virtual environment with pip, or one clear line.
 make_venv() {
-  local python=$1 folder=$2 log
-  if log=$("$python" -m venv --clear "$folder" 2>&1 </dev/null); then return; fi
-  rm -rf "$folder"
+  local python=$1 directory=$2 log
+  if log=$("$python" -m venv --clear "$directory" 2>&1 </dev/null); then return; fi
+  rm -rf "$directory"
   if ! "$python" -c 'import ensurepip' >/dev/null 2>&1; then
     die "$python cannot make virtual environments; on Debian and Ubuntu: apt-get install python3-venv"
   fi
   say "$log"
-  die "$python -m venv $folder failed (see above)"
+  die "$python -m venv $directory failed (see above)"
 }
 
 # install_checkout PYTHON EXTRAS: within the constraints of the file DEPALMA_CONSTRAINTS, if that is set. With DEPALMA_UV,
@@ -46,25 +46,26 @@ install_checkout() {
   "${pip[@]}" ${2:+--no-compile} "${wanted[@]}"
 }
 
-# ensure_venv FOLDER EXTRAS [PYTHON]: the environment holds this checkout and these extras. Nothing is done when a stamp
-# says that the same pyproject.toml was installed with them before, from the same place (scripts name their folder).
+# ensure_venv DIRECTORY EXTRAS [PYTHON]: the environment holds this checkout and these extras. Nothing is done when a stamp
+# says that the same pyproject.toml was installed with them before, from the same place (scripts name their directory).
 ensure_venv() {
-  local folder=$1 extras=$2 python=${3:-} stamp wanted log
-  stamp="$folder/.installed-${extras:-plain}"
+  local directory=$1 extras=$2 python=${3:-} stamp wanted log part
+  stamp="$directory/.installed-${extras:-plain}"
   wanted="$root $(cksum <"$root/pyproject.toml")"
-  if [ -f "$stamp" ] && [ "$(cat "$stamp")" = "$wanted" ] && [ -x "$folder/bin/python" ] &&
-    "$folder/bin/python" -c '' >/dev/null 2>&1; then
+  if [ -f "$stamp" ] && [ "$(cat "$stamp")" = "$wanted" ] && [ -x "$directory/bin/python" ] &&
+    "$directory/bin/python" -c '' >/dev/null 2>&1; then
     return
   fi
-  if ! "$folder/bin/python" -m pip --version >/dev/null 2>&1 || { [ -f "$stamp" ] && ! grep -qF "$root " "$stamp"; }; then
+  if ! "$directory/bin/python" -m pip --version >/dev/null 2>&1 || { [ -f "$stamp" ] && ! grep -qF "$root " "$stamp"; }; then
     [ -n "$python" ] || python=$(find_python)
-    say "making ${folder#"$root"/} with $("$python" -V) ($python)"
-    make_venv "$python" "$folder"
+    say "making ${directory#"$root"/} with $("$python" -V) ($python)"
+    make_venv "$python" "$directory"
   fi
-  say "installing depalma${extras:+ with the extras $extras} into ${folder#"$root"/}"
-  if ! log=$(install_checkout "$folder/bin/python" "$extras" 2>&1 </dev/null); then
+  say "installing depalma${extras:+ with the extras $extras} into ${directory#"$root"/}"
+  if ! log=$(install_checkout "$directory/bin/python" "$extras" 2>&1 </dev/null); then
     say "$log"
     die "pip could not install depalma (see above); is a package index reachable?"
   fi
-  printf '%s' "$wanted" | tee "$stamp" >"$folder/.installed-plain" # extras include the package itself
+  # Whoever asks for only one of these extras, or for none, need not install again.
+  for part in plain $extras ${extras//,/ }; do printf '%s' "$wanted" >"$directory/.installed-$part"; done
 }

@@ -1,4 +1,4 @@
-"""Shared by all rings: a test that leaves a process or a thread behind fails the run."""
+"""Shared by all tests: a test that leaves a process or a thread behind fails the run."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ LEFT = "depalma_left_behind"
 GRACE_S = 20.0
 #: Files that take longest or wait most. They begin first, while other work fills the cores that they leave idle.
 LONGEST = (
-    "test_page",
+    "test_mixed_releases", "test_page", "test_stored", "test_slurm_tools",
     "test_jobs_by_schedule", "test_code_log", "test_ctl_faults", "test_agent_code_entries", "test_hosts_run_time",
-    "test_example_runs", "test_client_faults", "test_order", "test_masters_change", "test_jobs_in_order",
+    "test_example_runs", "test_client_faults", "test_masters_change", "test_jobs_in_order",
     "test_webhooks", "test_replica_processes", "test_joining", "test_deploy_keeper", "test_cluster_certificates",
     "test_agent_forks", "test_owners", "test_bad_hosts", "test_libraries", "test_local_cluster", "test_revocation",
     "test_selftest", "test_jobs_in_time", "test_exec", "test_leader_sessions", "test_replica_tls", "test_agent_mounts",
-    "test_load_and_ps", "test_people",
+    "test_scheduling_policy", "test_load_and_ps", "test_users",
 )  # fmt: skip
 
 # Whoever starts the tests in the background may have these ignored, which every process started here would inherit.

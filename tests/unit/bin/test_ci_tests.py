@@ -58,6 +58,15 @@ def test_what_passes_alone_is_flaky(tmp_path: Path) -> None:
     assert (code, lines[-1]) == (0, "3 passed, 0 failed, 2 skipped")
 
 
+def test_the_slowest_files_and_tests_are_printed(tmp_path: Path) -> None:
+    assert run(tmp_path, GOOD) == 0
+
+    printed = call(tmp_path, "judge", "records").stdout
+
+    assert " s  test_one.py\n" in printed
+    assert " s  test_one.py::test_good\n" in printed
+
+
 def test_what_fails_again_fails(tmp_path: Path) -> None:
     assert run(tmp_path, GOOD + "def test_bad(): assert False\n") == 0
 

@@ -1,0 +1,38 @@
+"""The two tiers together run each test once."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.tiers import QUICK_FILES
+
+ROOT = Path(__file__).parents[3]
+
+
+def test_each_file_of_the_quick_tier_exists() -> None:
+    assert [pattern for pattern in QUICK_FILES if not any(ROOT.glob(pattern))] == []
+
+
+@pytest.mark.long
+def test_each_test_is_in_one_tier_and_the_quick_one_needs_no_browser(tmp_path: Path) -> None:
+    files = {
+        "pytest.ini": "[pytest]\nmarkers = long\naddopts = --disable-plugin-autoload\n",
+        "tests/unit/part/test_a.py": "import pytest\ndef test_fast(): ...\n@pytest.mark.long\ndef test_slow(): ...\n",
+        "tests/browser/test_b.py": "def test_page(): ...\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+
+    def collected(tier: str) -> set[str]:
+        argv = [sys.executable, "-m", "pytest", "-p", "tests.tiers", f"--tier={tier}", "--co", "-q", str(tmp_path)]
+        lines = subprocess.check_output(argv, cwd=ROOT, text=True).splitlines()
+        return {line.partition("::")[2] for line in lines if "::" in line}
+
+    assert collected("long") == {"test_slow", "test_page"}
+    (tmp_path / "tests/browser/conftest.py").write_text("import not_installed\n")
+    assert collected("quick") == {"test_fast"}
