@@ -13,7 +13,8 @@ import msgspec
 from chaos.poison import poison
 from depalma.consensus.replica import Replica
 from depalma.state.commands import Applied, CommandRejected
-from depalma.state.machine import ClusterStateMachine
+from depalma.state.machine import ClusterStateMachine, Outcome
+from depalma.state.steps import Steps
 
 #: a file; the leader proposes a malformed command before one command in `ONE_IN`, and adds a line to the file each time
 POISON = "DEPALMA_CHAOS_POISON"
@@ -78,7 +79,7 @@ def know_later() -> None:
     """Adds LATER to this release's commands."""
     known = ClusterStateMachine._apply
 
-    def apply(self: ClusterStateMachine, data: bytes, index: int) -> Applied | CommandRejected:
+    def apply(self: ClusterStateMachine, data: bytes, index: int) -> Outcome | Steps[Outcome]:
         if data != LATER:
             return known(self, data, index)
         self.state.version += 1

@@ -48,8 +48,9 @@ from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import AlternativeHosts, JobClass, JobQueue
 from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.queue.user_shares import UserUsage
+from depalma.state.steps import Steps
 
-__all__ = ["Assignment", "HostOffer", "parts", "plan"]
+__all__ = ["Assignment", "HostOffer", "index_hosts", "parts", "plan"]
 
 #: What a round decides.
 Assignment = AssignTasks | AssignGang
@@ -93,6 +94,17 @@ def plan(
         planning.serve_waiting(waiting, uncounted=nested)
     planning.run(last_short)
     return [*(gang_command(*gang, now, term) for gang in pool.gangs), *pool.commands(now, term)]
+
+
+def index_hosts(state: ClusterState) -> Steps[None]:
+    """Finds the hosts that fit each job class. Otherwise `plan` does, without a pause, for those that are new."""
+    state.host_index.begin(state.hosts)
+    for job_class in [each for level in state.ready.levels.values() for each in level.classes.values()]:
+        if state.is_half_applied:
+            return  # hosts may have changed without the index knowing yet
+        if job_class.fitting_version != state.host_index.version:
+            state.host_index.of(job_class, state.hosts)
+            yield
 
 
 def parts(command: Assignment) -> list[tuple[str, tuple[AttemptRef, ...]]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -41,3 +41,25 @@ async def in_slices(work: Generator[None, None, T]) -> T:
         if time.monotonic() > until:
             await asyncio.sleep(0)
             until = time.monotonic() + SLICE_S
+
+
+class Slices:
+    """Cuts a loop that has awaits of its own into slices: call `pause_if_due` in each round."""
+
+    def __init__(self) -> None:
+        self._until = time.monotonic() + SLICE_S
+
+    async def pause_if_due(self) -> None:
+        """Gives others a turn if the last one was SLICE_S ago."""
+        if time.monotonic() > self._until:
+            await asyncio.sleep(0)
+            self._until = time.monotonic() + SLICE_S
+
+
+async def list_in_slices(values: Iterable[T]) -> list[T]:
+    """Returns the values of a lazy iterable; others get a turn every SLICE_S."""
+    found, slices = [], Slices()
+    for value in values:
+        found.append(value)
+        await slices.pause_if_due()
+    return found

@@ -47,7 +47,7 @@ from depalma.errors import ConfigError, DepalmaError, Rejected
 from depalma.history.cluster_history import ClusterHistory
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
+from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key, between_commands
 from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
@@ -124,7 +124,11 @@ class Disposal:
     def _free(self) -> None:
         left = self.ROWS
         while self._jobs and left > 0:
-            freed = self._jobs[-1].done.release(left)
+            job = self._jobs[-1]
+            freed = job.done.release(left)
+            while job.histories and freed < left:
+                job.histories.popitem()
+                freed += 1
             if freed < left:
                 self._jobs.pop()
             left -= max(1, freed)
@@ -223,6 +227,7 @@ class Master:
         )
         if assignments:
             await asyncio.sleep(0)  # lets the agents' connections write the tasks before the caller gets its answer
+        await between_commands(self.machine, self.notifier)
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):
@@ -236,10 +241,20 @@ class Master:
         return outcome
 
     async def barrier(self) -> None:
-        """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown."""
+        """Returns once the state has every write acknowledged before the call. Errors: NotLeader, OutcomeUnknown."""
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         await self.replica.barrier()
+        await between_commands(self.machine, self.notifier)
+
+    async def confirm_leadership(self) -> None:
+        """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown.
+
+        Unlike `barrier` it does not wait for a long command, which could outlast the agents' leases.
+        """
+        if not self.replica.is_leader:
+            raise NotLeader(self.replica.leader_id)
+        await self.replica.confirm_leadership()
 
     def backup_view(self) -> BackupView:
         """Returns how old this master's newest backup is."""
@@ -265,14 +280,16 @@ class Master:
         """Returns a version of the state that includes everything acknowledged so far; None if that is unknown."""
         if self.replica.is_leader:
             with contextlib.suppress(NotLeader, OutcomeUnknown):
-                await self.replica.barrier()
+                await self.barrier()
                 return self.state.version
             return None
         leader = self.replica.leader_id
         contact_s = self.replica.contacts().get(leader) if leader else None
         if leader is None or contact_s is None or contact_s > 1.0:
             return None
-        return await self.blobs.version_of(leader)
+        version = await self.blobs.version_of(leader)
+        await between_commands(self.machine, self.notifier)  # a half-applied command already counts in the version
+        return version
 
     async def _current_snapshot(self) -> Path:
         """Returns a snapshot of everything acknowledged so far: an old state must not pass for a new backup."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 from aiohttp import web
@@ -17,9 +18,10 @@ from depalma.api.code_names import CodeNames
 from depalma.api.permissions import logins_of, permitted
 from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
-from depalma.api.request_parsing import query_integer, query_wait_s, read_body
+from depalma.api.request_parsing import LARGE_BODY_BYTES, BodyDecoder, query_integer, query_wait_s, read_body
 from depalma.api.stored_names import as_stored
-from depalma.leader.change_notifier import ANY, LEADER, Key
+from depalma.event_loop import list_in_slices
+from depalma.leader.change_notifier import ANY, LEADER, Key, between_commands
 from depalma.leader.known_masters import known_masters, urls
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AddSchedule, AnyCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
@@ -72,6 +74,8 @@ class Api:
         self._locks: dict[type, asyncio.Lock] = {
             AddCode: code, AppendCode: code, AddSchedule: schedules, RemoveSchedule: schedules,
         }  # fmt: skip
+        self._request_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._thread_in_use = asyncio.Lock()
         self.requests: dict[int, int] = {}  #: responses by status, for the metrics
         self._known_urls: tuple[object, dict[str, str]] = (None, {})
 
@@ -123,13 +127,29 @@ class Api:
         """Returns the request's body. Errors: Problem too_large, body_timeout."""
         return await read_body(request, self.services.config.settings.max_body_bytes)
 
+    async def parsed(self, request: web.Request, decoder: BodyDecoder) -> Any:
+        """Returns the value in the request's body. Errors: those of `body`; Problem bad_json, bad_field."""
+        data = await self.body(request)
+        if len(data) <= LARGE_BODY_BYTES:
+            return decoder.decode(request, data)
+        return await self.in_thread(lambda: decoder.decode(request, data))
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """Returns the result of a long computation that cannot be sliced. It must not touch the state."""
+        async with self._thread_in_use:  # each further thread would make the loop wait longer for the interpreter
+            return await asyncio.to_thread(work)
+
+    def lock_of(self, request_id: str) -> asyncio.Lock:
+        """Returns the lock with which a repeated request waits for its earlier attempt."""
+        return self._request_locks.setdefault(request_id, asyncio.Lock())
+
     async def execute(self, command: AnyCommand) -> Applied:
         """Commits a command in the caller's name, if they may, and so puts it into the audit log.
 
         Errors: Problem of status 401 or 403, Problem old_masters, Rejected, NotLeader, OutcomeUnknown.
         """
         await self.features.require(command.needed_level())
-        command = as_stored(command, self.state)
+        command = await as_stored(command, self.state)
         lock = self._locks.get(type(command))
         if lock is None:
             return await self.services.execute(self.permitted(command), self.origin(command))
@@ -174,6 +194,10 @@ class Api:
             return self.state.jobs.get(job_id)
         return None if served is None else self.access.job_in_path(served.request)
 
+    async def between_commands(self) -> None:
+        """Returns when no command is half applied, so that a response shows all of its effects or none."""
+        await between_commands(self.services.machine, self.services.notifier)
+
     async def wait_until(self, ready: Callable[[], bool], keys: Collection[Key], wait_s: float) -> bool:
         """Waits until a change makes `ready()` true; returns whether it did within `wait_s`.
 
@@ -191,6 +215,7 @@ class Api:
         if done and not ready():
             why = "is being stopped" if self.stopping else "stopped leading"
             raise Problem("no_leader", f"this master {why} while the request waited; ask again")
+        await self.between_commands()
         return done
 
     async def wait_for_index(self, request: web.Request) -> None:
@@ -198,6 +223,11 @@ class Api:
         index, wait_s = query_integer(request, "index", 0), query_wait_s(request)
         if "index" in request.query:
             await self.wait_until(lambda: self.state.version > index, (ANY,), wait_s)
+
+    async def rows(self, request: web.Request, views: Iterable[object]) -> list[Any]:
+        """Returns a long list for `reply`, with its views already redacted and encoded, in slices."""
+        encoder = _msgpack if "msgpack" in request.headers.get("Accept", "") else _json
+        return await list_in_slices(msgspec.Raw(encoder.encode(self.visible(view))) for view in views)
 
     def reply(
         self,

@@ -29,6 +29,13 @@ MAX_WAIT_S = 600.0
 MAX_KEY_CHARACTERS = 128
 _MOST_DIGITS = 18
 MAX_INTEGER = 2**53  # what every JSON reader keeps exact
+#: A larger body is decoded in a thread, and its fields are measured before anything looks at what they hold.
+LARGE_BODY_BYTES = 32 * 1024
+#: No valid field has more characters or entries. Most have a far lower limit, which their own check tells.
+_MAX_LENGTH = 16_384
+_MAX_LENGTHS = {
+    "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 1_000_000,
+}  # fmt: skip
 _NUMBER = re.compile(r"-?\d{1,16}")
 
 
@@ -89,12 +96,31 @@ class BodyDecoder:
         """Returns the value. Errors: Problem bad_json, bad_field."""
         packed = request.headers.get("Content-Type") == "application/msgpack"
         try:
-            return with_normalised_names((self._msgpack if packed else self._json).decode(data))
+            value = (self._msgpack if packed else self._json).decode(data)
+            if len(data) > LARGE_BODY_BYTES:
+                _check_lengths(value, "body")
+            return with_normalised_names(value)
         except msgspec.ValidationError as error:
             raise Problem("bad_field", _explain(str(error), _raw(data, packed), self._type)) from None
         except _UNREADABLE as error:
             kind = "msgpack" if packed else "JSON"
             raise Problem("bad_json", f"body: not {kind}: {error}") from None
+
+
+def _check_lengths(value: object, field: str) -> None:
+    """Refuses a text, list or map so long that checking or quoting it would block the event loop."""
+    if isinstance(value, msgspec.Struct):
+        for name in value.__struct_fields__:
+            if inner := getattr(value, name):
+                _check_lengths(inner, name)
+    elif isinstance(value, str | tuple | list | dict):
+        most = _MAX_LENGTHS.get(field, _MAX_LENGTH)
+        if len(value) > most:
+            unit = "characters" if isinstance(value, str) else "entries"
+            raise Problem("bad_field", f"{field}: {len(value)} {unit} given; allowed: never more than {most}")
+        if not isinstance(value, str):
+            for inner in (*value, *value.values()) if isinstance(value, dict) else value:
+                _check_lengths(inner, field)
 
 
 #: What decoders raise for malformed data; RecursionError for too deep nesting.

@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from depalma.event_loop import list_in_slices
 from depalma.model import JobSpec
 from depalma.model.names import normalised
 from depalma.state import commands as c
@@ -23,49 +24,70 @@ _KINDS = {"user": "user", "users": "user", "tags": "tag", "limits": "tag", "labe
 _WITH_NAMES = (c.SetJobs, c.SetShare, c.AddHost, c.SetHost, c.AddWebhook, c.SetWebhook)
 
 
-def as_stored(command: c.AnyCommand, state: ClusterState) -> c.AnyCommand:
+class _Spellings:
+    """The state's names that are not ASCII. Those of a kind are collected once, when the first is looked up."""
+
+    def __init__(self, state: ClusterState) -> None:
+        self._state = state
+        self._by_kind: dict[str, dict[str, set[str]]] = {}
+
+    def of(self, name: str, kind: str) -> str:
+        """Returns the name as the state spells it, or normalised if the state does not have it."""
+        if kind not in self._by_kind:
+            self._by_kind[kind] = {}
+            for known in _stored(kind, self._state):
+                if not known.isascii():
+                    self._by_kind[kind].setdefault(normalised(known), set()).add(known)
+        stored = self._by_kind[kind].get(normalised(name), set())
+        return name if name in stored else min(stored, default=normalised(name))
+
+
+async def as_stored(command: c.AnyCommand, state: ClusterState) -> c.AnyCommand:
     """Returns the command with the state's spellings."""
+    spellings = _Spellings(state)
     if isinstance(command, c.SubmitJob | c.AddSchedule):
-        spec = spec_as_stored(command.spec, state)
+        spec = _spec(command.spec, spellings)
         return command if spec is command.spec else replace(command, spec=spec)
     if isinstance(command, c.SubmitGraph):
-        return replace(command, specs=tuple(spec_as_stored(spec, state) for spec in command.specs))
+        return replace(command, specs=tuple(await list_in_slices(_spec(spec, spellings) for spec in command.specs)))
     if isinstance(command, c.SetLimit | c.SetQuota):
-        return replace(command, name=_spelt(command.name, command.kind, state))
+        return replace(command, name=_spelt(command.name, command.kind, spellings))
     if isinstance(command, _WITH_NAMES):
         fields = _KINDS.keys() & command.__struct_fields__
-        return replace(command, **{name: _spelt(getattr(command, name), _KINDS[name], state) for name in fields})
+        return replace(command, **{name: _spelt(getattr(command, name), _KINDS[name], spellings) for name in fields})
     return command
 
 
 def spec_as_stored(spec: JobSpec, state: ClusterState) -> JobSpec:
     """Returns the spec with the state's spellings; itself if its names are ASCII."""
+    return _spec(spec, _Spellings(state))
+
+
+def _spec(spec: JobSpec, spellings: _Spellings) -> JobSpec:
     if "".join((spec.user, *spec.tags, *spec.labels, *spec.prefer, *(spec.limits or ()))).isascii():
         return spec
-    names = {name: _spelt(getattr(spec, name), _KINDS[name], state) for name in ("user", "tags", "limits")}
-    labels, prefer = (tuple(_rule(text, state) for text in rules) for rules in (spec.labels, spec.prefer))
+    names = {name: _spelt(getattr(spec, name), _KINDS[name], spellings) for name in ("user", "tags", "limits")}
+    labels, prefer = (tuple(_rule(text, spellings) for text in rules) for rules in (spec.labels, spec.prefer))
     return replace(spec, labels=labels, prefer=prefer, **names)
 
 
-def _rule(text: str, state: ClusterState) -> str:
+def _rule(text: str, spellings: _Spellings) -> str:
     with contextlib.suppress(ValueError):  # the state refuses it
         rule = rule_of(text)
-        key, values = _spelt((rule.key, rule.values), "label", state)
+        key, values = _spelt((rule.key, rule.values), "label", spellings)
         if (key, values) != (rule.key, rule.values):
             return f"{key} {rule.operator} {','.join(values)}".strip()
     return text
 
 
-def _spelt(value: Any, kind: str, state: ClusterState) -> Any:
+def _spelt(value: Any, kind: str, spellings: _Spellings) -> Any:
     if isinstance(value, tuple):
-        return tuple(_spelt(one, kind, state) for one in value)
+        return tuple(_spelt(one, kind, spellings) for one in value)
     if isinstance(value, dict):
-        return dict(_spelt(tuple(value.items()), kind, state))
+        return dict(_spelt(tuple(value.items()), kind, spellings))
     if not isinstance(value, str) or value.isascii():
         return value
-    wanted = normalised(value)
-    stored = {name for name in _stored(kind, state) if not name.isascii() and normalised(name) == wanted}
-    return value if value in stored else min(stored, default=wanted)
+    return spellings.of(value, kind)
 
 
 def _stored(kind: str, state: ClusterState) -> Iterator[str]:

@@ -13,12 +13,12 @@ from random import Random
 
 from depalma import __version__
 from depalma.consensus import envelope, membership
+from depalma.consensus.applier import Applier
 from depalma.consensus.clock import Clock
 from depalma.consensus.disk import Disk, disk_errors
 from depalma.consensus.election import ElectionTiming
 from depalma.consensus.engine import Engine
 from depalma.consensus.errors import (
-    ApplyFailed,
     CommandTooLarge,
     ConsensusError,
     NotLeader,
@@ -90,8 +90,9 @@ class Core:
         self._peer_discovery = PeerDiscovery(settings.id, settings.members, self.membership)
         #: peers that connected since the last tick
         self._new_peers: set[str] = set()
-        #: number of the last command applied
-        self.applied_index = 0
+        self._applier = Applier(machine, clock)
+        #: the `applied_index` that needs no call of `on_applied` any more
+        self._announced_index = 0
         #: the term in which this replica leads with everything of earlier terms applied; None while it does not
         self.leads_term: int | None = None
         self.on_leadership: Callable[[bool, int], None] = lambda leads, term: None
@@ -101,12 +102,13 @@ class Core:
         self._inbox: list[tuple[str, bytes]] = []
         self._outbox: list[tuple[str, Message]] = []
         self._queue: deque[tuple[bytes, Callback]] = deque()
-        #: log index → size and callbacks of the entry's commands, for entries that this leader appended
-        self._pending: dict[int, tuple[int, list[Callback] | None]] = {}
+        #: log index → size and callbacks of the commands to be answered, for entries that this leader appended
+        self._pending: dict[int, tuple[int, list[Callback]]] = {}
         self._uncommitted_bytes = 0
         self._answers: list[tuple[Callback, object, BaseException | None]] = []
         self._leadership_changes: list[tuple[bool, int]] = []
         self._reads: Reads
+        self._confirmations: Reads
         self._writing: Header | None = None
         #: callbacks that wait for a snapshot, each with the log index that it must include
         self._snapshot_requests: list[tuple[int, Callback]] = []
@@ -136,6 +138,8 @@ class Core:
             callbacks=self,
         )
         self._reads = self.reads_class(self.engine)
+        self._confirmations = Reads(self.engine, wait_until_applied=False)
+        self._announced_index = self.applied_index
         self._membership_changes = MembershipChanges(
             self._settings.id, self.engine, self.membership, self, self._settings.election_s[1]
         )
@@ -165,11 +169,21 @@ class Core:
         return self.engine.leader_id
 
     @property
+    def applied_index(self) -> int:
+        """Number of the last command applied."""
+        return self._applier.applied_index
+
+    @property
+    def is_within_command(self) -> bool:
+        """Whether a long command is half applied; the next tick continues it."""
+        return self._applier.is_within_command
+
+    @property
     def commit_index(self) -> int:
         """Number of the last command known to be committed."""
         first, last = self.engine.applied + 1, self.engine.commit_index
         entries = (self.journal.log.entry(index)[0] for index in range(first, last + 1))
-        return self.applied_index + sum(len(envelope.unpack(entry)) for entry in entries)
+        return self._applier.end_of_last_entry + sum(len(envelope.unpack(entry)) for entry in entries)
 
     @property
     def is_quiet(self) -> bool:
@@ -216,6 +230,12 @@ class Core:
             raise NotLeader(self.engine.leader_id)
         self._reads.ask(callback)
 
+    def confirm_leadership(self, callback: Callback) -> None:
+        """Like `barrier`, but without waiting until the commands of this replica's own term are applied."""
+        if not self.engine.leading:
+            raise NotLeader(self.engine.leader_id)
+        self._confirmations.ask(callback)
+
     @property
     def newest_snapshot(self) -> Snapshot | None:
         """The newest durable snapshot."""
@@ -226,7 +246,8 @@ class Core:
 
         The error may be SnapshotFailed: it could not be written, and the replica continues.
         """
-        self._snapshot_requests.append((self.engine.applied, callback))
+        last_begun = self.engine.applied + self._applier.is_within_entry
+        self._snapshot_requests.append((last_begun, callback))
 
     def change_members(self, members: Members, command: bytes, callback: Callback) -> None:
         """Change the members by one; calls back with the command's answer when the change is committed.
@@ -260,8 +281,9 @@ class Core:
                 self._peer_discovery.receive(message)
             else:
                 self.engine.receive(peer, message)
-        engine, reads, applied, due_at = self.engine, self._reads, self.applied_index, self.engine.schedule.due_at
-        if reads.count:
+        engine, due_at = self.engine, self.engine.schedule.due_at
+        pending_reads = [reads for reads in (self._reads, self._confirmations) if reads.count]
+        for reads in pending_reads:
             reads.start_round()
         engine.tick(busy=bool(self._writing or self._snapshot_requests) or self._membership_changes.defers_proposals)
         if self._new_peers or self._peer_discovery.has_news:
@@ -273,17 +295,18 @@ class Core:
         if self._outbox:
             self._send_outbox()
         self._update_peers()
-        if reads.count:
+        for reads in pending_reads:
             self._answers.extend((callback, self.applied_index, None) for callback in reads.finished())
         if self.leads_term is None or self._leadership_changes:
             self._notify_leadership()
         if self._answers:
             self._run_callbacks()
-        if self.applied_index != applied:
+        if self.applied_index != self._announced_index and not self.is_within_command:
+            self._announced_index = self.applied_index
             self.on_applied(self.applied_index)
         if engine.schedule.due_at != due_at or self._snapshot_requests:
             self._maintain_snapshots()
-        return engine.needs_tick or (reads.count > 0 and reads.can_start_round)
+        return engine.needs_tick or self._reads.can_start_round or self._confirmations.can_start_round
 
     def fail_all(self, reason: str) -> None:
         """Answer all waiting callers that the outcome is unknown, including answers that are ready but not on disk."""
@@ -291,7 +314,7 @@ class Core:
         self._answers = [(callback, None, error or unknown) for callback, _, error in self._answers]
         if self._is_open:
             self._membership_changes.close(reason)
-            self._answers += [(callback, None, unknown) for callback in self._reads.give_up()]
+            self._answers += [(callback, None, unknown) for callback in self._give_up_reads()]
         self._fail_pending(reason)
         for _, callback in (*self._queue, *self._snapshot_requests):
             self._answers.append((callback, None, unknown))
@@ -336,17 +359,17 @@ class Core:
             callbacks.append(callback)
         return commands, callbacks
 
-    def apply_entry(self, index: int, entry: bytes) -> None:
-        size, callbacks = self._pending.pop(index, (0, None))
-        self._uncommitted_bytes -= size
-        for position, command in enumerate(envelope.unpack(entry)):
-            try:
-                answer = self._machine.apply(command, self.applied_index + 1)
-            except Exception as error:
-                raise ApplyFailed(self.applied_index + 1, error) from error
-            self.applied_index += 1
-            if callbacks is not None:
-                self._answers.append((callbacks[position], answer, None))
+    def apply_entry(self, index: int, entry: bytes) -> bool:
+        answers = self._applier.apply_slice(entry)
+        is_done = not self._applier.is_within_entry
+        if index in self._pending:
+            size, callbacks = self._pending[index]
+            self._answers += [(callback, answer, None) for callback, answer in zip(callbacks, answers, strict=False)]
+            del callbacks[: len(answers)]
+            if is_done:
+                del self._pending[index]
+                self._uncommitted_bytes -= size
+        return is_done
 
     def restore(self, snapshot: Snapshot, state: Iterable[bytes]) -> None:
         try:
@@ -358,7 +381,7 @@ class Core:
             raise SnapshotDamaged(
                 self._disk.path(snapshot.name), f"restoring it raised {type(error).__name__}: {error}"
             ) from error
-        self.applied_index = snapshot.sequence
+        self._applier = Applier(self._machine, self._clock, snapshot.sequence)  # drops an entry that has paused
         self._writer.cancel()
         self._writing = None
 
@@ -374,7 +397,7 @@ class Core:
         for _, callback in self._queue:
             self._answers.append((callback, None, NotLeader(leader)))
         self._queue.clear()
-        self._answers += [(callback, None, NotLeader(leader)) for callback in self._reads.give_up()]
+        self._answers += [(callback, None, NotLeader(leader)) for callback in self._give_up_reads()]
 
     # -- MembershipCallbacks -------------------------------------------------------------------------------------
 
@@ -424,7 +447,7 @@ class Core:
             self._send_frame(peer, encode(message))
 
     def _notify_leadership(self) -> None:
-        if self.leads_term is None and self.engine.established:
+        if self.leads_term is None and self.engine.established and not self.is_within_command:
             self.leads_term = self.engine.term
             self._leadership_changes.append((True, self.leads_term))
         changes, self._leadership_changes = self._leadership_changes, []
@@ -436,9 +459,12 @@ class Core:
         for callback, answer, error in answers:
             callback(answer, error)
 
+    def _give_up_reads(self) -> list[Callback]:
+        return self._reads.give_up() + self._confirmations.give_up()
+
     def _fail_pending(self, reason: str) -> None:
         for _, callbacks in self._pending.values():
-            self._answers.extend((callback, None, OutcomeUnknown(reason)) for callback in callbacks or ())
+            self._answers.extend((callback, None, OutcomeUnknown(reason)) for callback in callbacks)
         self._pending = {}
         self._uncommitted_bytes = 0
 
@@ -460,7 +486,7 @@ class Core:
     def _snapshot_due(self) -> bool:
         newest = self._store.newest
         entries = self.engine.applied - (newest.index if newest else FIRST_INDEX)
-        if not entries:
+        if not entries or self._applier.is_within_entry:
             return False
         if self._snapshot_requests:
             return True

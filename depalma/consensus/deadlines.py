@@ -20,6 +20,7 @@ class Deadlines:
         self.waiting: dict[asyncio.Future[object], tuple[float, float]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
+        self._postponed_until = -inf
 
     def add(self, future: asyncio.Future[object], timeout_s: float) -> None:
         """Watch a future."""
@@ -27,6 +28,10 @@ class Deadlines:
         self.waiting[future] = deadline, timeout_s
         if deadline < self._timer_at:
             self._look_at(deadline)
+
+    def postpone(self, seconds: float) -> None:
+        """Let no future time out for so long."""
+        self._postponed_until = self._loop.time() + seconds
 
     def close(self) -> None:
         """Stop the timer."""
@@ -41,6 +46,9 @@ class Deadlines:
     def _look(self) -> None:
         now, first = max(self._loop.time(), self._timer_at), inf
         self.close()
+        if now < self._postponed_until:
+            self._look_at(self._postponed_until)
+            return
         for future, (deadline, timeout_s) in self.waiting.items():
             if deadline > now:
                 first = min(first, deadline)

@@ -50,8 +50,8 @@ class EngineCallbacks(Protocol):
         """Append the proposed commands; called while this replica leads."""
         ...
 
-    def apply_entry(self, index: int, entry: bytes) -> None:
-        """Apply a committed entry; called once for each entry, in order."""
+    def apply_entry(self, index: int, entry: bytes) -> bool:
+        """Apply the next committed entry, or a slice of it; it is passed again until this returns True."""
         ...
 
     def restore(self, snapshot: Snapshot, state: Iterable[bytes]) -> None:
@@ -115,6 +115,7 @@ class Engine:
         #: whether another tick has work to do at once, without a new message or a timeout
         self.needs_tick = False
         self._indexes_seen = (0, 0)
+        self._paused_entry = 0
         self._grace_given = False
         self._warned_not_joined = False
         self._reply_round = 0
@@ -247,6 +248,8 @@ class Engine:
             # A leader that waits for an acknowledgement does not wait for this too.
             if (periodic or not self._got_entries) and (was_cut_short or batching.take(now, written_bytes)):
                 self.on_commit()
+            else:
+                self.needs_tick = was_cut_short
         self._got_entries = self._got_reply = self._asked_by_leader = False
         commit_index = raft.commit_index
         if self.leader_state is not None:
@@ -500,9 +503,12 @@ class Engine:
         """Apply committed entries in order, but stop before heartbeats would be late."""
         raft, started = self._raft, self._clock.monotonic()
         for index in range(raft.applied + 1, raft.commit_index + 1):
-            self._callbacks.apply_entry(index, self._log.entry(index)[0])
-            raft.applied = index
-            if self._clock.monotonic() - started > APPLY_S:
+            if self._callbacks.apply_entry(index, self._log.entry(index)[0]):
+                raft.applied = index
+            else:
+                self._paused_entry = index
+            # Also at the end of a long entry: readers and snapshots that waited for it come before the next one.
+            if index == self._paused_entry or self._clock.monotonic() - started > APPLY_S:
                 self.needs_tick = True
                 return
 

@@ -9,7 +9,8 @@ from depalma.consensus.settings import Callback
 class Reads:
     """The pending reads of a leader."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, *, wait_until_applied: bool = True) -> None:
+        self._wait_until_applied = wait_until_applied
         self._engine = engine
         #: how many reads have not been returned yet
         self.count = 0
@@ -32,7 +33,8 @@ class Reads:
     def start_round(self) -> None:
         """Begin a round if reads wait. A majority of answers proves that there was no newer leader when it began."""
         if self.can_start_round:
-            self._round = (self._engine.begin_round(), self._engine.commit_index, self._waiting)
+            needed = self._engine.commit_index if self._wait_until_applied else 0
+            self._round = (self._engine.begin_round(), needed, self._waiting)
             self._waiting = []
 
     def finished(self) -> list[Callback]:

@@ -33,6 +33,9 @@ from depalma.security.certificates import CertificateFiles
 
 logger = logging.getLogger(__name__)
 
+#: the time that callers still get when a long command has kept them waiting
+_AFTER_LONG_COMMAND_S = 2.0
+
 
 class Replica:
     """One member of the cluster. All members apply the same commands to their `machine` in the same order.
@@ -149,6 +152,10 @@ class Replica:
         index = await self._ask(self._core.barrier, timeout_s)
         assert isinstance(index, int)
         return index
+
+    async def confirm_leadership(self, *, timeout_s: float = 10.0) -> None:
+        """Like `barrier`, but without waiting until the commands of this replica's own term are applied."""
+        await self._ask(self._core.confirm_leadership, timeout_s)
 
     @property
     def members(self) -> Members:
@@ -321,7 +328,7 @@ class Replica:
 
     def _on_timer(self) -> None:
         self._timer_at = None
-        self._tick()
+        self._tick_now()
 
     def _tick(self) -> None:
         self._tick_is_due = False
@@ -337,6 +344,9 @@ class Replica:
             self._on_fatal(error)
             return
         self._is_ticking = False
+        if self._core.is_within_command:
+            # Callers wait for work that goes on, not for a majority. After a timeout they would only ask again.
+            self._deadlines.postpone(_AFTER_LONG_COMMAND_S)
         if more:
             self._wake()
         if (due_at := self._core.due_at) != self._timer_at:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
@@ -32,6 +32,19 @@ class StateMachine(Protocol):
 
     def restore(self, pieces: Iterable[bytes]) -> None:
         """Replace the state by the one that `snapshot` yielded, from the same pieces in the same order."""
+        ...
+
+
+@runtime_checkable
+class PausingStateMachine(StateMachine, Protocol):
+    """A state machine with commands that take too long to be applied between two heartbeats."""
+
+    def apply_in_steps(self, command: bytes, index: int) -> Generator[None, None, object]:
+        """Do what `apply` does, and yield wherever the replica may pause.
+
+        During a pause the replica applies nothing else and takes no snapshot. It may call `restore`, and then never
+        continues the command.
+        """
         ...
 
 

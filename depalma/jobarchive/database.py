@@ -171,7 +171,8 @@ class Database(Connection):
         with self._change() as db:
             _remove(db, ids)
             self._note(db, Dropped(max(ids), old[-1][1], reason))
-        self._db.execute("PRAGMA incremental_vacuum(2000)").fetchall()
+        # As a script, which runs to its end: on Python 3.11 `execute` stops this pragma after the first page.
+        self._db.executescript("PRAGMA incremental_vacuum")
         return True
 
     def note_dropped(self, dropped: Dropped) -> None:

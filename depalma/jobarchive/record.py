@@ -89,7 +89,8 @@ class RawRecord(Struct, frozen=True, gc=False):
     state: str
     finished_at: float
     head: Head
-    stored: JobRecord
+    stored: JobRecord  #: without `done`
+    done: list[CompletionsRecord]
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -116,14 +117,16 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     finished_at = job.finished_at
     if finished_at is None:
         return None
-    done = None
+    done = []
     if job.done is not NOTHING_DONE:
         for part in job.done.records(_ROWS):
-            part = replace(part, results=[], tails=[])  # their blobs are deleted with the job
-            done = part if done is None else _joined(done, part)
+            done.append(replace(part, results=[], tails=[]))  # their blobs are deleted with the job
             yield
     histories: list[tuple[int, AttemptHistory]] = []
-    for number, (position, history) in enumerate(list(job.histories.items()), 1):
+    for number, position in enumerate(list(job.histories), 1):
+        history = job.histories.get(position)
+        if history is None:
+            return None  # the job was forgotten and freed meanwhile
         attempts = [replace(past, reason=past.reason[-LINE_CHARACTERS:], tail=None) for past in history.attempts]
         histories.append((position, replace(history, attempts=attempts)))
         if number % _HISTORIES == 0:
@@ -137,39 +140,28 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         job.exit_code, job_reason(job)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         spec.cpus, spec.memory_bytes, spec.gpus, hosts, spec.alternatives, job.submitted_by,
     )  # fmt: skip
-    stored = job_record(job, done, histories, [])
+    stored = job_record(job, None, histories, [])
     env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}
     stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, env=env)
     stored.masks, stored.requeued = b"", []
-    return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored)
-
-
-def _joined(done: CompletionsRecord, part: CompletionsRecord) -> CompletionsRecord:
-    return replace(
-        done,
-        tasks=done.tasks + part.tasks,
-        started=done.started + part.started,
-        finished=done.finished + part.finished,
-        outcomes=done.outcomes + part.outcomes,
-        table=done.table + part.table,
-        usage=done.usage + part.usage,
-    )
+    return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored, done)
 
 
 def pack(raw: RawRecord) -> Record:
     """Returns the record of a job. Takes long for a large one: do not call it on the event loop."""
     stored = raw.stored
-    if stored.done is not None:
-        done = stored.done
+    if raw.done:
         stored.done = replace(
-            done,
-            tasks=_shuffled(done.tasks, 8),
-            started=_shuffled(done.started, 8, drop=1),
-            finished=_shuffled(done.finished, 8, drop=1),
-            outcomes=_shuffled(done.outcomes, 4),
-            table=_shortened(done.table),
+            raw.done[0],
+            tasks=_shuffled([part.tasks for part in raw.done], 8),
+            started=_shuffled([part.started for part in raw.done], 8, drop=1),
+            finished=_shuffled([part.finished for part in raw.done], 8, drop=1),
+            outcomes=_shuffled([part.outcomes for part in raw.done], 4),
+            table=_shortened([outcome for part in raw.done for outcome in part.table]),
+            usage=b"".join(part.usage for part in raw.done),
         )
-    detail = zlib.compress(bytes([FORMAT]) + _encode(stored), 2)
+    compressor = zlib.compressobj(2)
+    detail = compressor.compress(bytes([FORMAT])) + compressor.compress(_encode(stored)) + compressor.flush()
     return Record(
         raw.id, raw.name, raw.user, raw.state, stored.submitted_at, stored.started_at, raw.finished_at,
         len(stored.states), raw.head.tags, _encode(raw.head), detail,
@@ -189,13 +181,14 @@ def _shortened(table: list[SharedOutcome]) -> list[SharedOutcome]:
     return made
 
 
-def _shuffled(data: bytes, size: int, *, drop: int = 0) -> bytes:
+def _shuffled(column: list[bytes], size: int, *, drop: int = 0) -> bytes:
     """Returns the first byte of every value, then the second of every value, …: similar bytes compress better together.
 
     `drop`: how many of the lowest bytes are set to 0. In a float of seconds since 1970, the lowest is below 0.1 ms.
     """
-    planes = [data[place::size] for place in range(size)]
-    planes[:drop] = [bytes(len(plane)) for plane in planes[:drop]]
+    planes = [
+        bytes(len(part) // size) if place < drop else part[place::size] for place in range(size) for part in column
+    ]
     return b"".join(planes)
 
 
@@ -216,7 +209,7 @@ def unpack(detail: bytes) -> Job:
         data = zlib.decompress(detail)
         if data[:1] != bytes([FORMAT]):
             raise BadRecord(f"it has format {data[:1].hex()}; this release reads format {FORMAT}: upgrade it")
-        stored = _image.decode(data[1:])
+        stored = _image.decode(memoryview(data)[1:])
         if stored.done is not None:
             done = stored.done
             rows = len(done.tasks) // 8

@@ -349,7 +349,7 @@ class AgentSessions:
             while self._heartbeats:
                 beats, self._heartbeats = self._heartbeats, []
                 try:
-                    await self._context.barrier()
+                    await self._context.confirm_leadership()
                 except (NotLeader, OutcomeUnknown) as error:
                     log.info("%d heartbeats are not answered: %s", len(beats), error)
                     continue
@@ -369,7 +369,7 @@ class AgentSessions:
         if session is None or session.incarnation != incarnation:
             return None
         self._leases.heard(host, self._context.clock())
-        await self._context.barrier()
+        await self._context.confirm_leadership()
         if self.by_host.get(host) is not session:
             return None
         self._recover(session)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 
+from depalma.state.machine import ClusterStateMachine
+
 #: ("job", id), ("hosts",), ("code",), ("leader",), or ("any",) for every change.
 Key = tuple[str] | tuple[str, int]
 
@@ -81,3 +83,9 @@ class ChangeNotifier:
         finally:
             for unsubscribe in unsubscribers:
                 unsubscribe()
+
+
+async def between_commands(machine: ClusterStateMachine, notifier: ChangeNotifier) -> None:
+    """Returns when no command is half applied; that holds until the caller next awaits something."""
+    while machine.state.is_half_applied:
+        await notifier.wait((ANY,), timeout_s=60.0)

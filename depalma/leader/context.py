@@ -58,3 +58,6 @@ class LeaderContext(Protocol):
 
     async def barrier(self) -> None:
         """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown."""
+
+    async def confirm_leadership(self) -> None:
+        """Does the same without waiting for a long command to be applied. Errors: NotLeader, OutcomeUnknown."""

@@ -19,22 +19,34 @@ from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.quotas import holders_of
+from depalma.state.steps import Steps, at_once
+from depalma.state.task_states import BLOCKED, FINAL_CODES, QUEUED
 
 #: Most tasks that a dry run places, as in one round of dispatch.
 ROUND = 2_000
+#: Turns the state of a task into that of a task which waits for it.
+_OF_WAITER = bytes(QUEUED if code in FINAL_CODES else BLOCKED for code in range(256))
+_TASKS_AT_ONCE = 100_000
 
 
 def trial(
-    state: ClusterState, hosts: Mapping[str, HostOffer], mean_s: Mapping[int, float], spec: JobSpec, now: float
+    state: ClusterState,
+    hosts: Mapping[str, HostOffer],
+    mean_s: Mapping[int, float],
+    spec: JobSpec,
+    now: float,
+    states: bytearray | None = None,
 ) -> TrialView:
     """Returns what the dispatcher would do with the job, and leaves the state as it was. Its dependencies must
-    exist."""
+    exist. `states`: the result of `first_states`, if the caller has computed it in slices."""
     if never := doomed(state, spec):
         why = f"{never}, so it would be cancelled at once"
         return TrialView(tasks=spec.count, starting={}, waiting=0, starts_by=None, lines=[], forecast=why)
     job = Job(state.next_job, spec, state.code_index_for(spec), now)
     known = spec.user in state.shares.by_user
-    _wait(state, job)
+    job.unmet = dict.fromkeys(one for one in spec.after if not state.jobs[one.job].is_final)
+    job.states = at_once(first_states(state, spec)) if states is None else states
+    job.blocked = job.states.count(BLOCKED)
     state.jobs[job.id] = job
     try:
         state.ready.refresh(job, now)
@@ -65,17 +77,19 @@ def trial(
             state.shares.forget(spec.user)
 
 
-def _wait(state: ClusterState, job: Job) -> None:
-    """Makes the job wait for those of its dependencies that have not ended."""
-    job.unmet = tuple(one for one in job.spec.after if not state.jobs[one.job].is_final)
-    sources = [state.jobs[one.job] for one in job.unmet if one.each]
-    if not sources or not job.total:
-        return
-    job.block(1)
-    for position in range(job.total):
-        index = job.first + position
-        if all(not source.has(index) or source.outcome(index) is not None for source in sources):
-            job.unblock(position)
+def first_states(state: ClusterState, spec: JobSpec) -> Steps[bytearray]:
+    """Returns the states of a new job's tasks: blocked where a task that they wait for has not ended, else queued."""
+    states, first = bytearray(spec.count), spec.first_index
+    for source in [state.jobs[one.job] for one in spec.after if one.each and one.job in state.jobs]:
+        common = range(max(first, source.first), min(first + spec.count, source.first + source.total))
+        for start in common[::_TASKS_AT_ONCE]:
+            stop = min(start + _TASKS_AT_ONCE, common.stop)
+            own = slice(start - first, stop - first)
+            by_source = source.states[start - source.first : stop - source.first].translate(_OF_WAITER)
+            # QUEUED is zero, so an OR of all bytes leaves a task blocked if any source blocks it.
+            states[own] = (int.from_bytes(states[own]) | int.from_bytes(by_source)).to_bytes(stop - start)
+            yield
+    return states
 
 
 def _starts_by(state: ClusterState, hosts: Mapping[str, HostOffer], job: Job, now: float) -> float | None:

@@ -31,6 +31,7 @@ from depalma.state.queue.user_shares import FairShares, UserUsage
 from depalma.state.request_dedup import RequestDedup
 from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
+from depalma.state.steps import Steps, at_once
 from depalma.state.users import Users
 
 #: A priority that has got nothing for so long gets a task.
@@ -56,9 +57,9 @@ class ClusterState:
 
     __slots__ = (
         "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
-        "feature_level",
-        "host_index", "hosts", "invitations", "jobs", "limits", "masters", "nested", "next_job", "origin", "people",
-        "quotas", "ready", "removed", "revocations", "schedules", "shares", "term", "timers", "version", "webhooks",
+        "feature_level", "host_index", "hosts", "invitations", "is_half_applied", "jobs", "limits", "masters", "nested",
+        "next_job", "origin", "people", "quotas", "ready", "removed", "revocations", "schedules", "shares", "term",
+        "timers", "version", "webhooks",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -79,6 +80,7 @@ class ClusterState:
         self.people = Users()
         self.audit: deque[AuditEntry] = deque(maxlen=KEEP_ENTRIES)
         self.origin: Origin | None = None  #: of the command that is being applied
+        self.is_half_applied = False  #: a long command has paused; see DESIGN.md
         self.webhooks = Webhooks()
         self.limits = ConcurrencyLimits()
         self.quotas = Quotas()
@@ -126,9 +128,9 @@ class ClusterState:
             digest = self._trees[index] = tree_digest(tree_at(self.code, index))
         return digest
 
-    def cancel(self, job: Job, at: float, by: str = "", reason: str = "") -> None:
+    def cancel_in_steps(self, job: Job, at: float, by: str = "", reason: str = "") -> Steps[None]:
         """Cancels a job, for somebody or for a reason. Settle it afterwards."""
-        waited = job.cancel(at, by, reason)
+        waited = yield from job.cancel(at, by, reason)
         detail: Detail = {"by": by, "cancelled": waited, "running": len(job.running)}
         if reason:
             detail = {"by": by, "reason": reason, "cancelled": waited, "running": len(job.running)}
@@ -136,10 +138,16 @@ class ClusterState:
 
     def settle(self, job: Job, at: float) -> None:
         """Follows up a change of a job: ends it when nothing is left, keeps the ready index, notes the change; and
-        what that means for those that wait for it."""
+        what that means for those that wait for it. Where tasks or the job may have ended, use `settle_in_steps`."""
         self.settle_alone(job, at)
         if job.id in self.dependents:
-            follow(self, job, at)
+            at_once(follow(self, job, at))
+
+    def settle_in_steps(self, job: Job, at: float) -> Steps[None]:
+        """Does the same with pauses: one end may release or cancel any number of jobs and tasks."""
+        self.settle_alone(job, at)
+        if job.id in self.dependents:
+            yield from follow(self, job, at)
 
     def settle_alone(self, job: Job, at: float) -> None:
         """Follows up a change of a job, as far as it concerns itself."""

@@ -20,6 +20,7 @@ from msgspec.structs import astuple
 from depalma.model import Payload, TaskState
 from depalma.model.output_tail import OutputTail
 from depalma.model.working_directory import DirectoryReport
+from depalma.state.steps import BATCH, Steps, batches
 
 
 class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
@@ -93,6 +94,13 @@ class Columns(Struct, frozen=True, gc=False):
     cpu_s: Sequence[float]  #: negative = not measured, as all rows beyond its end
     peak_memory_bytes: Sequence[float]
 
+
+#: How the reason begins when a task was cancelled because of the task of equal index in another job.
+WAITED_FOR_TASK = "waited for task "
+#: Stands for the index in such a reason, so that many tasks can share it.
+OWN_INDEX = "{index}"
+#: Most tasks that are sorted in one step.
+_MOST_SORTED = 20_000
 
 _NAN = float("nan")
 _MOST_USAGE = 1e18
@@ -201,6 +209,21 @@ class Completions(Sequence[int]):
             self._tails.append(shared(tail))
         self._set_ordinal(index - self._first, len(self._tasks))
 
+    def add_cancelled(self, indices: Sequence[int], last_attempt: int, reason: str, at: float) -> None:
+        """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome."""
+        self.add(indices[0], (last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None), None, at, None)
+        others = indices[1:]
+        if not others:
+            return
+        ordinals, first = self._ordinals, self._first
+        self._set_ordinal(max(others) - first, 0)  # makes room for all of them
+        for ordinal, index in enumerate(others, len(self._tasks) + 1):
+            ordinals[index - first] = ordinal
+        self._tasks.extend(others)
+        columns: tuple[Any, ...] = self._started, self._finished, self._outcomes, self._results, self._tails
+        for column in columns:
+            column.extend(column[-1:] * len(others))
+
     def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:
         """Notes what the task that was added last has used (memory 0: unknown), unless it cannot be true."""
         if 0 <= cpu_s < _MOST_USAGE and 0 <= peak_memory_bytes < _MOST_USAGE:
@@ -239,7 +262,7 @@ class Completions(Sequence[int]):
             outcome.host,
             outcome.exit_code,
             outcome.signal,
-            outcome.error,
+            outcome.error if outcome.host else reason_for(index, outcome.error),
             self._results[place],
             started if started == started else None,
             self._finished[place],
@@ -259,21 +282,46 @@ class Completions(Sequence[int]):
         self._ordinals[index - self._first] = 0
         self._withdrawn += 1
 
-    def withdraw_range(self) -> range:
-        """Does that for the range of cancelled tasks, which must be last in the order. Returns their indices."""
-        tasks, count = range(self.bulk_first, self.bulk_first + self.bulk_count), self.bulk_count
-        if count:
-            assert self.bulk_at == len(self._tasks)
-            self.add(tasks[0], (0, "", None, None, "", 0, "", "", "", None, 0, None), None, self.bulk_time, None)
-            self._tasks.extend(tasks[1:])
-            columns: tuple[Any, ...] = self._started, self._finished, self._outcomes, self._results, self._tails
-            for column in columns:
-                column.extend(column[-1:] * (count - 1))
-            for index in (tasks[0], tasks[-1]):
-                self._set_ordinal(index - self._first, 0)
-            self._withdrawn += count
-            self.bulk_at, self.bulk_first, self.bulk_count, self.bulk_time = -1, 0, 0, 0.0
-        return tasks
+    def withdraw_from_range(self) -> range:
+        """Does that for the first batch of the range of cancelled tasks, which must be last in the order.
+
+        Returns their indices.
+        """
+        assert self.bulk_at == len(self._tasks)
+        indices = range(self.bulk_first, self.bulk_first + min(BATCH, self.bulk_count))
+        self.add_cancelled(indices, 0, "", self.bulk_time)
+        for index in indices:
+            self.withdraw(index)
+        self.bulk_at, self.bulk_first = len(self._tasks), indices.stop
+        self.bulk_count -= len(indices)
+        if not self.bulk_count:
+            self.bulk_at, self.bulk_first, self.bulk_time = -1, 0, 0.0
+        return indices
+
+    def ended_since(self, place: int, wanted: range) -> Iterator[list[int]]:
+        """Yields the wanted indices whose record counts and stands at `place` or later, in order of completion.
+
+        They come in batches of one step each, which may be empty.
+        """
+        if not self.bulk_count:
+            yield from self._ended_in(range(place, self.rows), wanted)
+            return
+        yield from self._ended_in(range(place, self.bulk_at), wanted)
+        first_new = self.bulk_first + max(0, place - self.bulk_at)
+        yield from batches(range(max(first_new, wanted.start), min(self.bulk_first + self.bulk_count, wanted.stop)))
+        yield from self._ended_in(range(max(self.bulk_at, place - self.bulk_count), self.rows), wanted)
+
+    def _ended_in(self, rows: range, wanted: range) -> Iterator[list[int]]:
+        """Does that for some rows of the columns."""
+        ordinals, first = self._ordinals, self._first
+        if len(wanted) < min(len(rows), _MOST_SORTED):
+            # Thousands of small jobs may wait for one huge array: they must not all read all of its rows.
+            of_wanted = ordinals[max(0, wanted.start - first) : max(0, wanted.stop - first)]
+            yield from batches(self._tasks[ordinal - 1] for ordinal in sorted(of_wanted) if ordinal - 1 in rows)
+            return
+        for start in rows[::BATCH]:
+            numbered = enumerate(self._tasks[start : min(start + BATCH, rows.stop)], start + 1)
+            yield [index for ordinal, index in numbered if index in wanted and ordinals[index - first] == ordinal]
 
     def counts_at(self, place: int) -> bool:
         """Returns whether the record that was added at this place of the order still counts."""
@@ -325,17 +373,18 @@ class Completions(Sequence[int]):
         self._outcome_ids = {}
         self._last_result = None
 
-    def unseal(self) -> None:
+    def unseal(self) -> Steps[None]:
         """Takes further tasks again, and knows what it knew: one that comes from a snapshot does."""
-        self._outcome_ids = {
-            astuple(outcome): number for number, outcome in enumerate(self._table) if _is_of_many(outcome)
-        }
+        for batch in batches(enumerate(self._table)):
+            self._outcome_ids.update((astuple(outcome), number) for number, outcome in batch if _is_of_many(outcome))
+            yield
 
     def release(self, count: int) -> int:
         """Frees so many results of a job that was forgotten, and returns how many; it is not used after that."""
         count = min(count, len(self._results))
         del self._results[len(self._results) - count :]
         del self._tails[len(self._results) :]
+        del self._table[len(self._results) :]
         return count
 
     def blobs(self) -> Iterator[str]:
@@ -343,7 +392,7 @@ class Completions(Sequence[int]):
         them, so that the caller can let others run between any two tasks."""
         yield from (result.digest if result is not None else "" for result in self._results)
         yield from (tail.digest if tail is not None else "" for tail in self._tails)
-        yield from (outcome.outputs.digest for outcome in self._table if outcome.outputs is not None)
+        yield from (outcome.outputs.digest if outcome.outputs is not None else "" for outcome in self._table)
 
     def records(self, size: int) -> Iterator[CompletionsRecord]:
         """Yields the columns for a snapshot, at most `size` rows and outcomes at a time; at least one record."""
@@ -417,6 +466,11 @@ class Completions(Sequence[int]):
             # Half as much again, as lists grow: tasks finish in about the order of their index.
             ordinals.frombytes(bytes(ordinals.itemsize * (missing + (len(ordinals) >> 1))))
         ordinals[position] = ordinal
+
+
+def reason_for(index: int, reason: str) -> str:
+    """Returns why a waiting task was cancelled, from the reason that it shares with others."""
+    return reason.replace(OWN_INDEX, str(index)) if reason.startswith(WAITED_FOR_TASK) else reason
 
 
 def _is_of_many(outcome: SharedOutcome) -> bool:

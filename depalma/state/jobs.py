@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
@@ -19,6 +20,7 @@ from depalma.model.output_tail import OutputTail
 from depalma.state.attempt_history import AttemptHistory, PastAttempt
 from depalma.state.completions import Completions, FinishedTask, shared
 from depalma.state.queue.resource_requests import ResourceRequest, request_of
+from depalma.state.steps import Steps, batches
 from depalma.state.task_states import (
     ASSIGNED,
     BLOCKED,
@@ -35,6 +37,7 @@ from depalma.state.task_states import (
 )
 
 if TYPE_CHECKING:
+    from depalma.state.cancelled_tasks import CancelledTasks
     from depalma.state.queue.gangs import GangRun
 
 #: Longest error that is kept of a final attempt, and of one that was tried again; the end of it tells most.
@@ -98,7 +101,7 @@ class Job:
         #: first position and time of what was added together, if its tasks have start deadlines
         self.added: list[tuple[int, float]] = NOTHING_ADDED
         self.asleep = spec.start_at > submitted_at  #: its time has not come
-        self.unmet: tuple[Dependency, ...] = ()  #: of what it waits for, what has not ended
+        self.unmet = NOTHING_UNMET  #: of what it waits for, what has not ended; an ordered set
         self.masks = bytearray()  #: by position, a bit for each dependency between tasks that is unmet; empty = none
         self.blocked = 0  #: tasks that wait for tasks of other jobs, or for the time of their next attempt
         self.delayed: dict[int, float] = {}  #: of these, by position, when that is
@@ -276,13 +279,13 @@ class Job:
             counts[attempt.alternative] += 1
         return [(request, count) for request, count in zip(self.request.variants, counts, strict=True) if count]
 
-    def positions_of(self, *codes: int) -> Iterator[int]:
+    def positions_of(self, *codes: int, start: int = 0, stop: int | None = None) -> Iterator[int]:
         """Yields the positions of tasks in these states, state by state, at the cost of a byte search."""
         for code in codes:
-            position = self.states.find(code)
+            position = self.states.find(code, start, stop)
             while position >= 0:
                 yield position
-                position = self.states.find(code, position + 1)
+                position = self.states.find(code, position + 1, stop)
 
     def queued_positions(self) -> Iterator[int]:
         """Yields the positions of queued tasks in order, at the cost of those that are taken."""
@@ -329,27 +332,32 @@ class Job:
         """Ends the wait for its start time."""
         self.asleep = False
 
-    def cancel(self, at: float, by: str = "", reason: str = "") -> int:
+    def cancel(self, at: float, by: str = "", reason: str = "") -> Steps[int]:
         """Cancels what waits, and marks the job so that what is on hosts is killed; returns how many tasks waited."""
         self.cancelled, self.cancelled_by, self.cancel_reason = True, by, reason
         self.open, self.suspension = False, None
-        return self._cancel_queued(at)
+        return (yield from self._cancel_queued(at))
 
-    def reopen(self, positions: Iterable[int]) -> int:
+    def reopen(self, positions: Iterable[int]) -> Steps[int]:
         """Queues these ended tasks again, with all of their retries; returns how many. `positions` may be lazy."""
         count = 0
-        for position in positions:
-            self.reopen_task(position)
-            history = self.histories.get(position)
-            if history is not None:
-                history.failures = history.timeouts = history.losses = 0
-            count += 1
-        if count:
-            if self.is_final:
-                self.done.unseal()
-            self.finished_at = None
+        for batch in batches(positions):
+            yield from self._revive()
             self.first_bad, self.exit_code_seen = -1, 0
+            for position in batch:
+                self.reopen_task(position)
+                history = self.histories.get(position)
+                if history is not None:
+                    history.failures = history.timeouts = history.losses = 0
+            count += len(batch)
+            yield
         return count
+
+    def _revive(self) -> Steps[None]:
+        """Takes back `end`, if the job has ended."""
+        if self.is_final:
+            yield from self.done.unseal()
+            self.finished_at = None
 
     def end(self, at: float) -> None:
         """Records that nothing is left to do, and gives back what only a live job needs."""
@@ -362,39 +370,49 @@ class Job:
     def wait_for(self, after: tuple[Dependency, ...]) -> None:
         """Lets a new job wait for other jobs, and its tasks for single tasks of theirs where a dependency says so. With
         nothing in `after` it waits no more."""
-        self.unmet = after
+        self.unmet = dict.fromkeys(after) or NOTHING_UNMET
         each = sum(one.each for one in after)
         if each and self.states:
             self.block((1 << each) - 1)
 
-    def wait_again(self, positions: list[int], at: float) -> int:
+    def wait_again(self, positions: Iterable[int], at: float) -> Steps[int]:
         """Takes back the cancellation of these tasks, and that of the whole job; returns how many tasks wait again."""
         after, queued = self.spec.after, self.queued
-        self.unmet = tuple(one for one in after if one.each or self.cancelled or one in self.unmet)
+        yield from self._revive()
+        self.unmet = dict.fromkeys(one for one in after if one.each or self.cancelled or one in self.unmet)
         mask = (1 << sum(one.each for one in after)) - 1
-        if self.is_final and self.done is not NOTHING_DONE:
-            self.done.unseal()
         if mask and not self.masks:
             self.masks = bytearray(self.total)
-        if count := len(self.done.withdraw_range()):
-            self.states[-count:] = bytes([BLOCKED if mask else QUEUED]) * count
-            self.tally[CANCELLED] -= count
-            if mask:
-                self.masks[-count:], self.blocked = bytes([mask]) * count, count
-            else:
-                self.cursor = self.total - count
-        for position in positions:
-            self.reopen_task(position, wait=bool(mask))
-            if mask:
-                self.masks[position] = mask
+        yield from self._reopen_range(mask)
+        for batch in batches(positions):
+            for position in batch:
+                self.reopen_task(position, wait=bool(mask))
+                if mask:
+                    self.masks[position] = mask
+            yield
         if self.cancelled:
             self.cancelled, self.cancel_reason, self.asleep = False, "", self.spec.start_at > at
-        self.finished_at = None
         return self.queued - queued
+
+    def _reopen_range(self, mask: int) -> Steps[None]:
+        """Lets the range of cancelled tasks wait again: in the queue, or with a mask for tasks of other jobs."""
+        if self.done.bulk_count and not mask:
+            self.cursor = self.total - self.done.bulk_count
+        while self.done.bulk_count:
+            indices = self.done.withdraw_from_range()
+            positions = slice(indices.start - self.first, indices.stop - self.first)
+            self.states[positions] = bytes([BLOCKED if mask else QUEUED]) * len(indices)
+            self.tally[CANCELLED] -= len(indices)
+            if mask:
+                self.masks[positions] = bytes([mask]) * len(indices)
+                self.blocked += len(indices)
+            yield
 
     def met(self, dependency: Dependency) -> None:
         """Records that the job waits for this no more."""
-        self.unmet = tuple(other for other in self.unmet if other is not dependency)
+        del self.unmet[dependency]
+        if not self.unmet:
+            self.unmet = NOTHING_UNMET  # an emptied dict keeps its memory
 
     def block(self, mask: int) -> None:
         """Lets every task of a new job wait for tasks of other jobs: for one a bit of `mask`."""
@@ -559,30 +577,44 @@ class Job:
         self.delayed.pop(position, None)
         self._queue(position)
 
-    def cancel_task(self, position: int, at: float, reason: str) -> None:
-        """Cancels a task that waits: what it waits for cannot come any more, or has not come in time."""
+    def cancel_waiting(self, positions: list[int], at: float, reason: str = "") -> None:
+        """Cancels tasks that are queued or blocked."""
+        if not positions:
+            return
         self._has_ended()
-        if self.states[position] == BLOCKED:
-            self.blocked -= 1
-            if self.masks:
-                self.masks[position] = 0
-        elif position < self.cursor:
-            del self.requeued[bisect_left(self.requeued, position)]
-        self._cancel_one(position, at, reason)
+        states, masks = self.states, self.masks
+        for position in positions:
+            if states[position] == BLOCKED:
+                self.blocked -= 1
+                if masks:
+                    masks[position] = 0
+            elif position < self.cursor:
+                del self.requeued[bisect_left(self.requeued, position)]
+            states[position] = CANCELLED
+        self.tally[CANCELLED] += len(positions)
+        for history, alike in groupby(positions, self.histories.get):
+            indices = [self.first + position for position in alike]
+            self.done.add_cancelled(indices, history.last if history else 0, reason, at)
 
-    def cancel_tasks(self, indices: list[int], at: float, reason: str) -> list[int]:
-        """Cancels tasks that have not ended; those on hosts are marked to be killed. Returns those that waited."""
-        if on_hosts := {index: reason for index in indices if index in self.running}:
+    def cancel_tasks(self, positions: Iterable[int], reason: str, cancelled: CancelledTasks) -> Steps[None]:
+        """Cancels those of the tasks that wait, and marks those on hosts to be killed."""
+        on_hosts: dict[int, str] = {}
+        for batch in batches(positions):
+            waiting = []
+            for position in batch:
+                if self.states[position] in (QUEUED, BLOCKED):
+                    self.delayed.pop(position, None)
+                    waiting.append(position)
+                elif self.first + position in self.running:
+                    on_hosts[self.first + position] = reason
+            cancelled.cancel(waiting, reason)
+            yield
+        if on_hosts:
             self.cancelling = on_hosts | self.cancelling
-        waited = [index for index in indices if index not in self.running]
-        for index in waited:
-            self.delayed.pop(index - self.first, None)
-            self.cancel_task(index - self.first, at, reason)
         queued = self.states.find(QUEUED, self.cursor)  # `assign` moves the cursor only from a queued task on
         self.cursor = len(self.states) if queued < 0 else queued
-        return waited
 
-    def _cancel_queued(self, at: float) -> int:
+    def _cancel_queued(self, at: float) -> Steps[int]:
         """Cancels everything that waits; returns how many that were. Cost: some bytes a task."""
         count = self.queued
         if not count:
@@ -592,29 +624,18 @@ class Job:
             self.states = self.states.translate(UNBLOCKED)
             self.requeued, self.cursor, self.blocked, self.masks = [], 0, 0, bytearray()
             self.delayed = {}
-        for position in self.requeued:
-            self._cancel_one(position, at)
-        self.requeued.clear()
+        self.cancel_waiting(self.requeued.copy(), at)
         # The rest was never handed out: single holes between those that were, and one stretch to the end.
         stretch = max(self.cursor, len(self.states.rstrip(bytes([QUEUED]))))
-        hole = self.states.find(QUEUED, self.cursor, stretch)
-        while hole >= 0:
-            self._cancel_one(hole, at)
-            hole = self.states.find(QUEUED, hole + 1, stretch)
+        for holes in batches(self.positions_of(QUEUED, start=self.cursor, stop=stretch)):
+            self.cancel_waiting(holes, at)
+            yield
         rest = len(self.states) - stretch
         self.states[stretch:] = bytes([CANCELLED]) * rest
         self.done.add_range(self.first + stretch, rest, at)
         self.tally[CANCELLED] += rest
         self.cursor = len(self.states)
         return count
-
-    def _cancel_one(self, position: int, at: float, reason: str = "") -> None:
-        self.states[position] = CANCELLED
-        self.tally[CANCELLED] += 1
-        history = self.histories.get(position)
-        number = history.last if history else 0
-        outcome = (number, "", None, None, reason, 0, "", "", "", None, 0, None)
-        self.done.add(self.first + position, outcome, None, at, None)
 
     def _has_ended(self) -> None:
         if self.done is NOTHING_DONE:
@@ -629,6 +650,7 @@ class Job:
 
 #: Of all jobs that have none; never changed.
 NO_GANGS: dict[int, GangRun] = {}
+NOTHING_UNMET: dict[Dependency, None] = {}
 NONE_CANCELLING: dict[int, str] = {}
 #: Stands for "no task has ended yet", so that a queued job has no columns; never appended to.
 NOTHING_DONE = Completions(0)

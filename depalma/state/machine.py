@@ -48,8 +48,11 @@ from depalma.state.handlers.validation import common_problem
 from depalma.state.outbox import collect
 from depalma.state.request_dedup import ForgottenAnswer
 from depalma.state.snapshot import codec, new_cluster
+from depalma.state.steps import Steps, at_once
 
-_Handler = Callable[[ClusterState, Any], Applied | CommandRejected]
+Outcome = Applied | CommandRejected
+#: A handler whose work grows with the command or with the state returns steps.
+_Handler = Callable[[ClusterState, Any], Outcome | Steps[Outcome]]
 
 _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.SubmitJob: submissions.submit_job,
@@ -158,13 +161,17 @@ def apply(
 
     The outcome never depends on `origin`, which older releases do not see.
     """
+    return at_once(_apply_in_steps(state, command, origin))
+
+
+def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | None) -> Steps[Outcome]:
+    state.is_half_applied = True
     state.origin, first_event = origin, state.events.next_index
     state.dedup.now = state.version = state.version + 1
     outcome: Applied | CommandRejected
     try:
-        outcome = common_problem(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](
-            state, command
-        )
+        work = common_problem(command.at, getattr(command, "request", "")) or _HANDLERS[type(command)](state, command)
+        outcome = work if isinstance(work, Outcome) else (yield from work)
     except ForgottenAnswer as refusal:
         outcome = CommandRejected(refusal.code, str(refusal))
     if origin is not None and isinstance(outcome, Applied) and state.dedup.repeated != state.version:
@@ -175,7 +182,8 @@ def apply(
     if type(command) not in _OF_TASKS:
         state.host_index.note(state.changes.hosts, state.hosts)
     if state.events.fresh:
-        collect(state)
+        yield from collect(state)
+    state.is_half_applied = False
     return outcome
 
 
@@ -204,21 +212,26 @@ class ClusterStateMachine:
 
     def apply(self, data: bytes, index: int) -> Applied | CommandRejected:
         """Applies a command of the log. Errors: UnknownCommand, after which this replica must stop."""
-        outcome = self._apply(data, index)
+        return at_once(self.apply_in_steps(data, index))
+
+    def apply_in_steps(self, data: bytes, index: int) -> Steps[Outcome]:
+        """Does the same with pauses, during which nothing else may be applied and no snapshot be taken."""
+        work = self._apply(data, index)
+        outcome = work if isinstance(work, Outcome) else (yield from work)
         chain = hashlib.blake2b(self._chain, digest_size=16)
         chain.update(data)
         chain.update(_encoder.encode(outcome))
         self._chain = chain.digest()
         return outcome
 
-    def _apply(self, data: bytes, index: int) -> Applied | CommandRejected:
+    def _apply(self, data: bytes, index: int) -> Outcome | Steps[Outcome]:
         bare, origin = split_origin(data)
         try:
             command = commands.decode(bare)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError):
             self.state.version += 1
             return _malformed(data, index)
-        return apply(self.state, command, index, origin)
+        return _apply_in_steps(self.state, command, origin)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yields everything replicated, in pieces; equal states give equal ones. Nothing may be applied meanwhile."""

@@ -20,6 +20,7 @@ from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.event_log import EventRecord, from_place
 from depalma.state.jobs import Job
 from depalma.state.mail import collect_mail
+from depalma.state.steps import Steps
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -217,13 +218,16 @@ def matches(pattern: str, kind: str) -> bool:
     return pattern in ("*", kind) or (pattern.endswith(".*") and kind.startswith(pattern[:-1]))
 
 
-def collect(state: ClusterState) -> None:
+def collect(state: ClusterState) -> Steps[None]:
     """Puts what has just happened into the outboxes of those who want it."""
     fresh = state.events.fresh
     if not fresh:
         return
     state.events.fresh = []
-    for record in fresh:
+    fresh.reverse()
+    while fresh:
+        yield
+        record = fresh.pop()  # one by one, so that millions of events are not freed in one step
         if MAIL_WEBHOOK in state.webhooks.by_name:
             collect_mail(state, record)
         routes = state.webhooks.routes(record.kind)
@@ -231,7 +235,7 @@ def collect(state: ClusterState) -> None:
             _put(state, name, record)
         if not routes.filtered:
             continue
-        if len(record.refs) > 1:
+        if any(job != record.refs[0][0] for job, _, _ in record.refs):
             _put_some(state, routes, record)
         else:
             for name in _wanting(state, routes, record.refs[0][0] if record.refs else record.job):

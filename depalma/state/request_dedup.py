@@ -69,13 +69,19 @@ class RequestDedup:
         """
         if not request:
             return None
+        known = self.peek(kind, request)
+        if known is not None:
+            self.repeated = self.now
+        elif self._may_be_forgotten(request):
+            raise ForgottenAnswer
+        return known
+
+    def peek(self, kind: str, request: str) -> KnownAnswer | None:
+        """Returns the answer if it is kept, and changes nothing: for use outside of a command."""
         key = f"{kind}:{request}"
         for generation in (self.younger, self.older):
             if key in generation:
-                self.repeated = self.now
                 return KnownAnswer(generation[key])
-        if self._may_be_forgotten(request):
-            raise ForgottenAnswer
         return None
 
     def _may_be_forgotten(self, request: str) -> bool:

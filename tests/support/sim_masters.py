@@ -135,6 +135,10 @@ class SimMaster:
     def _call_back(self, callback: Callback, answer: Answer) -> None:
         self.loop.call_soon(callback, answer.value, answer.error)
 
+    async def confirm_leadership(self) -> None:
+        """See LeaderContext; no command pauses here."""
+        await self.barrier()
+
     async def barrier(self) -> None:
         """See LeaderContext."""
         if not self.leading:

@@ -36,7 +36,7 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def gone(api: Api, request: web.Request) -> web.StreamResponse:
     """Records a monitor's report that an agent and all its tasks are dead, so that they run elsewhere at once."""
-    lost: AgentGone = _GONE.decode(request, await api.body(request))
+    lost: AgentGone = await api.parsed(request, _GONE)
     wrong = name_problem("host", lost.host)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)

@@ -108,7 +108,7 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def keep(api: Api, request: web.Request) -> web.StreamResponse:
     """Archives finished jobs that are about to be forgotten."""
-    wanted: KeepRequest = _KEEP.decode(request, await api.body(request))
+    wanted: KeepRequest = await api.parsed(request, _KEEP)
     try:
         kept = await api.services.archive.keep(wanted.jobs)
     except ArchivePaused:
@@ -118,7 +118,7 @@ async def keep(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def records(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns records that another master is missing."""
-    wanted: RecordsRequest = _RECORDS.decode(request, await api.body(request))
+    wanted: RecordsRequest = await api.parsed(request, _RECORDS)
     try:
         found = await api.services.archive.records(wanted.ranges)
     except ArchivePaused as error:

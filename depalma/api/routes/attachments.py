@@ -23,12 +23,12 @@ _AT_ONCE = 32
 
 async def missing(api: Api, request: web.Request) -> web.StreamResponse:
     """Says which blobs have to be uploaded, and keeps the others for another grace period."""
-    asked: AttachmentsToSend = _ASKED.decode(request, await api.body(request))
-    for digest in asked.digests:
-        check_digest(digest, "digests")
+    asked: AttachmentsToSend = await api.parsed(request, _ASKED)
     blobs, lacking = api.services.blobs, []
     for first in range(0, len(asked.digests), _AT_ONCE):
         some = asked.digests[first : first + _AT_ONCE]
+        for digest in some:
+            check_digest(digest, "digests")
         held = await asyncio.gather(*(_is_held(blobs, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
     everywhere = _agents_take_attachments(api.state) and await api.features.allows(LEVEL_0_2)

@@ -44,7 +44,7 @@ _MAX_REQUIREMENTS_BYTES = 1024 * 1024
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Appends to the code log; the blobs of code and requirements must have been uploaded before."""
-    wanted: CodeToAdd = _ADD.decode(request, await api.body(request))
+    wanted: CodeToAdd = await api.parsed(request, _ADD)
     wrong = name_problem("name", wanted.name)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
@@ -66,7 +66,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
     """Appends an entry that restores the code tree of an earlier index."""
-    wanted: Rollback = _ROLLBACK.decode(request, await api.body(request))
+    wanted: Rollback = await api.parsed(request, _ROLLBACK)
     _check_by(wanted.by)
     if wanted.index < 1:
         raise bad_field("index", wanted.index, "1 to the newest code index")
@@ -76,7 +76,7 @@ async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def run(api: Api, request: web.Request) -> web.StreamResponse:
     """Appends a command that every host runs once, in order with the other entries."""
-    wanted: CommandToRun = _RUN.decode(request, await api.body(request))
+    wanted: CommandToRun = await api.parsed(request, _RUN)
     _check_by(wanted.by)
     digest = command_digest(wanted.argv, wanted.timeout_s)
     command = AppendCode(
@@ -93,7 +93,7 @@ async def _append(api: Api, request: web.Request, command: AddCode | AppendCode)
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     """Makes hosts that failed at an entry retry it at once."""
-    wanted: HostsToRetry = _RETRY.decode(request, await api.body(request))
+    wanted: HostsToRetry = await api.parsed(request, _RETRY)
     for name in wanted.hosts:
         if name not in api.state.hosts:
             raise Problem("unknown_host", f"there is no host {name}")

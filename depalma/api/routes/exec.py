@@ -40,7 +40,7 @@ _EXEC = BodyDecoder(ExecToStart)
 async def start(api: Api, request: web.Request) -> web.StreamResponse:
     """Records the exec session, and expects one connection with its key."""
     job = find_job(api, request.match_info["job"])
-    wanted = _checked(_EXEC.decode(request, await api.body(request)))
+    wanted = _checked(await api.parsed(request, _EXEC))
     key = plain_key(request)
     if not (key.isascii() and key.isalnum()):
         raise bad_field("Idempotency-Key", key, "letters and digits: it becomes part of a path")

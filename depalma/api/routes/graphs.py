@@ -6,14 +6,18 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
-from depalma.api.problems import Problem
+from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import prepare_spec
-from depalma.model import JobSpec
+from depalma.event_loop import Slices, in_slices
+from depalma.model import MAX_TASKS, JobSpec
 from depalma.model.wire import SESSION_HEADER
-from depalma.state.commands import SubmitGraph
+from depalma.state.commands import Applied, SubmitGraph
 from depalma.state.handlers.graphs import check_acyclic, graph_problem
+
+#: Each task takes memory on every master from its submission on, and the largest graph would take 100 GB.
+MAX_GRAPH_TASKS = 10 * MAX_TASKS
 
 
 class GraphToSubmit(Struct, frozen=True, forbid_unknown_fields=True):
@@ -29,17 +33,36 @@ _GRAPH = BodyDecoder(GraphToSubmit)
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates all jobs of a graph, or none."""
-    wanted: GraphToSubmit = _GRAPH.decode(request, await api.body(request))
-    wrong = graph_problem(wanted.jobs) or check_acyclic(wanted.jobs)
-    if wrong is not None:
-        raise Problem(wrong.code, wrong.message)
-    specs = tuple([await prepare_spec(spec, api.services.blobs) for spec in wanted.jobs])
-    applied = await api.execute(SubmitGraph(idempotency_key(request), specs, now()))
+    request_id = idempotency_key(request)
+    # A client that has lost patience sends the graph again. That copy is neither checked nor replicated.
+    async with api.lock_of(request_id):
+        known = api.state.dedup.peek("graph", request_id)
+        if known is None:
+            specs = await _prepared(api, await api.parsed(request, _GRAPH))
+            applied = await api.execute(SubmitGraph(request_id, specs, now()))
+        else:
+            await api.body(request)
+            applied = Applied(known.value, api.state.version)
     assert isinstance(applied.value, tuple | list)
     session = request.headers.get(SESSION_HEADER)
     streamed = session and all(api.streams.attach(session, job) for job in applied.value)
     headers = {"Depalma-Streamed": "true"} if streamed else None  # older masters ignore the session here
     return api.reply(request, GraphCreated(list(applied.value)), status=201, version=applied.version, headers=headers)
+
+
+async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
+    """Returns the specs as they go into the log. Errors: Problem, NoMajority."""
+    wrong = await in_slices(graph_problem(wanted.jobs)) or await api.in_thread(lambda: check_acyclic(wanted.jobs))
+    if wrong is not None:
+        raise Problem(wrong.code, wrong.message)
+    tasks = sum(spec.count for spec in wanted.jobs)
+    if tasks > MAX_GRAPH_TASKS:
+        raise bad_field("jobs", f"{tasks} tasks", f"up to {MAX_GRAPH_TASKS} in one graph")
+    specs, slices = [], Slices()
+    for spec in wanted.jobs:
+        specs.append(await prepare_spec(spec, api.services.blobs))
+        await slices.pause_if_due()
+    return tuple(specs)
 
 
 ROUTES = (

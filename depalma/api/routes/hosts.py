@@ -150,7 +150,7 @@ async def processes(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a host; its agent may connect before or after."""
-    wanted: HostToAdd = _ADD.decode(request, await api.body(request))
+    wanted: HostToAdd = await api.parsed(request, _ADD)
     _check_labels(wanted.labels)
     applied = await api.execute(
         AddHost(
@@ -164,7 +164,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the given settings of a host."""
     name = request.match_info["host"]
-    wanted: HostChange = _CHANGE.decode(request, await api.body(request))
+    wanted: HostChange = await api.parsed(request, _CHANGE)
     labels = {key: value for key, value in wanted.labels.items() if value is not None}
     _check_labels(labels)
     dropped = tuple(key for key, value in wanted.labels.items() if value is None)
@@ -184,7 +184,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 async def set_owner(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the given settings of a host's owner policy."""
     name = request.match_info["host"]
-    wanted: OwnerChange = _OWNER.decode(request, await api.body(request))
+    wanted: OwnerChange = await api.parsed(request, _OWNER)
     changes = {field: value for field, value in msgspec.structs.asdict(wanted).items() if value is not msgspec.UNSET}
     return _host(api, request, name, await api.execute(SetOwner(idempotency_key(request), name, changes, now())))
 
@@ -260,7 +260,7 @@ def _check_labels(labels: dict[str, str]) -> None:
 
 async def set_group(api: Api, request: web.Request) -> web.StreamResponse:
     """Sets the hosts of a group."""
-    wanted: GroupHosts = _HOSTS.decode(request, await api.body(request))
+    wanted: GroupHosts = await api.parsed(request, _HOSTS)
     name = request.match_info["group"]
     return _group_changed(
         api, request, name, await api.execute(SetGroup(idempotency_key(request), name, wanted.hosts, now()))
@@ -269,7 +269,7 @@ async def set_group(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def add_to_group(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds hosts to a group."""
-    wanted: GroupHosts = _HOSTS.decode(request, await api.body(request))
+    wanted: GroupHosts = await api.parsed(request, _HOSTS)
     name = request.match_info["group"]
     applied = await api.execute(AddToGroup(idempotency_key(request), name, wanted.hosts, now()))
     return _group_changed(api, request, name, applied)

@@ -12,6 +12,7 @@ from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
+from depalma.event_loop import in_slices
 from depalma.state.commands import (
     AnyCommand,
     HoldJobs,
@@ -61,46 +62,48 @@ _SET = BodyDecoder(JobsToSet)
 
 async def hold(api: Api, request: web.Request) -> web.StreamResponse:
     """Holds jobs: their queued tasks do not start."""
-    wanted = checked(_CONTROL.decode(request, await api.body(request)))
+    wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, HoldJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def release(api: Api, request: web.Request) -> web.StreamResponse:
     """Releases held jobs."""
-    wanted = checked(_CONTROL.decode(request, await api.body(request)))
+    wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, ReleaseJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def suspend(api: Api, request: web.Request) -> web.StreamResponse:
     """Suspends jobs."""
-    wanted: JobsToSuspend = checked(_SUSPEND.decode(request, await api.body(request)))
+    wanted: JobsToSuspend = checked(await api.parsed(request, _SUSPEND))
     command = SuspendJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, wanted.reason)
     return await _done(api, request, command)
 
 
 async def resume(api: Api, request: web.Request) -> web.StreamResponse:
     """Resumes suspended jobs."""
-    wanted = checked(_CONTROL.decode(request, await api.body(request)))
+    wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, ResumeJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     """Queues failed tasks again."""
-    wanted = checked(_CONTROL.decode(request, await api.body(request)))
+    wanted = checked(await api.parsed(request, _CONTROL))
     kind = await retry_kind(api, wanted.jobs)
     return await _done(api, request, kind(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
     """Returns the newer command only where it may make a difference, and no master would stop at it."""
-    if not any(job in api.state.dependents for job in jobs) and cancelled_waiters(api.state).keys().isdisjoint(jobs):
-        return RetryJobs
+    if not any(job in api.state.dependents for job in jobs):
+        waiters = await in_slices(cancelled_waiters(api.state))
+        if waiters.keys().isdisjoint(jobs):
+            return RetryJobs
     return RetryWithDependents if await api.features.allows(RetryWithDependents.since) else RetryJobs
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes priority, name or tags of unfinished jobs."""
-    wanted: JobsToSet = checked(_SET.decode(request, await api.body(request)))
+    wanted: JobsToSet = checked(await api.parsed(request, _SET))
     command = SetJobs(
         idempotency_key(request), wanted.jobs, now(), wanted.by, wanted.priority, wanted.name, wanted.tags
     )

@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections.abc import Callable
 from typing import TypeVar, get_args
 
 from aiohttp import web
@@ -21,12 +20,14 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import JobList
+from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.search import JobQuery
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import TaskState
 from depalma.state.jobs import Job
 from depalma.state.queries.views import job_view
+from depalma.state.steps import Steps
 
 T = TypeVar("T")
 STATES: tuple[str, ...] = get_args(TaskState)
@@ -34,6 +35,8 @@ STATES: tuple[str, ...] = get_args(TaskState)
 RECENT_S = 3600.0
 MAX_PAGE = 10_000
 MAX_ROWS = 1_000
+#: Compiling a pattern of names may take time by the square of its length.
+_SHORT_PATTERN = 200
 
 
 async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
@@ -44,17 +47,20 @@ async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
     with_archive = query_flag(request, "all") or since is not None
     wanted = _wanted(request, ended_since=since if with_archive else now() - RECENT_S, submitted_before=until)
     state = api.state
-    live = [job_view(state, job) for job in islice(_live(api, wanted, before), limit + 1)]
     version = state.version
+    live = await _live(api, wanted, before, limit + 1, lambda job: job_view(state, job))
     if not with_archive:
         last = live[limit - 1].id if len(live) > limit else None
-        return api.reply(request, JobList(live[:limit], last is not None, last))
+        return api.reply(
+            request, JobList(await api.rows(request, live[:limit]), last is not None, last), version=version
+        )
     try:
         archived, looked_to = await api.services.archive.views(wanted, before, min(limit, MAX_ROWS) + 1)
     except ArchivePaused:
         archived, looked_to = [], 0  # the notes report it
     rows, following = _merged(live, archived, looked_to, limit, lambda view: view.id)
     notes = [] if following else api.services.archive.lacks(since)
+    rows = await api.rows(request, rows)
     return api.reply(request, JobList(rows, following is not None, following, notes), version=version)
 
 
@@ -68,7 +74,7 @@ async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field("unfinished", "1", "only without `until`, as unfinished jobs have no end")
     last = until if until is not None else None if unfinished else 1e12
     wanted = _wanted(request, ended_since=since, ended_before=last)
-    live = [await _use(job) for job in islice(_live(api, wanted, before), limit + 1)]
+    live = [await _use(job) for job in await _live(api, wanted, before, limit + 1, lambda job: job)]
     archive = api.services.archive
     try:
         archived, looked_to = await archive.uses(wanted, before, limit + 1)
@@ -93,14 +99,24 @@ def _merged(
     return rows, low or None
 
 
-def _live(api: Api, wanted: JobQuery, before: int) -> Iterator[Job]:
-    """Yields jobs of the state, newest first."""
-    jobs, fits = api.state.jobs, wanted.predicate()
-    ids = list(jobs)
-    for place in range(bisect_left(ids, before) - 1, -1, -1):
-        # A job may be forgotten while the usage of another, large one is computed.
-        if ids[place] in jobs and fits(jobs[ids[place]]):
-            yield jobs[ids[place]]
+async def _live(api: Api, wanted: JobQuery, before: int, limit: int, show: Callable[[Job], T]) -> list[T]:
+    """Returns up to `limit` jobs of the state, newest first."""
+    is_long = len(wanted.name or "") > _SHORT_PATTERN
+    fits = await api.in_thread(wanted.predicate) if is_long else wanted.predicate()
+
+    def search() -> Steps[list[T]]:
+        jobs, found = api.state.jobs, []
+        ids = list(jobs)
+        for place in reversed(range(bisect_left(ids, before))):
+            job = jobs.get(ids[place])  # it may have been forgotten between two slices
+            if job is not None and fits(job):
+                found.append(show(job))
+                if len(found) == limit:
+                    break
+            yield
+        return found
+
+    return await in_slices(search())
 
 
 async def _use(job: Job) -> JobUse:

@@ -14,7 +14,9 @@ from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import prepare_items, prepare_spec
-from depalma.leader.dry_run import trial
+from depalma.dispatcher import index_hosts
+from depalma.event_loop import in_slices
+from depalma.leader.dry_run import first_states, trial
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.policy_views import TrialView
@@ -56,7 +58,7 @@ def find_job(api: Api, text: str) -> Job:
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job."""
-    spec: JobSpec = _SPEC.decode(request, await api.body(request))
+    spec: JobSpec = await api.parsed(request, _SPEC)
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
     return api.reply(request, JobCreated(job_id), status=201, version=version, headers=headers)
@@ -74,17 +76,20 @@ async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tupl
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job would start, without submitting it."""
-    spec = permitted_spec(_SPEC.decode(request, await api.body(request)), api.caller, request)
+    spec = permitted_spec(await api.parsed(request, _SPEC), api.caller, request)
     if wrong := spec_problem(spec):
         raise Problem(wrong.code, wrong.message)
     if not -1 <= spec.code_index <= api.state.code_index:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
     await services.barrier()
+    states = await in_slices(first_states(api.state, spec))
+    await in_slices(index_hosts(api.state))
+    await api.between_commands()
     spec = spec_as_stored(spec, api.state)
     if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
-    return api.reply(request, trial(api.state, services.free_capacity(), services.rates.mean_s, spec, now()))
+    return api.reply(request, trial(api.state, services.free_capacity(), services.rates.mean_s, spec, now(), states))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -111,7 +116,7 @@ async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamR
 async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds tasks to an open job."""
     job_id = integer(request.match_info["job"], "job", least=1)
-    added: TasksToAdd = _ADD.decode(request, await api.body(request))
+    added: TasksToAdd = await api.parsed(request, _ADD)
     first, version = await add_to(api, job_id, added, idempotency_key(request))
     return api.reply(request, TasksAdded(first), version=version)
 
@@ -133,7 +138,7 @@ async def close(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
     """Cancels all named jobs, or none if one of them is unknown."""
-    wanted: JobsToCancel = _CANCEL.decode(request, await api.body(request))
+    wanted: JobsToCancel = await api.parsed(request, _CANCEL)
     if not wanted.jobs:
         raise Problem("bad_field", "jobs: none given; allowed: one or more job ids")
     if len(wanted.jobs) > MAX_PAGE:

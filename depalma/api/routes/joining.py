@@ -49,7 +49,7 @@ _joining: set[object] = set()
 
 async def invite(api: Api, request: web.Request) -> web.StreamResponse:
     """Lets one machine join, once. The cluster only gets the hash of the secret."""
-    wanted: InvitationToMake = _INVITE.decode(request, await api.body(request))
+    wanted: InvitationToMake = await api.parsed(request, _INVITE)
     bundle = await ca_bundle(api)
     at = now()
     command = InviteHost(idempotency_key(request), wanted.secret_hash, wanted.host, at + wanted.valid_s, at, wanted.by)
@@ -142,7 +142,7 @@ async def renew_certificate(api: Api, request: web.Request) -> web.StreamRespons
         raise Problem("tls_needed", f"{request.path} needs https, and is for hosts that joined with a string")
     if host not in api.state.hosts:
         raise Problem("not_authorised", f"host {host} was removed from the cluster")
-    asked: CertificateRequest = _RENEW.decode(request, await api.body(request))
+    asked: CertificateRequest = await api.parsed(request, _RENEW)
     made = await host_certificate(api, host, asked.certificate_request)
     ca_now = (await ca_bundle(api)).decode()
     return api.reply(request, CertificateAnswer(certificate=made, authority=ca_now))

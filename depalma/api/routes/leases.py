@@ -29,7 +29,7 @@ _BODY = BodyDecoder(LeaseToRenew)
 
 async def renew(api: Api, request: web.Request) -> web.StreamResponse:
     """Counts as a heartbeat of the agent's connection, and answers it."""
-    agent: LeaseToRenew = _BODY.decode(request, await api.body(request))
+    agent: LeaseToRenew = await api.parsed(request, _BODY)
     api.authentication.check_host(request, agent.host)
     term = await api.services.sessions.renew(agent.host, agent.incarnation)
     if term is None:

@@ -77,7 +77,7 @@ async def replace(api: Api, request: web.Request) -> web.StreamResponse:
     services, listener = api.services, api.listener
     if request.scheme != "https" or listener is None:
         raise Problem("tls_needed", f"{request.path} needs https")
-    new: NewSecrets = _NEW.decode(request, await api.body(request))
+    new: NewSecrets = await api.parsed(request, _NEW)
     before = services.secrets
     if not hmac.compare_digest(NewSecrets.of(new.files, before.raft_secret).proof.encode(), new.proof.encode()):
         raise Problem("not_authorised", "the new secrets are not signed with this master's raft.secret")

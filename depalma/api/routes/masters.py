@@ -37,7 +37,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a master that was started with `--join`; returns when it is a member. Repeating the request is harmless."""
-    wanted: MasterToAdd = _ADD.decode(request, await api.body(request))
+    wanted: MasterToAdd = await api.parsed(request, _ADD)
     wrong = name_problem("id", wanted.id)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
@@ -56,7 +56,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def move(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the address of a master, which must then be started there."""
-    wanted: MasterToMove = _MOVE.decode(request, await api.body(request))
+    wanted: MasterToMove = await api.parsed(request, _MOVE)
     master = _find(api, request)
     new = _checked(
         MasterAddress(

@@ -7,7 +7,8 @@ and an idle stream costs one keep-alive a second.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections import OrderedDict
+from collections.abc import Callable
 from functools import partial
 
 from aiohttp import web
@@ -19,6 +20,8 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.services import Services
+from depalma.consensus import NotLeader
+from depalma.event_loop import Slices
 from depalma.leader.change_notifier import LEADER
 from depalma.model.wire import (
     BATCH_BYTES,
@@ -36,6 +39,8 @@ from depalma.state.jobs import Job
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
 MAX_JOBS = 100_000
+#: What a look at a job counts as, so that one write looks at no more than a thousand.
+_JOB_BYTES = BATCH_BYTES // 1000
 _REQUEST = BodyDecoder(ResultsRequest)
 
 
@@ -50,9 +55,9 @@ class CompletionStreams:
     def __len__(self) -> int:
         return len(self._open)
 
-    def open(self, session: str, cursors: Mapping[int, int]) -> CompletionStream:
+    def open(self, session: str) -> CompletionStream:
         """Returns a new stream; ends an older one of the same session."""
-        stream = CompletionStream(self._services, cursors)
+        stream = CompletionStream(self._services)
         self._open.add(stream)
         if session:
             older = self._by_session.get(session)
@@ -85,20 +90,18 @@ class CompletionStreams:
 class CompletionStream:
     """Streams the results of some jobs, in order of completion, from a cursor in each job on."""
 
-    def __init__(self, services: Services, cursors: Mapping[int, int]) -> None:
+    def __init__(self, services: Services) -> None:
         self._services = services
         self._caller = CALLER.get()
         self._hub = services.notifier
         self._jobs: dict[int, int] = {}  #: job → cursor
         self._begun: set[int] = set()  #: jobs that have had a batch
-        self._changed_jobs: dict[int, None] = {}  #: in the order of their changes
+        self._changed_jobs: OrderedDict[int, None] = OrderedDict()  #: in the order of their changes
         self._unsubscribe: dict[int, Callable[[], None]] = {}
         self._has_work = asyncio.Event()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
         self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
-        for job, cursor in cursors.items():
-            self.add(job, cursor)
 
     def add(self, job: int, cursor: int) -> None:
         """Adds a job of which the reader has the first `cursor` results."""
@@ -183,9 +186,9 @@ class CompletionStream:
         frames: list[bytes] = []
         room = BATCH_BYTES
         while self._changed_jobs and room > 0:
-            job = next(iter(self._changed_jobs))
-            del self._changed_jobs[job]
+            job, _ = self._changed_jobs.popitem(last=False)
             batch = self._batch(job, room)
+            room -= _JOB_BYTES
             if batch is not None:
                 frames.append(frame(batch))
                 room -= len(frames[-1])
@@ -256,24 +259,33 @@ def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:
 
 async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     """Streams results as frames until the client disconnects, or, without `follow`, until it has all."""
-    wanted: ResultsRequest = _REQUEST.decode(request, await api.body(request))
+    wanted: ResultsRequest = await api.parsed(request, _REQUEST)
     if len(wanted.session) > MAX_KEY_CHARACTERS or not wanted.session.isprintable():
         raise bad_field("session", wanted.session, f"up to {MAX_KEY_CHARACTERS} printable characters")
     if len(wanted.cursors) > MAX_JOBS:
         raise bad_field("cursors", f"{len(wanted.cursors)} jobs", f"up to {MAX_JOBS}")
-    cursors = {integer(job, "cursors", least=1): cursor for job, cursor in wanted.cursors.items()}
-    for job, cursor in cursors.items():
+    cursors, slices = {}, Slices()
+    for text, cursor in wanted.cursors.items():
+        await slices.pause_if_due()
+        job = integer(text, "cursors", least=1)
+        cursors[job] = cursor
         if cursor < 0:
             raise bad_field(f"cursors.{job}", cursor, "0 or more")
     # Without it, a new leader could report a job as unknown that it has not applied yet.
     await api.services.barrier()
     for known in filter(None, map(api.state.jobs.get, cursors)):
         check_job(api.caller, Permission.OUTPUT, known)
+        await slices.pause_if_due()
+    if not api.leads:  # a stream is told only of a later change
+        raise NotLeader(api.services.replica.leader_id)
     session = wanted.session and api.caller.scoped(wanted.session)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
     response.enable_chunked_encoding()
-    results = api.streams.open(session, cursors)
+    results = api.streams.open(session)
     try:
+        for job, cursor in cursors.items():
+            results.add(job, cursor)
+            await slices.pause_if_due()
         await response.prepare(request)
         await results.run(response, follow=wanted.follow)
         await response.write_eof()

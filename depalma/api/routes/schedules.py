@@ -44,7 +44,7 @@ _ADD = BodyDecoder(ScheduleToAdd)
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a schedule."""
-    wanted: ScheduleToAdd = _ADD.decode(request, await api.body(request))
+    wanted: ScheduleToAdd = await api.parsed(request, _ADD)
     wanted = replace(wanted, cron=portable(wanted.cron))
     at = now()
     command = AddSchedule(
@@ -74,7 +74,8 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the schedules, by name."""
     schedules = sorted(api.state.schedules.values(), key=lambda one: one.name)
-    return api.reply(request, ScheduleList([_view(one) for one in schedules]))
+    version = api.state.version
+    return api.reply(request, ScheduleList(await api.rows(request, map(_view, schedules))), version=version)
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:

@@ -55,14 +55,14 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the settings of fair share."""
-    wanted: OrderChange = _ORDER.decode(request, await api.body(request))
+    wanted: OrderChange = await api.parsed(request, _ORDER)
     applied = await api.execute(SetSchedulingPolicy(idempotency_key(request), now(), wanted.half_life_s, wanted.age_s))
     return api.reply(request, Empty(), version=applied.version)
 
 
 async def set_limit(api: Api, request: web.Request) -> web.StreamResponse:
     """Sets a limit."""
-    wanted: LimitToSet = _LIMIT.decode(request, await api.body(request))
+    wanted: LimitToSet = await api.parsed(request, _LIMIT)
     return await _limit(api, request, wanted.limit)
 
 
@@ -81,7 +81,7 @@ async def _limit(api: Api, request: web.Request, limit: int | None) -> web.Strea
 
 async def set_quota(api: Api, request: web.Request) -> web.StreamResponse:
     """Sets a quota; replaces all of an earlier one."""
-    wanted: QuotaToSet = _QUOTA.decode(request, await api.body(request))
+    wanted: QuotaToSet = await api.parsed(request, _QUOTA)
     return await _quota(api, request, wanted.most)
 
 
@@ -100,7 +100,7 @@ async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) 
 
 async def set_share(api: Api, request: web.Request) -> web.StreamResponse:
     """Sets the weight of a user."""
-    wanted: ShareToSet = _SHARE.decode(request, await api.body(request))
+    wanted: ShareToSet = await api.parsed(request, _SHARE)
     user = request.match_info["user"]
     applied = await api.execute(SetShare(idempotency_key(request), user, wanted.weight, now()))
     return api.reply(request, Empty(), version=applied.version)

@@ -32,7 +32,7 @@ _CANCEL = BodyDecoder(TasksToCancel)
 
 async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
     """Cancels all named tasks, or none if one of them is unknown."""
-    wanted: TasksToCancel = _CANCEL.decode(request, await api.body(request))
+    wanted: TasksToCancel = await api.parsed(request, _CANCEL)
     if not 1 <= len(wanted.tasks) <= MAX_TASKS:
         raise bad_field("tasks", f"{len(wanted.tasks)} ids", f"1 to {MAX_TASKS} in one request")
     if len(wanted.by) > 200:

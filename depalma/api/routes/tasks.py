@@ -15,6 +15,7 @@ from depalma.api.routes.blobs import send_file
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.api.routes.jobs import find_job
 from depalma.api.schemas import Lines, TaskList
+from depalma.event_loop import list_in_slices
 from depalma.leader.task_failures import with_failures
 from depalma.model import TaskState, TaskView
 from depalma.scheduler.preemption import ending_lines
@@ -51,10 +52,10 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     state = cast(TaskState | None, query_choice(request, "state", STATES) or None)
     after = query_integer(request, "after", -1, least=-1)
     limit = query_integer(request, "limit", 1000, least=1, most=MAX_PAGE)
-    found = list(task_views(api.state, job, state, after, limit + 1))
     version = api.state.version
+    found = await list_in_slices(task_views(api.state, job, state, after, limit + 1))
     tasks = await with_failures(api.state, api.services.blobs, found[:limit])
-    return api.reply(request, TaskList(tasks, len(found) > limit), version=version)
+    return api.reply(request, TaskList(await api.rows(request, tasks), len(found) > limit), version=version)
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:

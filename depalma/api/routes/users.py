@@ -93,7 +93,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a user; the response has their first token."""
-    wanted: UserToAdd = _ADD.decode(request, await api.body(request))
+    wanted: UserToAdd = await api.parsed(request, _ADD)
     key, name = idempotency_key(request), _checked_name(wanted.name)
     command = AddUser(key, name, wanted.role, wanted.submits_for, *_token_fields(api, key, wanted.valid_s))
     return await _give_token(api, request, command)
@@ -130,7 +130,7 @@ async def _give_token(api: Api, request: web.Request, command: AddUser | AddToke
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the role of a user, or for whom they submit."""
-    wanted: UserChange = _CHANGE.decode(request, await api.body(request))
+    wanted: UserChange = await api.parsed(request, _CHANGE)
     name = _checked_name(request.match_info["user"])
     applied = await api.execute(SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
     view = _view(known_person(api, name), _hosts_by_user(api), api.authentication.used_at)

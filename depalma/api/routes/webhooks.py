@@ -84,7 +84,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds a webhook; the response has its secret."""
-    wanted: WebhookToAdd = _ADD.decode(request, await api.body(request))
+    wanted: WebhookToAdd = await api.parsed(request, _ADD)
     _check_kinds(wanted.kinds)
     applied = await api.execute(
         AddWebhook(
@@ -102,7 +102,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes the given settings of a webhook."""
     name = request.match_info["webhook"]
-    wanted: WebhookChange = _CHANGE.decode(request, await api.body(request))
+    wanted: WebhookChange = await api.parsed(request, _CHANGE)
     _check_kinds(wanted.kinds)
     secret = secrets.token_urlsafe(_SECRET_BYTES) if wanted.new_secret else None
     applied = await api.execute(
@@ -126,7 +126,7 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
 async def replay(api: Api, request: web.Request) -> web.StreamResponse:
     """Delivers messages again, from an id on."""
     name = request.match_info["webhook"]
-    wanted: WebhookReplay = _REPLAY.decode(request, await api.body(request))
+    wanted: WebhookReplay = await api.parsed(request, _REPLAY)
     key = idempotency_key(request)
     applied = await api.execute(ReplayWebhook(key, name, wanted.from_id, wanted.skip, now(), wanted.by))
     return api.reply(request, _view(api, _find(api, name)), version=applied.version)

@@ -207,7 +207,7 @@ def _attempts(slices: dict[Job, list[int]], at: float) -> Generator[None, None, 
 
 async def rows(api: Api, request: web.Request) -> web.StreamResponse:
     """Gives another master the rows that it may have missed."""
-    wanted: RowsRequest = _ROWS.decode(request, await api.body(request))
+    wanted: RowsRequest = await api.parsed(request, _ROWS)
     return api.reply(request, await _read(api, lambda database: database.rows_after(wanted.since, now())))
 
 

@@ -93,7 +93,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
     """Acts on all jobs of a search that the caller may control."""
-    wanted: BulkAction = _BULK.decode(request, await api.body(request))
+    wanted: BulkAction = await api.parsed(request, _BULK)
     if wrong := wanted.search.keys() - _FIELDS:
         raise bad_field("search", min(wrong), ", ".join(sorted(_FIELDS)))
     if len(wanted.by) > 200:

@@ -6,6 +6,7 @@ gang (`queue/gangs.py`) runs again as a whole, as soon as its last member has le
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from typing import NamedTuple
 
 from depalma.model import AttemptRef, Report
@@ -15,6 +16,7 @@ from depalma.state.event_log import MOVED, RETURNED
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import GangRun, gang_of, members
+from depalma.state.steps import Steps
 from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, SUCCEEDED, TIMED_OUT, WORDS
 
 #: The longest pause between two attempts.
@@ -57,7 +59,7 @@ class _Endings:
             self.ended.append(ref)
             self.words.append(decision.code)
 
-    def publish(self, state: ClusterState, host: Host, at: float, reason: str = "") -> None:
+    def publish(self, state: ClusterState, host: Host, at: float, reason: str = "") -> Steps[None]:
         """Adds the events and settles the jobs."""
         add, name = state.events.add, host.name
         detail = {"reason": reason} if reason else None
@@ -68,12 +70,13 @@ class _Endings:
         if self.back:
             add("task.requeued", at, host=name, refs=tuple(self.back), words=bytes(self.back_words), detail=detail)
         for job in self.touched.values():
-            state.settle(job, at)
+            yield from state.settle_in_steps(job, at)
+            yield
         if self.touched:
             state.settle_host(host, at)
 
 
-def finish_tasks(state: ClusterState, command: FinishTasks) -> Applied | CommandRejected:
+def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | CommandRejected]:
     """Records how attempts ended; a report of an attempt that does not live there any more is stale."""
     host = state.hosts.get(command.host)
     if host is None:
@@ -102,16 +105,17 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Applied | Command
             words.append(SUCCEEDED)
         else:
             _end_attempt(state, job, attempt, report, _decide(job, attempt, report), at, endings)
-    endings.publish(state, host, at)
+            yield
+    yield from endings.publish(state, host, at)
     return Applied(FinishOutcome(tuple(recorded), tuple(stale)), state.version)
 
 
 def lose_attempts(
     state: ClusterState, host: Host, reason: str, at: float, keep: frozenset[AttemptRef] = frozenset()
-) -> int:
+) -> Steps[int]:
     """Takes everything but `keep` from a host that is gone: back to the queue, or ended where it may not run again."""
     endings = _Endings()
-    gone = sorted(ref for ref in host.attempts if ref not in keep)
+    gone = sorted(filterfalse(keep.__contains__, host.attempts))
     for ref in gone:
         attempt = host.attempts.pop(ref)
         job = endings.touched.setdefault(ref[0], state.jobs[ref[0]])
@@ -121,7 +125,8 @@ def lose_attempts(
         again = job.spec.restartable and not cancelled and _may_retry(job, ref[1], LOST, None)
         report = Report(*ref, WORDS[code], error=reason, code_index=job.code_index)
         _end_attempt(state, job, attempt, report, _Decision(code, again, True, "lost"), at, endings)
-    endings.publish(state, host, at, reason)
+        yield
+    yield from endings.publish(state, host, at, reason)
     return len(gone)
 
 
@@ -207,7 +212,7 @@ def _end_member(
         run.again = False
         for position in members(job, number):
             if job.states[position] == BLOCKED:
-                job.cancel_task(position, at, run.ending)
+                job.cancel_waiting([position], at, run.ending)
     back = (run.again if run.ending else decision.again) and not job.cancelled
     if not run.ending and decision.code != SUCCEEDED:
         run.ending = _why_gang_ends(job, attempt, report, decision.word)

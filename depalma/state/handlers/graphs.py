@@ -13,33 +13,38 @@ from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, spec_problem
 from depalma.state.queue.dependencies import begin, each_problem
 from depalma.state.queue.job_graph import find_cycle, predecessors_of
+from depalma.state.steps import Steps
 
 MAX_GRAPH = 10_000
 _NAMED_OF_CYCLE = 20
 
 
-def submit_graph(state: ClusterState, command: SubmitGraph) -> Applied | CommandRejected:
+def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | CommandRejected]:
     """Creates all jobs, in the order in which they are given. Answers Applied(their ids)."""
     if known := state.dedup.find("graph", command.request):
         return Applied(known.value, state.version)
     specs = command.specs
-    if wrong := graph_problem(specs) or _for_problem(state, specs):
+    wrong = (yield from graph_problem(specs)) or (yield from _reference_problem(state, specs))
+    if wrong:
         return wrong
     base = state.next_job
     jobs = []
     for spec in specs:
         after = tuple(_resolved(one, base) for one in spec.after)
         jobs.append(create(state, msgspec.structs.replace(spec, after=after), command.at))
+        yield
     for job in jobs:
-        begin(state, job, command.at)
+        yield from begin(state, job, command.at)
+        yield
     for job in jobs:
-        state.settle(job, command.at)
+        yield from state.settle_in_steps(job, command.at)
+        yield
     answer = tuple(job.id for job in jobs)
     state.dedup.keep("graph", command.request, answer, command.at)
     return Applied(answer, state.version)
 
 
-def graph_problem(specs: Sequence[JobSpec]) -> CommandRejected | None:
+def graph_problem(specs: Sequence[JobSpec]) -> Steps[CommandRejected | None]:
     """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
     if not 1 <= len(specs) <= MAX_GRAPH:
         return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
@@ -50,6 +55,7 @@ def graph_problem(specs: Sequence[JobSpec]) -> CommandRejected | None:
         if missing is not None:
             allowed = f"-1 to -{len(specs)} for a job of the graph, or the id of a job that is there"
             return _within(specs, place, bad_field("after.job", missing, allowed))
+        yield
     return None
 
 
@@ -69,7 +75,7 @@ def check_acyclic(specs: Sequence[JobSpec]) -> CommandRejected | None:
     return CommandRejected("bad_field", f"after: a cycle: {' after '.join(labels)}; allowed: {allowed}")
 
 
-def _for_problem(state: ClusterState, specs: Sequence[JobSpec]) -> CommandRejected | None:
+def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[CommandRejected | None]:
     for place, spec in enumerate(specs):
         unknown = next((one.job for one in spec.after if one.job >= 0 and one.job not in state.jobs), None)
         if unknown is not None:
@@ -81,6 +87,7 @@ def _for_problem(state: ClusterState, specs: Sequence[JobSpec]) -> CommandReject
         if not -1 <= spec.code_index <= state.code_index:
             allowed = f"-1 (newest) to {state.code_index}"
             return _within(specs, place, bad_field("code_index", spec.code_index, allowed))
+        yield
     return None
 
 

@@ -38,12 +38,12 @@ def remove_group(state: ClusterState, command: RemoveGroup) -> Applied | Command
     if known := state.dedup.find("remove_group", command.request):
         return Applied(known.value, state.version)
     group = command.group
-    there = members(state, group)
+    there = set(members(state, group))
     if not there:
         return CommandRejected("unknown_group", f"there is no group {group}: no host is in it")
     if strangers := [name for name in command.hosts if name not in there]:
         return unknown_host(strangers[0]) if strangers[0] not in state.hosts else _not_in(strangers[0], group)
-    left = set(there) - set(command.hosts) if command.hosts else set()
+    left = there - set(command.hosts) if command.hosts else set()
     jobs = _waiting_for(state, group) if not left and not command.force else []
     if jobs:
         more = f" and {len(jobs) - _NAMED_JOBS} more" if len(jobs) > _NAMED_JOBS else ""
@@ -64,7 +64,7 @@ def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> Comma
         return wrong
     if not command.hosts:
         return bad_field("hosts", [], "at least one: a group is its hosts")
-    for name in command.hosts:
+    for name in dict.fromkeys(command.hosts):
         host = state.hosts.get(name)
         if host is None:
             return unknown_host(name)

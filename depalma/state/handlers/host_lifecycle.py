@@ -12,6 +12,7 @@ from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts
 from depalma.state.handlers.validation import bad_field, name_problem, range_problem, resources_problem
 from depalma.state.hosts import Host
+from depalma.state.steps import Steps
 
 _MAX_SLOTS = 100_000
 _MAX_GROUPS = 100
@@ -73,7 +74,7 @@ def labels_problem(labels: dict[str, str]) -> CommandRejected | None:
     return None
 
 
-def host_up(state: ClusterState, command: HostUp) -> Applied | CommandRejected:
+def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandRejected]:
     """Takes an agent process as the host's; what an earlier one had is lost. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
     if host is None:
@@ -88,7 +89,9 @@ def host_up(state: ClusterState, command: HostUp) -> Applied | CommandRejected:
         return CommandRejected("host_removed", f"host {host.name} is being removed: {host.removing}")
     lost = 0
     if command.incarnation != host.incarnation:
-        lost = lose_attempts(state, host, "its agent was started anew", command.at, frozenset(command.unreported))
+        lost = yield from lose_attempts(
+            state, host, "its agent was started anew", command.at, frozenset(command.unreported)
+        )
         host.retire()
         host.incarnation = command.incarnation
         for attempt in host.attempts.values():
@@ -128,7 +131,7 @@ def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | Com
     return Applied(None, state.version)
 
 
-def host_lost(state: ClusterState, command: HostLost) -> Applied | CommandRejected:
+def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | CommandRejected]:
     """Ends the incarnation; its tasks run elsewhere. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
     refusal = _refusal(host, command.host, command.incarnation, ("up", "suspect"))
@@ -136,7 +139,7 @@ def host_lost(state: ClusterState, command: HostLost) -> Applied | CommandReject
         return refusal or unknown_host(command.host)
     host.set_state("lost", command.reason, command.at)
     state.events.add("host.lost", command.at, host=host.name, detail={"reason": command.reason})
-    lost = lose_attempts(state, host, f"host {host.name} was lost: {command.reason}", command.at)
+    lost = yield from lose_attempts(state, host, f"host {host.name} was lost: {command.reason}", command.at)
     host.retire()
     state.changes.hosts.add(host.name)
     return Applied(lost, state.version)

@@ -19,20 +19,21 @@ from depalma.state.event_log import Detail
 from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, range_problem, tags_problem, text_problem
 from depalma.state.jobs import Job, Suspension
 from depalma.state.queue.gangs import failed_members
+from depalma.state.steps import Steps
 from depalma.state.task_states import FAILURES
 
 
-def hold_jobs(state: ClusterState, command: HoldJobs) -> Applied | CommandRejected:
+def hold_jobs(state: ClusterState, command: HoldJobs) -> Steps[Applied | CommandRejected]:
     """Holds jobs that live; the held ones among them stay so."""
     return _control(state, "hold", command, Job.hold, "job.held")
 
 
-def release_jobs(state: ClusterState, command: ReleaseJobs) -> Applied | CommandRejected:
+def release_jobs(state: ClusterState, command: ReleaseJobs) -> Steps[Applied | CommandRejected]:
     """Releases those that are held."""
     return _control(state, "release", command, Job.release, "job.released")
 
 
-def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Applied | CommandRejected:
+def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Steps[Applied | CommandRejected] | CommandRejected:
     """Suspends jobs that live; of those that are suspended already nothing changes."""
     if wrong := text_problem("reason", command.reason):
         return wrong
@@ -43,12 +44,12 @@ def suspend_jobs(state: ClusterState, command: SuspendJobs) -> Applied | Command
     )  # fmt: skip
 
 
-def resume_jobs(state: ClusterState, command: ResumeJobs) -> Applied | CommandRejected:
+def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | CommandRejected]:
     """Lets those that are suspended go on."""
     return _control(state, "resume", command, Job.resume, "job.resumed")
 
 
-def set_jobs(state: ClusterState, command: SetJobs) -> Applied | CommandRejected:
+def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRejected] | CommandRejected:
     """Changes priority, name or tags of jobs that live."""
     given = {"priority": command.priority, "name": command.name, "tags": command.tags}
     changes = {field: value for field, value in given.items() if value is not None}
@@ -92,7 +93,7 @@ def _control(
     change: Callable[[Job], bool],
     event: str,
     detail: Callable[[Job], Detail] = lambda _: {},
-) -> Applied | CommandRejected:
+) -> Steps[Applied | CommandRejected]:
     """Does `change` to each job of the command that lives, all or none, and answers those for which it said True."""
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
@@ -105,14 +106,15 @@ def _control(
             changed.append(job_id)
             state.events.add(event, command.at, job=job_id, detail={"by": command.by, **detail(job)})
             state.settle(job, command.at)
+            yield
     answer = tuple(changed)
     state.dedup.keep(kind, command.request, answer, command.at)
     return Applied(answer, state.version)
 
 
 def retry_jobs(
-    state: ClusterState, command: RetryJobs, also: Callable[[list[int]], list[int]] = lambda retried: []
-) -> Applied | CommandRejected:
+    state: ClusterState, command: RetryJobs, also: Callable[[list[int]], Steps[list[int]]] | None = None
+) -> Steps[Applied | CommandRejected]:
     """Queues what failed, timed out or was lost again; of all jobs that are named, or none.
 
     `also` gets the jobs that were retried, and returns others that it has changed.
@@ -129,11 +131,15 @@ def retry_jobs(
     changed = []
     for job_id in dict.fromkeys(command.jobs):
         job = state.jobs[job_id]
-        if tasks := job.reopen(failed_members(job) if job.request.gang else job.positions_of(*FAILURES)):
+        tasks = yield from job.reopen(failed_members(job) if job.request.gang else job.positions_of(*FAILURES))
+        if tasks:
             changed.append(job_id)
             state.events.add("job.retried", command.at, job=job_id, detail={"by": command.by, "tasks": tasks})
             state.settle(job, command.at)
-    answer = tuple(dict.fromkeys(changed + also(changed)))
+        yield
+    if also is not None:
+        changed += yield from also(changed)
+    answer = tuple(dict.fromkeys(changed))
     state.dedup.keep("retry", command.request, answer, command.at)
     return Applied(answer, state.version)
 

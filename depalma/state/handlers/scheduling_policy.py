@@ -11,13 +11,14 @@ from depalma.state.printable_text import is_plain
 from depalma.state.queue.concurrency_limits import KINDS
 from depalma.state.queue.quotas import SLOTS, holders_of
 from depalma.state.queue.resource_requests import GPUS, MEMORY
+from depalma.state.steps import Steps
 
 MAX_NAME = 200
 MAX_LIMITS = 10_000
 MAX_SHARES = 100_000
 
 
-def set_limit(state: ClusterState, command: SetLimit) -> Applied | CommandRejected:
+def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | CommandRejected]:
     """Sets or removes a limit; what is on hosts stays there, also when that is more."""
     if known := state.dedup.find("set_limit", command.request):
         return Applied(known.value, state.version)
@@ -40,17 +41,16 @@ def set_limit(state: ClusterState, command: SetLimit) -> Applied | CommandReject
         limits[name] = limit
     if (before is None or limit is None) and kind != "user":
         # Whether there is a limit says in which job class a job waits; how high it is does not.
-        concerned = [
-            job for job in state.jobs.values()
-            if job.ready and (name == job.spec.group if kind == "group" else name in job.spec.tags)
-        ]  # fmt: skip
-        state.ready.reclassify(concerned, command.at)
+        for job in list(state.jobs.values()):
+            if job.ready and (name == job.spec.group if kind == "group" else name in job.spec.tags):
+                state.ready.reclassify(job, command.at)
+            yield
     state.events.add("limit.changed", command.at, detail={"kind": kind, "name": name, "limit": limit})
     state.dedup.keep("set_limit", command.request, None, command.at)
     return Applied(None, state.version)
 
 
-def set_quota(state: ClusterState, command: SetQuota) -> Applied | CommandRejected:
+def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | CommandRejected]:
     """Sets or removes a quota, all of it; what is on hosts stays there, also when that is more."""
     if known := state.dedup.find("set_quota", command.request):
         return Applied(known.value, state.version)
@@ -69,12 +69,14 @@ def set_quota(state: ClusterState, command: SetQuota) -> Applied | CommandReject
         del quotas.most[holder]
     else:
         quotas.most[holder] = dict(sorted(most.items()))
-    quotas.recount(state.jobs.values())
+    on_hosts = {job for host in state.hosts.values() for job in host.by_job}
+    quotas.recount(state.jobs[job] for job in sorted(on_hosts))
     if kind != "user":
         # Whether there is a quota says in which job class a job waits; how high it is does not.
-        state.ready.reclassify(
-            [job for job in state.jobs.values() if job.ready and holder in holders_of(job)], command.at
-        )
+        for job in list(state.jobs.values()):
+            if job.ready and holder in holders_of(job):
+                state.ready.reclassify(job, command.at)
+            yield
     detail: Detail = {"kind": kind, "name": name, **(most or {"removed": True})}
     state.events.add("quota.changed", command.at, detail=detail)
     state.dedup.keep("set_quota", command.request, None, command.at)

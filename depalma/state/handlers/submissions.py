@@ -11,16 +11,17 @@ from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, Comm
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.dependencies import begin, jobs_after_problem
+from depalma.state.steps import Steps
 
 
-def submit_job(state: ClusterState, command: SubmitJob) -> Applied | CommandRejected:
+def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | CommandRejected]:
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
         return Applied(known.value, state.version)
     if wrong := _submission_problem(state, command.spec):
         return wrong
     job = create(state, command.spec, command.at)
-    begin(state, job, command.at)
+    yield from begin(state, job, command.at)
     state.settle(job, command.at)
     state.dedup.keep("submit", command.request, job.id, command.at)
     return Applied(job.id, state.version)
@@ -71,7 +72,7 @@ def _addition_problem(job: Job, command: AddTasks) -> CommandRejected | None:
     return wrong or arguments_problem("arguments", command.arguments, command.count)
 
 
-def close_job(state: ClusterState, command: CloseJob) -> Applied | CommandRejected:
+def close_job(state: ClusterState, command: CloseJob) -> Steps[Applied | CommandRejected]:
     """Closes the job; closing a closed one changes nothing and is fine."""
     if known := state.dedup.find("close", command.request):
         return Applied(known.value, state.version)
@@ -80,12 +81,12 @@ def close_job(state: ClusterState, command: CloseJob) -> Applied | CommandReject
         return _unknown(command.job)
     if job.open:
         job.close()
-        state.settle(job, command.at)
+        yield from state.settle_in_steps(job, command.at)
     state.dedup.keep("close", command.request, None, command.at)
     return Applied(None, state.version)
 
 
-def cancel_jobs(state: ClusterState, command: CancelJobs) -> Applied | CommandRejected:
+def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | CommandRejected]:
     """Cancels what waits and marks what runs; a job that has ended stays as it is."""
     if known := state.dedup.find("cancel", command.request):
         return Applied(known.value, state.version)
@@ -99,8 +100,9 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Applied | CommandRe
             continue
         live.append(job_id)
         if not job.cancelled:
-            state.cancel(job, command.at, command.by)
-            state.settle(job, command.at)
+            yield from state.cancel_in_steps(job, command.at, command.by)
+            yield from state.settle_in_steps(job, command.at)
+            yield
     answer = tuple(live)
     state.dedup.keep("cancel", command.request, answer, command.at)
     return Applied(answer, state.version)

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CancelTasks, CommandRejected
 from depalma.state.handlers.validation import bad_field
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import gang_of, members
+from depalma.state.steps import Steps
 from depalma.state.task_states import FINAL_CODES
 
 
-def cancel_tasks(state: ClusterState, command: CancelTasks) -> Applied | CommandRejected:
+def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | CommandRejected]:
     """Cancels those that wait and marks those on hosts; all that are named, or none."""
     if known := state.dedup.find("cancel_tasks", command.request):
         return Applied(known.value, state.version)
@@ -24,34 +28,34 @@ def cancel_tasks(state: ClusterState, command: CancelTasks) -> Applied | Command
         else:
             over.append(place)
     for job_id, indices in live.items():
-        _cancel(state, state.jobs[job_id], indices, command)
+        yield from _cancel(state, state.jobs[job_id], indices, command)
     answer = tuple(over)
     state.dedup.keep("cancel_tasks", command.request, answer, command.at)
     return Applied(answer, state.version)
 
 
-def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTasks) -> None:
+def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTasks) -> Steps[None]:
     if job.cancelled or job.is_final:  # also by a task of this command that it waited for
         return
     reason = f"cancelled by {command.by}" if command.by else "cancelled"
-    if job.request.gang:
-        indices = _end_gangs(job, indices, reason)
-    waited = job.cancel_tasks([index for index in sorted(set(indices)) if _is_live(job, index)], command.at, reason)
-    if waited:
-        refs = tuple((job.id, index, 0) for index in waited)
-        state.events.add("task.cancelled", command.at, refs=refs, detail={"reason": reason})
+    positions = (
+        _end_gangs(job, indices, reason) if job.request.gang else sorted({index - job.first for index in indices})
+    )
+    cancelled = CancelledTasks(state, job, command.at, reason)
+    yield from job.cancel_tasks(positions, reason, cancelled)
+    cancelled.add_events()
     if job.waits and not (job.queued or job.open):  # nothing is left that could wait
-        state.cancel(job, command.at, command.by)
-    state.settle(job, command.at)
+        yield from state.cancel_in_steps(job, command.at, command.by)
+    yield from state.settle_in_steps(job, command.at)
 
 
-def _end_gangs(job: Job, indices: list[int], reason: str) -> list[int]:
-    """Returns all members of the tasks' gangs, which cannot run without them, and lets none of these run again."""
+def _end_gangs(job: Job, indices: list[int], reason: str) -> Iterable[int]:
+    """Returns the positions of all members of the tasks' gangs, which cannot run without them; none runs again."""
     numbers = sorted({gang_of(job, index) for index in indices})
     for number in numbers:
         if (run := job.gangs.get(number)) is not None:
             run.ending, run.again = run.ending or reason, False
-    return [job.first + position for number in numbers for position in members(job, number)]
+    return (position for number in numbers for position in members(job, number))
 
 
 def _is_live(job: Job, index: int) -> bool:

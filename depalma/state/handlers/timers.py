@@ -5,7 +5,7 @@ has come, and only what is due by the time in the command happens. So a new lead
 timer that is late, or proposed twice, takes effect once.
 
 The start deadline of a task counts from its submission, or from when it was added to its job. One timer stands for all
-tasks that were added together; when it is due, the job is searched for late ones. A task that its host gave back
+tasks that were added together; when it is due, they are searched for late ones. A task that its host gave back
 without having begun it gets that timer again, so a restored replica, which sets all timers anew, finds what the others
 find.
 """
@@ -17,10 +17,11 @@ from collections.abc import Iterator
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
-from depalma.model import AttemptRef
+from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import Applied, CommandRejected, PassTime
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import members
+from depalma.state.steps import Steps, batches
 from depalma.state.task_states import BLOCKED, QUEUED
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 _WHOLE = -1  #: in place of a position: the start deadline of the job
 _WAKE = -2  #: its time to start
-_TASKS = -3  #: the start deadline of tasks
+_TASKS = -3  #: the start deadline of the tasks of `Job.added[0]`; of `Job.added[n]` it is `_TASKS - n`
 _MAX_LIMIT = 10_000
 #: Tasks that one command cancels at their start deadline; the rest by the next one.
 _AT_ONCE = 10_000
@@ -53,8 +54,8 @@ class Timers:
         """Notes all that is due for a job."""
         if job.spec.start_within_s and never_started(job):
             self.add(job.submitted_at + job.spec.start_within_s, job.id, _WHOLE)
-        for _, added_at in () if job.is_final else job.added:
-            self.add(added_at + job.spec.task_start_within_s, job.id, _TASKS)
+        for place, (_, added_at) in enumerate(() if job.is_final else job.added):
+            self.add(added_at + job.spec.task_start_within_s, job.id, _TASKS - place)
         if job.asleep:
             self.add(job.spec.start_at, job.id, _WAKE)
         for position, until in job.delayed.items():
@@ -64,28 +65,34 @@ class Timers:
         """Notes that the tasks from a position on are there since now, for their start deadline."""
         if job.spec.task_start_within_s:
             job.note_added(position, at)
-            self.add(at + job.spec.task_start_within_s, job.id, _TASKS)
+            self.add(at + job.spec.task_start_within_s, job.id, _TASKS - (len(job.added) - 1))
 
     def add_returned(self, job: Job, position: int) -> None:
         """Notes that a task came back which may not have begun, for its start deadline."""
         if job.added:
             place = bisect_right(job.added, position, key=lambda each: each[0]) - 1
-            self.add(job.added[place][1] + job.spec.task_start_within_s, job.id, _TASKS)
+            self.add(job.added[place][1] + job.spec.task_start_within_s, job.id, _TASKS - place)
 
     def next_at(self) -> float | None:
         """Returns when the next thing is due; it may turn out to be overtaken."""
         return self._heap[0][0] if self._heap else None
+
+    def pop_additions(self, at: float, job: int) -> Iterator[int]:
+        """Takes out the job's other start deadlines of tasks at this very time; yields their places in `Job.added`."""
+        while self._heap and self._heap[0] <= (at, job, _TASKS):
+            yield _TASKS - heappop(self._heap)[2]
 
     def pop(self, until: float) -> tuple[float, int, int] | None:
         """Takes out the first thing that is due by then."""
         return heappop(self._heap) if self._heap and self._heap[0][0] <= until else None
 
 
-def pass_time(state: ClusterState, command: PassTime) -> Applied | CommandRejected:
+def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | CommandRejected]:
     """Lets happen what is due by the time of the command."""
     happened = 0
     touched: dict[int, Job] = {}
     while happened < min(command.limit, _MAX_LIMIT) and (due := state.timers.pop(command.at)) is not None:
+        yield
         at, job_id, position = due
         job = state.jobs.get(job_id)
         if job is None or job.is_final:
@@ -96,15 +103,22 @@ def pass_time(state: ClusterState, command: PassTime) -> Applied | CommandReject
             for each in members(job, position // job.request.gang) if job.request.gang else (position,):
                 job.unblock(each)
         elif position == _WHOLE and never_started(job):
-            state.cancel(job, command.at, reason=f"had not started {job.spec.start_within_s:g} s after its submission")
-        elif position == _TASKS and (late := _cancel_late_tasks(state, job, at, command.at)):
+            yield from state.cancel_in_steps(
+                job, command.at, reason=f"had not started {job.spec.start_within_s:g} s after its submission"
+            )
+        elif position <= _TASKS:
+            additions = sorted({_TASKS - position, *state.timers.pop_additions(at, job_id)})
+            late = yield from _cancel_late_tasks(state, job, additions, at, command.at)
+            if not late:
+                continue
             happened += late - 1
         else:
             continue
         happened += 1
         touched[job_id] = job
     for job in touched.values():
-        state.settle(job, command.at)
+        yield from state.settle_in_steps(job, command.at)
+        yield
     return Applied(happened, state.version)
 
 
@@ -114,34 +128,32 @@ def never_started(job: Job) -> bool:
     return not (job.running or job.histories or job.is_final or job.cancelled) and job.started_at is None
 
 
-def _cancel_late_tasks(state: ClusterState, job: Job, due_at: float, at: float) -> int:
-    """Cancels the tasks whose deadline is `due_at` or before, and that have not begun; returns how many."""
-    limit_s = job.spec.task_start_within_s
-    reason = f"had not started within {limit_s:g} s"
-    refs: list[AttemptRef] = []
-    for position in _late(job, due_at):
-        if len(refs) == _AT_ONCE:
-            state.timers.add(due_at, job.id, _TASKS)
+def _cancel_late_tasks(state: ClusterState, job: Job, additions: list[int], due_at: float, at: float) -> Steps[int]:
+    """Cancels the tasks at these places of `Job.added` that have not begun; returns how many."""
+    reason = f"had not started within {job.spec.task_start_within_s:g} s"
+    late: list[int] = []
+    for waiting in batches(_waiting(job, additions)):
+        late += [position for position in waiting if not _has_begun(job, position)]
+        if len(late) > _AT_ONCE:
+            del late[_AT_ONCE:]
+            for place in additions:
+                state.timers.add(due_at, job.id, _TASKS - place)
             break
-        refs.append((job.id, job.first + position, 0))
-        job.cancel_task(position, at, reason)
-    if refs:
-        state.events.add("task.cancelled", at, refs=tuple(refs), detail={"reason": reason})
-        if job.waits and not (job.queued or job.running or job.open):
-            job.cancel(at, reason=reason)  # nothing is left that could wait
-    return len(refs)
+        yield
+    cancelled = CancelledTasks(state, job, at, reason)
+    for batch in batches(late):
+        cancelled.cancel(batch, reason)
+        yield
+    cancelled.add_events()
+    if late and job.waits and not (job.queued or job.running or job.open):
+        yield from job.cancel(at, reason=reason)  # nothing is left that could wait
+    return len(late)
 
 
-def _late(job: Job, due_at: float) -> Iterator[int]:
-    ends = [position for position, _ in job.added[1:]] + [job.total]
-    for (start, added_at), end in zip(job.added, ends, strict=True):
-        if added_at + job.spec.task_start_within_s <= due_at:
-            for code in (QUEUED, BLOCKED):
-                position = job.states.find(code, start, end)
-                while position >= 0:
-                    if not _has_begun(job, position):
-                        yield position
-                    position = job.states.find(code, position + 1, end)
+def _waiting(job: Job, additions: list[int]) -> Iterator[int]:
+    for place in additions:
+        stop = job.added[place + 1][0] if place + 1 < len(job.added) else job.total
+        yield from job.positions_of(QUEUED, BLOCKED, start=job.added[place][0], stop=stop)
 
 
 def _has_begun(job: Job, position: int) -> bool:

@@ -230,9 +230,9 @@ def _attempts(history: AttemptHistory | None, last: AttemptView | None) -> tuple
 
 def task_views(
     state: ClusterState, job: Job, state_filter: TaskState | None = None, after: int = -1, limit: int = 1000
-) -> list[TaskView]:
-    """Returns up to `limit` tasks with an index above `after`, in order of index; only those in `state_filter`."""
-    return [task_view(state, job, index) for index in islice(_indices(job, state_filter, after), max(0, limit))]
+) -> Iterator[TaskView]:
+    """Yields up to `limit` tasks with an index above `after`, in order of index; only those in `state_filter`."""
+    return (task_view(state, job, index) for index in islice(_indices(job, state_filter, after), max(0, limit)))
 
 
 def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[int]:

@@ -8,12 +8,16 @@ so jobs that wait for something else cost nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
-from depalma.model import AttemptRef, Dependency, JobSpec
+from depalma.model import Dependency, JobSpec
+from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import CommandRejected
+from depalma.state.completions import OWN_INDEX, WAITED_FOR_TASK
 from depalma.state.handlers.validation import bad_field
-from depalma.state.task_states import BLOCKED
+from depalma.state.steps import Steps, batches
+from depalma.state.task_states import BLOCKED, WORDS
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -25,8 +29,8 @@ _MEETS: Final = {
     "any": frozenset({"succeeded", "failed", "timed_out", "lost", "cancelled"}),
 }
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
-#: How the reasons of cancellations begin. They are stored, and a retry goes by them: they must stay.
-WAITED_FOR_JOB, WAITED_FOR_TASK = "waited for job ", "waited for task "
+#: How the reason of a cancellation begins. Like WAITED_FOR_TASK it is stored, and a retry goes by it: it must stay.
+WAITED_FOR_JOB = "waited for job "
 #: Jobs that are named one by one when all of them are waited for.
 _NAMED = 3
 
@@ -37,8 +41,8 @@ class Dependents:
     __slots__ = ("each", "seen", "whole")
 
     def __init__(self) -> None:
-        self.whole: dict[int, dict[int, None]] = {}  #: job → jobs that wait for its end
-        self.each: dict[int, dict[int, None]] = {}  #: job → jobs whose tasks wait for its tasks
+        self.whole: dict[int, dict[int, Dependency]] = {}  #: job → jobs that wait for its end
+        self.each: dict[int, dict[int, Dependency]] = {}  #: job → jobs whose tasks wait for its tasks
         self.seen: dict[int, int] = {}  #: job in `each` → how much of its order of completion they have seen
 
     def __contains__(self, job: int) -> bool:
@@ -47,9 +51,16 @@ class Dependents:
     def add(self, job: Job, seen: Mapping[int, int]) -> None:
         """Notes a job under all that it waits for; `seen`: how many completions of these it has seen."""
         for one in job.unmet:
-            (self.each if one.each else self.whole).setdefault(one.job, {})[job.id] = None
+            (self.each if one.each else self.whole).setdefault(one.job, {})[job.id] = one
             if one.each:
                 self.seen[one.job] = seen[one.job]
+
+    def between(self, source: Job, waiter: Job) -> list[Dependency]:
+        """Returns what a job still waits for of another one, in the order of its spec."""
+        found = [
+            index[source.id][waiter.id] for index in (self.each, self.whole) if waiter.id in index.get(source.id, ())
+        ]
+        return sorted(found, key=waiter.spec.after.index) if len(found) > 1 else found
 
     def drop(self, job: Job) -> None:
         """Forgets that the job waits for anything."""
@@ -91,40 +102,45 @@ def doomed(state: ClusterState, spec: JobSpec) -> str:
     return ""
 
 
-def begin(state: ClusterState, job: Job, at: float) -> None:
+def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Lets a new job wait for what its spec names; what has ended already counts at once. Settle it afterwards."""
     if job.spec.after:
         job.wait_for(job.spec.after)
-        watch(state, job, at)
+        yield from watch(state, job, at)
 
 
-def watch(state: ClusterState, job: Job, at: float) -> None:
+def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Notes what a job waits for, and applies what of it has ended already. Settle it afterwards."""
-    after = job.unmet
+    after = tuple(job.unmet)
     state.dependents.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in after if one.each})
     for one in after:
         if job.cancelled:
             return
         source = state.jobs[one.job]
         if one.each:
-            _apply_tasks(state, job, one, source, 0, at)
+            yield from _apply_tasks(state, job, one, source, 0, at)
         if source.is_final:
-            _apply_end(state, job, one, source, at)
+            yield from _apply_end(state, job, one, source, at)
 
 
-def follow(state: ClusterState, job: Job, at: float) -> None:
+def follow(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Applies what became of a job to the jobs that wait for it, and to those that wait for jobs that end thereby.
 
     In a queue instead of by recursion: chains of jobs may be longer than the interpreter's stack.
     """
     changed = [job]
     for source in changed:
-        for waiter in _follow_tasks(state, source, at) | _follow_end(state, source, at):
+        told = yield from _follow_tasks(state, source, at)
+        told |= yield from _follow_end(state, source, at)
+        for waiter in told:
             state.settle_alone(state.jobs[waiter], at)
-            changed.append(state.jobs[waiter])
+            if waiter in state.dependents:
+                changed.append(state.jobs[waiter])
+            yield
+        yield
 
 
-def _follow_tasks(state: ClusterState, source: Job, at: float) -> dict[int, None]:
+def _follow_tasks(state: ClusterState, source: Job, at: float) -> Steps[dict[int, None]]:
     """Updates the jobs whose tasks wait for tasks of the source; returns them if any task of it ended."""
     waiting = state.dependents
     waiters = waiting.each.get(source.id)
@@ -134,13 +150,12 @@ def _follow_tasks(state: ClusterState, source: Job, at: float) -> dict[int, None
     waiting.seen[source.id] = len(source.finished_order)
     told = dict.fromkeys(sorted(waiters))  # as a restored replica has them, also after a retry
     for waiter in told:
-        job = state.jobs[waiter]
-        one = next(one for one in job.unmet if one.each and one.job == source.id)
-        _apply_tasks(state, job, one, source, seen, at)
+        yield from _apply_tasks(state, state.jobs[waiter], waiters[waiter], source, seen, at)
+        yield
     return told
 
 
-def _follow_end(state: ClusterState, source: Job, at: float) -> dict[int, None]:
+def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, None]]:
     """Updates all jobs that wait for the source if it has ended; returns them."""
     if not source.is_final:
         return {}
@@ -148,56 +163,49 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> dict[int, None]:
     told = dict.fromkeys(sorted(each) + sorted(whole))
     for waiter in told:
         job = state.jobs[waiter]
-        for one in [one for one in job.unmet if one.job == source.id]:
+        for one in state.dependents.between(source, job):
             if not job.cancelled:
-                _apply_end(state, job, one, source, at)
+                yield from _apply_end(state, job, one, source, at)
+        yield
     return told
 
 
-def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> None:
+def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> Steps[None]:
     """Applies what ended in the source after its first `seen` completions to the tasks that wait for it."""
-    order, bit = source.finished_order, _bit(job, one)
-    cancelled: list[AttemptRef] = []
-    for place in range(seen, len(order)):
-        index = order[place]
-        position = index - job.first
-        if not 0 <= position < job.total or not _waits(job, position, bit) or not order.counts_at(place):
-            continue
-        word = source.state_of(index)
-        if word in _MEETS[one.when]:
-            job.met_by_task(position, bit)
-        else:
-            reason = f"{WAITED_FOR_TASK}{source.id}.{index} to {_EXPECTED[one.when]}; it {_was(word)}"
-            job.cancel_task(position, at, reason)
-            cancelled.append((job.id, index, 0))
-    _add_cancelled(state, cancelled, f"waited for tasks of job {source.id} to {_EXPECTED[one.when]}", at)
+    if not job.blocked:
+        return
+    bit, expected = _bit(job, one), _EXPECTED[one.when]
+    cancelled = CancelledTasks(state, job, at, f"waited for tasks of job {source.id} to {expected}")
+    shift = job.first - source.first
+    for ended in source.finished_order.ended_since(seen, range(job.first, job.first + job.total)):
+        waiting = [index - job.first for index in ended if job.masks[index - job.first] & bit]
+        for code, positions in groupby(waiting, lambda position: source.states[position + shift]):
+            if WORDS[code] in _MEETS[one.when]:
+                for position in positions:
+                    job.met_by_task(position, bit)
+            else:
+                reason = f"{WAITED_FOR_TASK}{source.id}.{OWN_INDEX} to {expected}; it {_was(WORDS[code])}"
+                cancelled.cancel(list(positions), reason)
+        yield
+    cancelled.add_events()
 
 
-def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> None:
+def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:
     """Applies the end of the source to a job that waits for it."""
     if one.each:
         bit = _bit(job, one)
-        cancelled: list[AttemptRef] = []
-        for position in range(job.total if job.blocked else 0):  # what is left has no counterpart there
-            if _waits(job, position, bit):
-                index = job.first + position
-                job.cancel_task(position, at, f"{WAITED_FOR_TASK}{source.id}.{index}; there is none")
-                cancelled.append((job.id, index, 0))
-        _add_cancelled(state, cancelled, f"waited for tasks that job {source.id} does not have", at)
+        cancelled = CancelledTasks(state, job, at, f"waited for tasks that job {source.id} does not have")
+        for blocked in batches(job.positions_of(BLOCKED)):  # what still waits has no counterpart there
+            waiting = [position for position in blocked if job.masks[position] & bit]
+            cancelled.cancel(waiting, f"{WAITED_FOR_TASK}{source.id}.{OWN_INDEX}; there is none")
+            yield
+        cancelled.add_events()
     elif source.state() not in _MEETS[one.when]:
-        state.cancel(job, at, reason=f"{WAITED_FOR_JOB}{source.id} to {_EXPECTED[one.when]}; it {_was(source.state())}")
+        reason = f"{WAITED_FOR_JOB}{source.id} to {_EXPECTED[one.when]}; it {_was(source.state())}"
+        yield from state.cancel_in_steps(job, at, reason=reason)
         return
     state.dependents.remove(one, job.id)
     job.met(one)
-
-
-def _add_cancelled(state: ClusterState, refs: list[AttemptRef], reason: str, at: float) -> None:
-    if refs:
-        state.events.add("task.cancelled", at, refs=tuple(refs), detail={"reason": reason})
-
-
-def _waits(job: Job, position: int, bit: int) -> bool:
-    return job.states[position] == BLOCKED and bool(job.masks[position] & bit)
 
 
 def _bit(job: Job, one: Dependency) -> int:
@@ -214,7 +222,7 @@ def waiting_for(job: Job) -> str:
         return ""
     names = [
         f"{'each task of equal index of ' if one.each else ''}job {one.job} to {_EXPECTED[one.when]}"
-        for one in job.unmet[:_NAMED]
+        for one in islice(job.unmet, _NAMED)
     ]
     more = len(job.unmet) - _NAMED
     return f"waits for {', '.join(names)}{f' and {more} more' if more > 0 else ''}"

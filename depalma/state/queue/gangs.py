@@ -17,6 +17,8 @@ from depalma.model import AttemptRef
 from depalma.state.jobs import Job
 from depalma.state.task_states import BLOCKED, FAILURES, QUEUED, WORDS
 
+_IS_FAILURE = bytes(code in FAILURES for code in range(256))
+
 
 class GangRun(Struct, gc=False, array_like=True):
     """One run of a gang: from when its members were given to hosts until none of them is on one any more."""
@@ -41,10 +43,14 @@ def members(job: Job, number: int) -> range:
 
 def failed_members(job: Job) -> Iterator[int]:
     """Yields the positions of all members of gangs of which one failed and none is on a host any more."""
-    for number in range(job.total // job.request.gang):
+    has_failed = job.states.translate(_IS_FAILURE)
+    position = has_failed.find(True)
+    while position >= 0:
+        number = position // job.request.gang
         positions = members(job, number)
-        if number not in job.gangs and any(job.states[position] in FAILURES for position in positions):
+        if number not in job.gangs:
             yield from positions
+        position = has_failed.find(True, positions.stop)
 
 
 def rest_of_gangs(job: Job) -> dict[tuple[str, str], list[AttemptRef]]:

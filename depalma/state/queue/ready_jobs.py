@@ -143,9 +143,10 @@ class ReadyJobs:
         self.levels: dict[int, PriorityLevel] = {}
         self.fed_at: dict[int, float] = {}
         self.jobs = 0
+        self.classes_made = 0  #: only ever grows
         self.preempting = 0  #: job classes of jobs that preempt
         self._priorities: list[int] = []  #: negated, so that the highest is first
-        self._queues_by_user: dict[int, list[UserQueues]] = {}  #: by the number of the user
+        self._queues_by_user: dict[int, dict[UserQueues, None]] = {}  #: ordered sets, by the number of the user
         self._moved: set[UserUsage] = set()  #: users whose usage has changed since they were put in order
 
     def __bool__(self) -> bool:
@@ -175,13 +176,14 @@ class ReadyJobs:
         job_class = level.classes.get((job.request, gates))
         if job_class is None:
             job_class = level.classes[job.request, gates] = JobClass(priority, job.request, gates)
+            self.classes_made += 1
             self.preempting += job.request.preempts
         usage = self._shares.usage(job.spec.user)
         queue = job_class.queues.get(usage.number)
         if queue is None:
             user_queues = level.user_queues(usage)
             if not user_queues.heads:
-                self._queues_by_user.setdefault(usage.number, []).append(user_queues)
+                self._queues_by_user.setdefault(usage.number, {})[user_queues] = None
             queue = job_class.queues[usage.number] = JobQueue(job_class, user_queues)
         queue.jobs.add(job.id)
         if not queue.head or job.id < queue.head:
@@ -207,7 +209,7 @@ class ReadyJobs:
         if user_queues.heads:
             return
         level.drop(user_queues)
-        self._queues_by_user[number].remove(user_queues)
+        del self._queues_by_user[number][user_queues]
         if not self._queues_by_user[number]:
             del self._queues_by_user[number]
         if not level.queues_by_user:
@@ -264,11 +266,9 @@ class ReadyJobs:
             for _, queue in user_queues.heads:
                 yield queue
 
-    def reclassify(self, jobs: list[Job], at: float) -> None:
-        """Takes jobs out and in again: the limits that they are under have changed."""
-        for job in jobs:
-            if job.ready:
-                fed_at = self.fed_at[job.spec.priority]
-                self._take(job)
-                self._put(job, at)
-                self.fed_at[job.spec.priority] = fed_at
+    def reclassify(self, job: Job, at: float) -> None:
+        """Takes a ready job out and in again: the limits that it is under have changed."""
+        fed_at = self.fed_at[job.spec.priority]
+        self._take(job)
+        self._put(job, at)
+        self.fed_at[job.spec.priority] = fed_at

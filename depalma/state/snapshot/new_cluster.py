@@ -16,6 +16,7 @@ from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts
 from depalma.state.jobs import Job
 from depalma.state.outbox import collect
+from depalma.state.steps import at_once
 
 #: By so much the version (which fences are made of) and the numbers of events jump: more than a cluster does in years.
 NUMBERS_JUMP = 10**12
@@ -44,10 +45,10 @@ def begin_anew(state: ClusterState, reason: str) -> int:
             continue
         host.set_state("lost", reason, at)
         state.events.add("host.lost", at, host=host.name, detail={"reason": reason})
-        lost += lose_attempts(state, host, f"host {host.name} was lost: {reason}", at)
+        lost += at_once(lose_attempts(state, host, f"host {host.name} was lost: {reason}", at))
         host.retire()
     state.host_index.note(state.hosts, state.hosts)
-    collect(state)
+    at_once(collect(state))
     return lost
 
 

@@ -122,7 +122,7 @@ def job_record(
         job.exit_code_seen,
         job.first_bad,
         chunks,
-        job.unmet,
+        tuple(job.unmet),
         bytes(job.masks),
         job.cancel_reason,
         list(job.delayed.items()),
@@ -150,7 +150,9 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     for code in FINAL_CODES:
         job.tally[code] = job.states.count(code)
     job.exit_code_seen, job.first_bad, job.chunks = record.exit_code_seen, record.first_bad, record.chunks
-    job.unmet, job.masks, job.cancel_reason = record.unmet, bytearray(record.masks), record.cancel_reason
+    if record.unmet:
+        job.unmet = dict.fromkeys(record.unmet)
+    job.masks, job.cancel_reason = bytearray(record.masks), record.cancel_reason
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
     if record.cancelling:
         job.cancelling = dict(record.cancelling)

@@ -153,6 +153,10 @@ class OneMaster:
         await asyncio.sleep(0)
         return self.apply(command, origin)
 
+    async def confirm_leadership(self) -> None:
+        """See LeaderContext; no command pauses here."""
+        await self.barrier()
+
     async def barrier(self) -> None:
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)

@@ -85,7 +85,7 @@ async def test_no_secret_is_shown_or_logged(bench: Bench, caplog: pytest.LogCapt
 
 
 async def test_a_defect_is_told_without_details_and_logged(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
-    bench.master.state.jobs[1] = None  # type: ignore[assignment]
+    bench.master.state.jobs[1] = object()  # type: ignore[assignment]
     problem = await bench.get("/v1/jobs", 500)
     assert (problem["code"], problem["detail"]) == ("internal", "AttributeError in this master; see its log")
     assert "GET '/v1/jobs' failed" in caplog.text

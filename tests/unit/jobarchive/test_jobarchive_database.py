@@ -164,3 +164,12 @@ def test_ranges_without_ids() -> None:
     assert without([(1, 10**12)], range(5, 10**9)) == [(1, 4), (10**9, 10**12)]
     assert shown([(1, 3), (7, 7)]) == "1-3, 7"
     assert shown([(n, n) for n in range(9)], limit=2) == "0, 1, …"
+
+
+def test_trimming_gives_all_free_pages_back(database: Database) -> None:
+    rng = random.Random(1)
+    database.write([record(job, rng, finished=1.0) for job in range(1, 1001)])
+
+    assert database.trim(2.0, 2**30, ("days", "bytes"))
+
+    assert database._db.execute("PRAGMA freelist_count").fetchone() == (0,)

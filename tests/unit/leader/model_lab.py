@@ -132,6 +132,10 @@ class Lab(StubLeader):
             for host in self.hosts.values():
                 host.beat()
 
+    async def confirm_leadership(self) -> None:
+        """See LeaderContext; no command pauses here."""
+        await self.barrier()
+
     async def barrier(self) -> None:
         await asyncio.sleep(0)
 

@@ -55,7 +55,7 @@ def rounded(value: object) -> object:
 def shown(job: Job) -> object:
     """Everything that users are told of a finished job."""
     state = ClusterState.empty()
-    views = task_views(state, job, limit=10_000)
+    views = list(task_views(state, job, limit=10_000))
     lines = [explain(state, job, view.index) for view in views]
     return rounded(msgspec.to_builtins([job_view(state, job), views, explain(state, job), lines]))
 

@@ -102,7 +102,7 @@ def test_nothing_of_a_suspended_job_begins_and_all_of_it_says_so(bench):
     assert (job.state(), job_view(bench.state, job).reason) == ("suspended", words)
     assert [view.state for view in task_views(bench.state, job)] == ["suspended"] * 3
     assert [view.reason for view in task_views(bench.state, job, "suspended")] == [words] * 3
-    assert task_views(bench.state, job, "running") == task_views(bench.state, job, "queued") == []
+    assert list(task_views(bench.state, job, "running")) == list(task_views(bench.state, job, "queued")) == []
     assert explain(bench.state, job) == ["suspended: 1 tasks on hosts, 2 queued", words]
     assert f"stands still: its job is {words}" in explain(bench.state, job, 5)
     assert words in explain(bench.state, job, 6)

@@ -144,7 +144,7 @@ def test_pages_of_tasks(bench):
     assert indices(None, -1, 0) == []
     held = bench.submit(2, hold=True)
     assert [v.state for v in task_views(bench.state, held, "held")] == ["held", "held"]
-    assert task_views(bench.state, held, "queued") == []
+    assert list(task_views(bench.state, held, "queued")) == []
 
 
 def test_a_host_as_programs_see_it(bench):
@@ -170,7 +170,7 @@ def test_views_become_json(bench):
     job = bench.state.jobs[1]
 
     assert msgspec.json.encode(job_view(bench.state, job))
-    assert msgspec.json.encode(task_views(bench.state, job))
+    assert msgspec.json.encode(list(task_views(bench.state, job)))
     assert msgspec.json.encode(bench.events())
 
 

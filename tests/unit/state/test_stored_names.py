@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from depalma.api.stored_names import as_stored
@@ -24,7 +26,11 @@ OLD, NEW = "gru\u0308n", "gr\u00fcn"
 def test_it_applies_to_new_jobs(bench, stored, asked, running):
     bench.host("h1", slots=2)
     bench.ok(stored)
-    bench.ok(as_stored(c.SubmitJob("", JobSpec(kind="command", argv=("true",), count=2, **asked), 2.0), bench.state))
+    bench.ok(
+        asyncio.run(
+            as_stored(c.SubmitJob("", JobSpec(kind="command", argv=("true",), count=2, **asked), 2.0), bench.state)
+        )
+    )
     bench.dispatch()
     assert len(bench.state.jobs[1].running) == running
 
@@ -32,5 +38,5 @@ def test_it_applies_to_new_jobs(bench, stored, asked, running):
 def test_it_is_changed_and_removed_by_either_spelling(bench):
     bench.ok(c.SetLimit("", "tag", OLD, 1, 1.0))
     for name, limit, expected in ((NEW, 2, {OLD: 2}), (NEW, None, {}), (OLD, 3, {NEW: 3})):
-        bench.ok(as_stored(c.SetLimit("", "tag", name, limit, 2.0), bench.state))
+        bench.ok(asyncio.run(as_stored(c.SetLimit("", "tag", name, limit, 2.0), bench.state)))
         assert bench.state.limits.tags == expected

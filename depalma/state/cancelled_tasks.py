@@ -1,0 +1,48 @@
+"""Cancels any number of waiting tasks of one job, batch by batch, and adds the events. [pure]
+
+Releases before 0.4 store an outcome for each such task, and all events in one record: some 400 bytes a task, which are
+copied and freed in one go. Their logs must give that state, so only since 0.4 do tasks share an outcome.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from depalma.model import AttemptRef
+from depalma.model.features import LEVEL_0_4
+from depalma.state.completions import reason_for
+
+if TYPE_CHECKING:
+    from depalma.state.cluster_state import ClusterState
+    from depalma.state.jobs import Job
+
+_EVENTS_PER_RECORD = 100_000
+
+
+class CancelledTasks:
+    """The tasks of a job that one command cancels for one cause. Call `add_events` after the last batch."""
+
+    def __init__(self, state: ClusterState, job: Job, at: float, cause: str) -> None:
+        self._state = state
+        self._job = job
+        self._at = at
+        self._cause = cause
+        self._refs: list[AttemptRef] = []
+
+    def cancel(self, positions: list[int], reason: str) -> None:
+        """Cancels a batch of tasks that wait. Their records get `reason`, as `reason_for` fills it in."""
+        job = self._job
+        self._refs += [(job.id, job.first + position, 0) for position in positions]
+        if self._state.feature_level < LEVEL_0_4:
+            for position in positions:
+                job.cancel_waiting([position], self._at, reason_for(job.first + position, reason))
+            return
+        job.cancel_waiting(positions, self._at, reason)
+        if len(self._refs) >= _EVENTS_PER_RECORD:
+            self.add_events()
+
+    def add_events(self) -> None:
+        """Adds the events of the tasks that have none yet."""
+        if self._refs:
+            self._state.events.add("task.cancelled", self._at, refs=tuple(self._refs), detail={"reason": self._cause})
+            self._refs = []

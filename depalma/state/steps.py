@@ -1,0 +1,36 @@
+"""Long work as a generator that yields wherever it may be paused. [pure]
+
+The result never depends on where, or whether, it is paused. DESIGN.md says what others may see during a pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from itertools import islice
+from typing import TypeAlias, TypeVar
+
+T = TypeVar("T")
+
+#: Work that returns a T. Nothing happens until it is run: by `yield from`, `at_once` or `event_loop.in_slices`.
+Steps: TypeAlias = Generator[None, None, T]
+
+#: So many tasks, or things that are as cheap, make one step of a few milliseconds. Tasks that are cancelled in one
+#: batch share a stored outcome, so another number would make snapshots of the same log differ in their bytes.
+BATCH = 1_000
+
+
+def at_once(steps: Steps[T]) -> T:
+    """Does all of the work without a pause, and returns its result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+def batches(values: Iterable[T]) -> Iterator[list[T]]:
+    """Yields the values in lists of one step each."""
+    remaining = iter(values)
+    while batch := list(islice(remaining, BATCH)):
+        yield batch

@@ -1,0 +1,122 @@
+"""The work of a command grows with its size and no faster, and the longest step does not grow at all."""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections import Counter
+
+import pytest
+
+from depalma.model import Dependency
+from depalma.model.features import LEVEL_0_4
+from depalma.state import commands as c
+from depalma.state import completions, steps
+from depalma.state.machine import ClusterStateMachine
+from depalma.state.queries.events import events_after
+from depalma.state.queries.views import job_view, task_views
+from tests.support.large_commands import SHAPES
+
+
+def set_batch(monkeypatch, size):
+    for module in (steps, completions):
+        monkeypatch.setattr(module, "BATCH", size)
+
+
+class Lines:
+    """Counts the lines of Python that the commands of a shape run: in all, and in the longest step of each."""
+
+    def __init__(self, shape, scale):
+        self.total, self.longest = Counter(), Counter()
+        self._count = 0
+        self._machine = ClusterStateMachine()
+        self._machine.state.feature_level = LEVEL_0_4
+        commands, answer = shape(scale), None
+        while True:
+            try:
+                what, command = commands.send(answer)
+            except StopIteration:
+                break
+            answer = self._apply(what, c.encode(command)).value
+        self._machine.state.check_invariants()
+
+    def _trace(self, frame, event, argument):
+        self._count += 1
+        return self._trace
+
+    def _apply(self, what, data):
+        if not what:
+            return self._machine.apply(data, 1)
+        work, earlier_trace = self._machine.apply_in_steps(data, 1), sys.gettrace()
+        while True:
+            self._count = 0
+            sys.settrace(self._trace)
+            try:
+                next(work)
+            except StopIteration as end:
+                return end.value
+            finally:
+                sys.settrace(earlier_trace)
+                self.total[what] += self._count
+                self.longest[what] = max(self.longest[what], self._count)
+
+
+@pytest.mark.one_python
+@pytest.mark.parametrize("shape", SHAPES)
+def test_ten_times_the_size_is_ten_times_the_work_in_short_steps(shape, monkeypatch):
+    set_batch(monkeypatch, 20)
+    has_huge_array = shape.__name__ not in (
+        "chain",
+        "lost_chain",
+        "dense_graph",
+        "start_deadlines",
+        "unlike_jobs",
+        "many_jobs",
+    )
+    scale = 0.0005 if has_huge_array else 0.005
+
+    small, large = Lines(shape, scale), Lines(shape, 10 * scale)
+
+    assert large.total
+    for what in large.total:
+        assert large.total[what] <= 13 * small.total[what], what
+        assert large.longest[what] <= 5_000, what
+
+
+def shown(state):
+    """Returns all that users see of jobs, tasks and events."""
+    jobs = [(job_view(state, job), list(task_views(state, job))) for job in state.jobs.values()]
+    return jobs, events_after(state, 0, 10**6)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_jobs_can_be_shown_at_every_pause_and_batches_change_nothing(seed, make_bench, make_fuzzer, monkeypatch):
+    bench, paused = make_bench(), ClusterStateMachine()
+    fuzzer = make_fuzzer(bench, random.Random(seed))
+    for _ in range(300):
+        bench.do(fuzzer.step())
+    set_batch(monkeypatch, 1)
+
+    for index, data in enumerate(bench.log, 1):
+        for _ in paused.apply_in_steps(data, index):
+            assert paused.state.is_half_applied
+            shown(paused.state)
+        assert not paused.state.is_half_applied
+
+    assert paused.state_hash == bench.machine.state_hash
+    assert shown(paused.state) == shown(bench.state)
+
+
+def test_cancelled_tasks_share_their_outcome_only_when_all_masters_can_read_that(make_bench):
+    before, since = make_bench(), make_bench()
+    since.state.feature_level = since.twin.state.feature_level = LEVEL_0_4
+    for bench in (before, since):
+        first = bench.submit(5, first_index=3)
+        bench.submit(5, first_index=3, after=(Dependency(first.id, each=True),))
+        bench.cancel(first.id)
+        bench.check_snapshot()
+
+    stored = [outcome.error for outcome in before.state.jobs[2].done.outcomes_in(0, 5)]
+    assert stored == [f"waited for task 1.{index} to succeed; it was cancelled" for index in range(3, 8)]
+    assert len(since.state.jobs[2].done.outcomes_in(0, 5)) == 1
+    assert shown(since.twin.state) == shown(before.state)
