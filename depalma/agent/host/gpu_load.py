@@ -68,13 +68,22 @@ class GpuMeter:
 
     def _run(self) -> None:
         while not self._stop.is_set():
-            self._asked_s, errors = time.monotonic(), list[str]()
+            errors: list[str] = []
+            self._asked_s = time.monotonic()
             self._latest = tuple(gpu for ask in self._asks for gpu in self._answer(ask, errors))
-            self._asked_s, self._most = inf, max(self._most, len(self._latest))
-            gone = f"only {len(self._latest)} of {self._most} GPUs answer" if len(self._latest) < self._most else ""
-            self._failure = errors[0] if errors and (gone or not self._latest) else gone
+            self._asked_s = inf
+            self._most = max(self._most, len(self._latest))
+            self._failure = self._describe_failure(errors)
             self._latest_s = time.monotonic()
             self._stop.wait(PERIOD_S)
+
+    def _describe_failure(self, errors: list[str]) -> str:
+        answering = len(self._latest)
+        if 0 < answering == self._most:
+            return ""  # an error can only be that of a driver whose cards this host does not have
+        if errors:
+            return errors[0]
+        return f"only {answering} of {self._most} GPUs answer" if self._most else ""
 
     def _answer(self, ask: Callable[[], list[GpuLoad]], errors: list[str]) -> list[GpuLoad]:
         try:
@@ -112,9 +121,17 @@ def _number(text: str) -> float:
 
 
 def _amd(device: Path) -> GpuLoad | None:
-    busy = read(f"{device}/gpu_busy_percent").strip()
+    """Returns the load of a card; None if it does not answer."""
+    # The driver refuses to tell the load of a card that sleeps to save power. It may fall asleep between two reads.
+    busy = b"0" if _is_asleep(device) else read(f"{device}/gpu_busy_percent").strip()
     if not busy.isdigit():
-        return None
+        if not _is_asleep(device):
+            return None
+        busy = b"0"
     name = read(f"{device}/product_name").decode(errors="replace").strip() or f"AMD {device.parent.name}"
     used, total = (read(f"{device}/mem_info_vram_{what}").strip() or b"0" for what in ("used", "total"))
     return GpuLoad(name, float(busy), int(used), int(total))
+
+
+def _is_asleep(device: Path) -> bool:
+    return read(f"{device}/power/runtime_status").strip() in (b"suspending", b"suspended", b"resuming")

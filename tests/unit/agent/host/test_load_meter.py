@@ -233,6 +233,22 @@ def test_amd_gpus_are_read_from_the_kernels_files(tmp_path: Path, running: Calla
     assert meter.latest == (GpuLoad("AMD card1", 61.0, 5, 9),)
 
 
+def test_a_sleeping_amd_gpu_is_idle_and_not_lost(
+    tmp_path: Path, running: Callable[[GpuMeter], GpuMeter], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(gpu_load, "PERIOD_S", 0.05)
+    device = tmp_path / "card1" / "device"
+    (device / "power").mkdir(parents=True)
+    (device / "power" / "runtime_status").write_text("suspended\n")
+    (device / "gpu_busy_percent").mkdir()  # so that reading it fails
+    meter = running(GpuMeter("no-such-program", tmp_path))
+    wait_until(lambda: meter.latest == (GpuLoad("AMD card1", 0.0, 0, 0),), "an idle GPU")
+    assert meter.problem() == ""
+
+    (device / "power" / "runtime_status").write_text("error\n")
+    wait_until(lambda: meter.problem() == "only 0 of 1 GPUs answer", "a lost GPU")
+
+
 @pytest.mark.parametrize(("text", "words"), [
     ("echo no devices were found; exit 6", "ended with 6: no devices were found"),
     ("echo nonsense", "says 'nonsense'"),
