@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import operator
 import platform
 import re
@@ -17,6 +18,12 @@ from msgspec import Struct
 from depalma.deploy import wheels
 
 PYTHON_MARK = "depalma-python "
+_REPORT = re.compile(
+    rf"{PYTHON_MARK}(?P<tag>\S+\d)(?P<abi_flags>[a-z]*) (?P<platform>\S+) (?P<python>.+)"
+    r"(?:\nglibc (?P<glibc>\d+\.\d+))?"
+)
+#: Earlier ones choose wheels of the stable ABI for a free-threaded Python, which cannot load them.
+_FREE_THREADED_PIP = "pip>=24.1"
 _PYTHON_MARKER = re.compile(r"""python(?:_full)?_version\s*(<=|>=|==|!=|<|>)\s*["']3\.(\d+)""")
 _COMPARE = {
     "<": operator.lt,
@@ -35,22 +42,32 @@ class RemotePython(Struct, frozen=True):
     platform: str  #: linux-x86_64
     python: str  #: its path
     glibc: str = ""  #: 2.36; empty: another C library
+    abi_flags: str = ""  #: `t` for a free-threaded build, which needs wheels of its own
 
     @classmethod
     def read(cls, output: bytes) -> RemotePython | None:
         """Finds the machine's Python in the output of KEEPER; returns None if there is none."""
-        found = re.search(rf"{PYTHON_MARK}(\S+) (\S+) (.+)(?:\nglibc (\d+\.\d+))?", output.decode("utf-8", "replace"))
-        return cls(*found.groups("")) if found else None
+        found = _REPORT.search(output.decode("utf-8", "replace"))
+        return cls(**found.groupdict("")) if found else None
 
     @property
     def kind(self) -> tuple[str, str, str]:
         """What decides which wheels suit it."""
-        return self.tag, self.platform, self.glibc
+        return self.tag + self.abi_flags, self.platform, self.glibc
 
     @property
     def version(self) -> str:
         """Such as 3.11."""
         return f"3.{self.tag.rpartition('-')[2][1:]}"
+
+    @property
+    def is_free_threaded(self) -> bool:
+        return "t" in self.abi_flags
+
+    @property
+    def abi(self) -> str:
+        """As in the names of wheels, such as cp314t."""
+        return f"cp{self.version.replace('.', '')}{'t' if self.is_free_threaded else ''}"
 
 
 def gather(remote: RemotePython, directory: Path, wheelhouse: Path | None) -> list[Path]:
@@ -61,28 +78,47 @@ def gather(remote: RemotePython, directory: Path, wheelhouse: Path | None) -> li
     here, chosen = directory / "here", directory / "chosen"
     here.mkdir()
     packed = wheels.pack_dependencies(here)
-    own_kind = sys.implementation.cache_tag, sysconfig.get_platform(), platform.libc_ver()[1]
-    if remote.kind == own_kind and wheelhouse is None:
+    own_kind = sys.implementation.cache_tag + sys.abiflags, sysconfig.get_platform(), platform.libc_ver()[1]
+    of_conda = [wheel for wheel in packed if _needs_conda(wheel)]
+    if remote.kind == own_kind and wheelhouse is None and not of_conda:
         return packed
     for wheel in packed:
-        given = wheelhouse is not None and _project(wheel) in map(_project, wheelhouse.glob("*.whl"))
-        if given or ("-linux_" in wheel.name and remote.kind != own_kind):  # compiled for this very system
+        is_given = wheelhouse is not None and _project(wheel) in map(_project, wheelhouse.glob("*.whl"))
+        is_for_this_system_only = "-linux_" in wheel.name and remote.kind != own_kind
+        if is_given or is_for_this_system_only or wheel in of_conda:
             wheel.unlink()
-    words = [sys.executable, str(wheels.pack_pip(here) / "pip"), "download", "--quiet", "--disable-pip-version-check"]
-    words += ["--no-input", "--retries", "1", "--only-binary=:all:", "--find-links", str(here), "--dest", str(chosen)]
-    words += ["--implementation", "cp", "--python-version", remote.version]
-    words += [f"--platform={name}" for name in _platforms(remote)]
-    words += ["--no-index", "--find-links", str(wheelhouse)] if wheelhouse else []
+    options = ["--quiet", "--disable-pip-version-check", "--no-input", "--retries", "1", "--only-binary=:all:"]
+    options += ["--find-links", str(here), "--dest", str(chosen)]
+    options += ["--implementation", "cp", "--python-version", remote.version, "--abi", remote.abi]
+    options += [f"--platform={name}" for name in _platforms(remote)]
+    options += ["--no-index", "--find-links", str(wheelhouse)] if wheelhouse else []
+
+    def download(pip: Path, requirements: Iterable[str]) -> list[Path]:
+        argv = [sys.executable, str(pip / "pip"), "download", *options, *sorted(requirements)]
+        done = subprocess.run(argv, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise wheels.CannotPack(_no_wheels(remote, wheelhouse, done.stderr or done.stdout))
+        return list(chosen.glob("*.whl"))
+
+    pip = wheels.pack_pip(here)
+    if remote.is_free_threaded:
+        (pip,) = download(pip, [_FREE_THREADED_PIP])
     wanted: set[str] = set()
     more = {str(wheels.pack_own(here)), "pip"}  # ours may be older than that Python
     while more:
         wanted |= more
-        done = subprocess.run([*words, *sorted(wanted)], capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise wheels.CannotPack(_no_wheels(remote, wheelhouse, done.stderr or done.stdout))
-        found = list(chosen.glob("*.whl"))
+        found = download(pip, wanted)
         more = set(needed_by_python(found, remote.version)) - wanted
     return found
+
+
+def _needs_conda(wheel: Path) -> bool:
+    """Returns whether a wheel that was packed here may link to libraries of conda, which other machines lack."""
+    if wheel.name.endswith("-any.whl"):
+        return False
+    installer = importlib.metadata.distribution(_project(wheel)).read_text("INSTALLER") or ""
+    is_compiled_in_conda = "-linux_" in wheel.name and Path(sys.base_prefix, "conda-meta").is_dir()
+    return installer.strip() == "conda" or is_compiled_in_conda
 
 
 def needed_by_python(found: Iterable[Path], version: str) -> Iterator[str]:
@@ -115,6 +151,7 @@ def _platforms(remote: RemotePython) -> list[str]:
 def _no_wheels(remote: RemotePython, wheelhouse: Path | None, said: str) -> str:
     why = (said.strip().splitlines() or ["pip failed"])[-1].removeprefix("ERROR: ")
     return (
-        f"{wheelhouse or 'this machine'} lacks wheels for Python {remote.version} on {remote.platform} ({why}): where "
-        "that Python reaches an index, run `pip wheel -w DIR . pip` in Depalma's directory, and give --wheelhouse DIR"
+        f"{wheelhouse or 'this machine'} lacks wheels for Python {remote.version}{remote.abi_flags} on "
+        f"{remote.platform} ({why}): where that Python reaches an index, run `pip wheel -w DIR . pip` in Depalma's "
+        "directory, and give --wheelhouse DIR"
     )

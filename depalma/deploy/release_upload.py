@@ -41,7 +41,7 @@ KEEPER = (
     f'if ls "$S"/clusters/*/*/process.json >/dev/null 2>&1; then exit {ORPHANED}; fi; fi; '
     f'for P in "$2" "$HOME/${{2#"~/"}}" {_PYTHONS}; do '
     'F=$("$P" -I -c "import os,platform,sys,sysconfig; assert sys.version_info >= (3,11); '
-    "print(sys.implementation.cache_tag, sysconfig.get_platform(), os.path.realpath(sys.executable)); "
+    "print(sys.implementation.cache_tag + sys.abiflags, sysconfig.get_platform(), os.path.realpath(sys.executable)); "
     'print(*platform.libc_ver())" 2>/dev/null </dev/null) '
     f'&& {{ echo "{dependencies.PYTHON_MARK}$F"; exit {NOT_INSTALLED}; }}; done; python3 -V; exit {NO_PYTHON}'
 )
