@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import smtplib
 import socket
 import ssl
@@ -12,13 +13,15 @@ import threading
 from concurrent.futures import Future
 from email.message import EmailMessage
 from email.utils import formatdate
+from typing import NamedTuple
 
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.leader.context import LeaderContext
 from depalma.leader.task_failures import with_failures
-from depalma.leader.webhook_requests import plain
+from depalma.leader.webhook_requests import Outcome, plain
 from depalma.model import EventView
 from depalma.model.mail import MAIL_WEBHOOK, recipients_of, server_of
+from depalma.model.webhooks import DROPPED
 from depalma.state.commands import QueueMail
 from depalma.state.mail import WHOLE_JOB, due_warnings
 from depalma.state.queries.views import job_reason, task_view
@@ -27,8 +30,19 @@ log = logging.getLogger(__name__)
 
 _LOOK_S = 1.0
 _ANSWER_S = 30.0
-#: A recipient whom the server puts off holds up the mail of all others, but not for longer than this.
-_PUT_OFF_S = 1800.0
+#: A recipient whom the server defers holds up the mail of all others, but not for longer than this.
+_DEFERRAL_S = 1800.0
+
+
+class Refusal(NamedTuple):
+    """Why the server has not taken a mail for a recipient."""
+
+    code: int
+    text: bytes
+
+    @property
+    def is_temporary(self) -> bool:
+        return self.code < 500
 
 
 async def keep_mail_going(context: LeaderContext) -> None:
@@ -44,25 +58,56 @@ async def keep_mail_going(context: LeaderContext) -> None:
         await asyncio.sleep(_LOOK_S)
 
 
-async def send(context: LeaderContext, number: int, event: EventView) -> str:
-    """Returns why a mail is to be tried again; empty if it was sent, or never can be."""
-    server = server_of(context.config.settings.smtp)
-    if server is None:
-        return f"master {context.master_id} has no setting smtp"
-    try:
-        message = await _message(context, number, event)
-        refused = await _in_own_thread(server, message)
-    except ValueError as error:
-        log.warning("no mail about job %s is sent: %s", event.job, error)
-        return ""
-    except OSError as error:  # those of smtplib too
-        return plain(f"{context.config.settings.smtp}: {error}")
-    is_put_off = len(refused) == len(message["To"].addresses) and any(code < 500 for code, _ in refused.values())
-    if is_put_off and context.wall() < event.at + _PUT_OFF_S:
-        return plain(f"the mail server puts it off: {refused}")
-    if refused:
-        log.warning("the mail server has refused mail about job %s: %s", event.job, refused)
-    return ""
+class MailSender:
+    """Sends one mail after the other. Between the tries of a mail it remembers which recipients still lack it."""
+
+    def __init__(self, context: LeaderContext) -> None:
+        self._context = context
+        self._number: int | None = None  #: of the mail that some recipients still wait for
+        self._refusals: dict[str, Refusal] = {}  #: of that mail, by recipient
+        #: Deferrals count from then at the earliest: mail that has waited for a server still outlasts its greylisting.
+        self._reachable_since = context.wall()
+
+    async def send(self, number: int, event: EventView) -> Outcome:
+        """Tries a mail once."""
+        context = self._context
+        server = server_of(context.config.settings.smtp)
+        if server is None:
+            return Outcome(f"master {context.master_id} has no setting smtp")
+        try:
+            await self._try(server, number, await _message(context, number, event))
+        except ValueError as error:
+            return _dropped(number, str(error))
+        except OSError as error:  # those of smtplib too
+            self._reachable_since = context.wall()
+            return Outcome(plain(f"{context.config.settings.smtp}: {error}"))
+        reasons = "; ".join(
+            f"{recipient}: {refusal.code} {refusal.text.decode(errors='replace')}"
+            for recipient, refusal in self._refusals.items()
+        )
+        if self._deferred() and context.wall() < max(event.at, self._reachable_since) + _DEFERRAL_S:
+            return Outcome(plain(f"the mail server defers it: {reasons}"))
+        self._number = None  # a replay goes to all recipients again
+        return _dropped(number, reasons) if reasons else Outcome()
+
+    def _deferred(self) -> list[str]:
+        return [recipient for recipient, refusal in self._refusals.items() if refusal.is_temporary]
+
+    async def _try(self, server: tuple[str, int], number: int, message: EmailMessage) -> None:
+        if number == self._number:
+            recipients = self._deferred()
+            permanent = {name: refusal for name, refusal in self._refusals.items() if not refusal.is_temporary}
+        else:
+            recipients = [address.addr_spec for address in message["To"].addresses]
+            permanent = {}
+        self._refusals = permanent | await _in_own_thread(server, message, recipients)
+        self._number = number
+
+
+def _dropped(number: int, reason: str) -> Outcome:
+    error = plain(f"{DROPPED} {number}: {reason}")
+    log.warning("mail: %s", error)
+    return Outcome(error, is_dropped=True)
 
 
 async def _message(context: LeaderContext, number: int, event: EventView) -> EmailMessage:
@@ -109,17 +154,14 @@ async def _ending(context: LeaderContext, event: EventView, index: int) -> list[
     return lines
 
 
-Refused = dict[str, tuple[int, bytes]]
-
-
-async def _in_own_thread(server: tuple[str, int], message: EmailMessage) -> Refused:
+async def _in_own_thread(server: tuple[str, int], message: EmailMessage, recipients: list[str]) -> dict[str, Refusal]:
     """A master that stops would wait for a thread of the loop's pool, and so for a server that hangs."""
-    done: Future[Refused] = Future()
+    done: Future[dict[str, Refusal]] = Future()
     done.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
-            done.set_result(_hand_over(server, message))
+            done.set_result(_hand_over(server, message, recipients))
         except Exception as error:  # whatever a foreign server does to the library must not stop the master
             done.set_exception(OSError(str(error) or type(error).__name__))
 
@@ -127,19 +169,21 @@ async def _in_own_thread(server: tuple[str, int], message: EmailMessage) -> Refu
     return await asyncio.wrap_future(done)
 
 
-def _hand_over(server: tuple[str, int], message: EmailMessage) -> Refused:
-    with contextlib.closing(smtplib.SMTP(*server, socket.gethostname(), _ANSWER_S)) as smtp:
+def _hand_over(server: tuple[str, int], message: EmailMessage, recipients: list[str]) -> dict[str, Refusal]:
+    """Returns the recipients who have not got the mail (blocking)."""
+    with contextlib.closing(smtplib.SMTP(*server, timeout=_ANSWER_S)) as smtp:
         smtp.ehlo_or_helo_if_needed()
         if smtp.has_extn("starttls"):
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE  # as between mail servers: better than plain
             smtp.starttls(context=tls)
         try:
-            refused = smtp.send_message(message)
+            refused = smtp.send_message(message, to_addrs=recipients)
         except smtplib.SMTPRecipientsRefused as error:
-            refused = error.recipients
+            # Nobody has got it. After a 421 smtplib hangs up, and names only those who were refused until then.
+            refused = dict.fromkeys(recipients, (421, b"the server hung up")) | error.recipients
         except smtplib.SMTPDataError as error:
-            refused = {str(one): (error.smtp_code, str(error).encode()) for one in message["To"].addresses}
+            refused = dict.fromkeys(recipients, (error.smtp_code, os.fsencode(error.smtp_error)))
         with contextlib.suppress(OSError):
             smtp.quit()
-        return refused
+        return {recipient: Refusal(*answer) for recipient, answer in refused.items()}

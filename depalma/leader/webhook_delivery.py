@@ -12,6 +12,7 @@ import logging
 import os
 import random
 import socket
+import urllib.request
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable
 
@@ -22,7 +23,7 @@ from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.leader.context import LeaderContext
 from depalma.leader.dns_resolver import DnsResolver
 from depalma.leader.task_failures import with_failures
-from depalma.leader.webhook_requests import body_of, headers_of, missing_before, pause_s, plain, retry_after_s
+from depalma.leader.webhook_requests import Outcome, body_of, headers_of, missing_before, pause_s, plain, retry_after_s
 from depalma.model import EventView
 from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.commands import DeliverWebhooks
@@ -42,6 +43,8 @@ KEEP_S = 2.0
 RECORD_S = 0.1
 #: Events that are read from the outbox at once.
 AHEAD = 100
+#: The error of a refused test mail stays for so long at least, so that `webhook test` sees it before the next success.
+REFUSED_TEST_S = 3.0
 
 #: (name, epoch, last id that was delivered, what is wrong with the next one)
 Note = tuple[str, int, int, str]
@@ -123,6 +126,11 @@ class WebhookDelivery:
         self._position = 0  #: the last id that was delivered
         self._failures = 0
         self._ahead: deque[tuple[int, EventView]] = deque()
+        self._mail = None
+        if name == MAIL_WEBHOOK:
+            from depalma.leader.mail import MailSender  # most masters never need smtplib
+
+            self._mail = MailSender(context)
 
     def wake(self) -> None:
         """Checks for new events, or a changed webhook."""
@@ -147,16 +155,22 @@ class WebhookDelivery:
 
     async def _deliver(self, http: aiohttp.ClientSession, webhook: Webhook, number: int, event: EventView) -> None:
         """Tries to deliver one event; after a failure it waits before it returns."""
-        error, asked_s = await self._post(http, webhook, number, event)
-        if not error:
+        if self._mail is not None:
+            outcome = await self._mail.send(number, event)
+        else:
+            outcome = await self._post(http, webhook, number, event)
+        error = outcome.error
+        if not error or outcome.is_dropped:
             self._position, self._failures = number, 0
             self._ahead.popleft()
-            self._note((self._name, self._epoch, number, ""))
+            self._note((self._name, self._epoch, number, error))
+            if error and event.kind == "webhook.tested":
+                await self._pause(REFUSED_TEST_S)
             return
         self._failures += 1
         if (webhook.delivered, webhook.error) != (self._position, error):
             self._note((self._name, self._epoch, self._position, error))
-        pause = pause_s(self._failures, random.random(), asked_s)
+        pause = pause_s(self._failures, random.random(), outcome.retry_after_s)
         log.info("webhook %s: id %d, try %d: %s; next in %.1f s", self._name, number, self._failures, error, pause)
         await self._pause(pause)
 
@@ -171,14 +185,8 @@ class WebhookDelivery:
                     self._wake.clear()
                     await self._wake.wait()
 
-    async def _post(
-        self, http: aiohttp.ClientSession, webhook: Webhook, number: int, event: EventView
-    ) -> tuple[str, float]:
-        """Returns the error, empty if the event was delivered, and the receiver's Retry-After in seconds."""
-        if self._name == MAIL_WEBHOOK:
-            from depalma.leader import mail
-
-            return await mail.send(self._context, number, event), 0.0
+    async def _post(self, http: aiohttp.ClientSession, webhook: Webhook, number: int, event: EventView) -> Outcome:
+        """Posts an event once."""
         (event,) = await with_failures(self._context.state, self._context.blobs, [event])
         state, now = self._context.state, self._context.wall()
         job = state.jobs.get(event.job) if event.job is not None else None
@@ -189,7 +197,8 @@ class WebhookDelivery:
             async with asyncio.timeout(REQUEST_S) as limit:
                 # The URL is used as it was given, without encoding it again.
                 url = URL(webhook.url, encoded=True)
-                async with http.post(url, data=body, headers=headers, allow_redirects=False) as answer:
+                proxy = _proxy_for(url)
+                async with http.post(url, data=body, headers=headers, allow_redirects=False, proxy=proxy) as answer:
                     limit.reschedule(None)
                     asked_s = retry_after_s(answer.headers, self._context.wall())
                     status, reason = answer.status, plain(answer.reason or "", 80)
@@ -198,17 +207,36 @@ class WebhookDelivery:
                         async with asyncio.timeout(READ_S):
                             await answer.content.read(READ_BYTES)
         except TimeoutError:
-            return f"no answer within {REQUEST_S:g} s", 0.0
+            return Outcome(f"no answer within {REQUEST_S:g} s")
         except Exception as error:  # whatever a foreign server does to the HTTP library must not stop the master
-            return _explained(error), 0.0
+            return Outcome(_explained(error))
         if 200 <= status < 300:
-            return "", 0.0
+            return Outcome()
         hint = " (redirects are not followed)" if 300 <= status < 400 else ""
-        return f"answered {status} {reason}".rstrip() + hint, asked_s
+        return Outcome(f"answered {status} {reason}".rstrip() + hint, asked_s)
+
+
+def _proxy_for(url: URL) -> URL | None:
+    """Returns the proxy that HTTPS_PROXY and NO_PROXY choose. Errors: ValueError.
+
+    aiohttp's `trust_env` would also send passwords from the master's .netrc to receivers.
+    """
+    setting = urllib.request.getproxies().get("https") if url.scheme == "https" else None
+    if not setting or urllib.request.proxy_bypass(f"{url.host}:{url.port}"):
+        return None
+    with contextlib.suppress(ValueError):  # its message may quote the password
+        proxy = URL(setting if "://" in setting else f"http://{setting}")
+        if proxy.scheme in ("http", "https") and proxy.host:
+            return proxy
+    raise ValueError("the leader's HTTPS_PROXY is not the URL of an HTTP proxy")
 
 
 def _explained(error: Exception) -> str:
     """Describes in one line an error that came before any answer."""
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return plain(f"the proxy of HTTPS_PROXY answered {error.status} {error.message}")
+    if isinstance(error, aiohttp.ClientResponseError):  # its own text has the URL, which may hold a proxy's password
+        return plain(f"{type(error).__name__}: {error.message}")
     cause = getattr(error, "os_error", None)
     if isinstance(error, aiohttp.ClientConnectorError) and isinstance(cause, OSError):
         number = None if isinstance(cause, socket.gaierror) else cause.errno

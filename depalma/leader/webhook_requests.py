@@ -7,10 +7,12 @@ import hmac
 from collections.abc import Mapping
 from datetime import UTC
 from email.utils import parsedate_to_datetime
+from typing import NamedTuple
 
 import msgspec
 
 import depalma
+from depalma.leader.webhook_text import chat_text
 from depalma.model import EventView
 from depalma.state.jobs import Job
 from depalma.state.outbox import Webhook
@@ -25,12 +27,21 @@ MAX_RETRY_AFTER_S = 3600.0
 _json = msgspec.json.Encoder()
 
 
+class Outcome(NamedTuple):
+    """What came of one try to deliver an event."""
+
+    error: str = ""  #: empty if it was delivered
+    retry_after_s: float = 0.0  #: as the receiver asks
+    is_dropped: bool = False  #: it is not tried again, despite the error
+
+
 def body_of(
     webhook: Webhook, cluster: str, number: int, missing: int | None, event: EventView, job: Job | None
 ) -> bytes:
     """Returns the JSON of one delivery, the same for each retry as long as the state has its job."""
     spec = job.spec if job is not None else None
     about = None if spec is None else {"name": spec.name, "user": spec.user, "tags": spec.tags}
+    text = chat_text(cluster, event, spec, missing)
     return _json.encode(
         {
             "id": number,
@@ -39,6 +50,10 @@ def body_of(
             "missing": missing,
             "event": event,
             "job": about,
+            # Chat services show the field that they know, and ignore the others.
+            "text": text,  # Slack, Mattermost
+            "content": text,  # Discord
+            "allowed_mentions": {"parse": []},  # Discord
         }
     )
 
@@ -68,12 +83,12 @@ def headers_of(webhook: Webhook, number: int, kind: str, body: bytes, now: float
     }
 
 
-def pause_s(failures: int, rng: float, retry_after_s: float) -> float:
-    """Returns the pause after this many failures in a row; `rng` is 0..1."""
+def pause_s(failures: int, jitter: float, retry_after_s: float) -> float:
+    """Returns the pause after this many failures in a row; `jitter` is random, 0..1."""
     first, last = BACKOFF_S
     # The limit avoids an overflow.
     backoff = min(last, first * 2.0 ** min(failures - 1, 30))
-    return max(backoff * (1 - JITTER * rng), retry_after_s)
+    return max(backoff * (1 - JITTER * jitter), retry_after_s)
 
 
 def retry_after_s(headers: Mapping[str, str], now: float) -> float:

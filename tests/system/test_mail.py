@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import email.policy
-import socketserver
 import ssl
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -15,47 +12,23 @@ import pytest
 from depalma import LocalCluster
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.security.certificates import CertificateAuthority
-
-
-class Conversation(socketserver.StreamRequestHandler):
-    server: Any
-
-    def handle(self) -> None:
-        self.wfile.write(b"220 hello\r\n" if self.server.is_open else b"421 later\r\n")
-        while self.server.is_open and (line := self.rfile.readline().lower()):
-            if line.startswith(b"starttls"):
-                self.wfile.write(b"220 go on\r\n")
-                with self.server.tls.wrap_socket(self.request, server_side=True) as tls, tls.makefile("rb") as lines:
-                    self.take_mail(tls, lines)
-                return
-            self.wfile.write(b"250-hello\r\n250 STARTTLS\r\n")
-
-    def take_mail(self, tls: ssl.SSLSocket, lines: Any) -> None:
-        for line in lines:
-            if line.lower() == b"data\r\n":
-                tls.sendall(b"354 go on\r\n")
-                data = b"".join(iter(lambda: lines.readline() or b".\r\n", b".\r\n"))
-                message = email.message_from_bytes(data, policy=email.policy.default)
-                self.server.mails[message["Message-ID"]] = message
-            tls.sendall(b"550 who?\r\n" if b"<nobody@" in line else b"250 ok\r\n")
+from tests.compat.command_surface import run
+from tests.mail_server import MailServer, running_mail_server
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[Any]:
+def server(tmp_path: Path) -> Iterator[MailServer]:
     (tmp_path / "pem").write_bytes(CertificateAuthority.make("lab").issue("lab", "mail"))
-    made: Any = socketserver.TCPServer(("127.0.0.1", 0), Conversation)
-    made.is_open, made.mails, made.tls = False, {}, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    made.tls.load_cert_chain(tmp_path / "pem")
-    thread = threading.Thread(target=made.serve_forever)
-    thread.start()
-    with made:
-        yield made
-        made.shutdown()
-        thread.join()
+    with running_mail_server() as running:
+        running.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        running.tls.load_cert_chain(tmp_path / "pem")
+        yield running
 
 
 def test_mail_outlives_the_leader(server: Any, fresh_cluster: Callable[..., LocalCluster], wait_until: Any) -> None:
-    settings = {"smtp": f"127.0.0.1:{server.server_address[1]}", "mail_from": "cluster@lab.example"}
+    server.is_open = False
+    server.refusals["nobody@lab.example"] = ["550 who?"] * 10
+    settings = {"smtp": server.setting, "mail_from": "cluster@lab.example"}
     cluster = fresh_cluster(masters=3, agents=1, settings=settings)
     with cluster.client() as client:
         wait_until(client.webhooks)
@@ -75,3 +48,20 @@ def test_mail_outlives_the_leader(server: Any, fresh_cluster: Callable[..., Loca
     assert failed["Subject"].endswith("job 3 (grün) failed")
     assert "exit code 3" in failed.get_content()
     assert "no font" in failed.get_content()
+
+
+def test_a_refused_test_mail_is_not_called_delivered(
+    server: MailServer, fresh_cluster: Callable[..., LocalCluster], wait_until: Any
+) -> None:
+    server.refusals["cluster@lab.example"] = ["554 5.7.1 Relay access denied"]
+    cluster = fresh_cluster(masters=1, agents=1, settings={"smtp": server.setting, "mail_from": "cluster@lab.example"})
+    webhook = ["--masters", cluster.masters[0], "--token-file", cluster.token_file, "webhook"]
+    with cluster.client() as client:
+        wait_until(client.webhooks)
+
+        code, printed = run([*webhook, "test", "@mail", "--wait", "60"])
+
+        assert code == 1
+        assert "554 5.7.1 Relay access denied" in printed
+        assert run([*webhook, "test", "@mail", "--wait", "60"])[0] == 0
+        assert client.webhook("@mail").error == ""

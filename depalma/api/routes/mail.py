@@ -8,6 +8,7 @@ from msgspec import Struct
 from depalma.api.context import Api
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.model.mail import MAIL_WEBHOOK
+from depalma.model.webhooks import DROPPED
 
 
 class MailStatus(Struct, frozen=True):
@@ -19,7 +20,9 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows what everybody may know; administrators see more at the webhook."""
     outbox = api.state.webhooks.by_name.get(MAIL_WEBHOOK)
     enabled = bool(outbox and api.services.config.settings.smtp)
-    return api.reply(request, MailStatus(enabled, bool(outbox and outbox.error)))
+    # One user's mistyped address is no reason to warn the others.
+    failing = bool(outbox and outbox.error and not outbox.error.startswith(DROPPED))
+    return api.reply(request, MailStatus(enabled, failing))
 
 
 ROUTES = (

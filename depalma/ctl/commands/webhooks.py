@@ -15,6 +15,7 @@ from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import login_name
+from depalma.model.webhooks import DROPPED
 
 F = TypeVar("F", bound=Callable[..., Any])
 Row = Mapping[str, Any]
@@ -239,7 +240,7 @@ def webhook_test(session: CliSession, name: str, wait_s: float) -> None:
     while (view := answer.json())["delivered"] < number and (left_s := deadline - time.monotonic()) > 0:
         index = answer.headers.get("depalma-index", "0")
         answer = session.ask(_path(name), wait=f"{min(_SLICE_S, left_s):.3f}s", index=index)
-    if view["delivered"] < number:
+    if view["delivered"] < number or view["error"].startswith(f"{DROPPED} {number}:"):
         why = view["error"] or f"{count(view['waiting'], 'id')} before it, or the receiver has not answered yet"
         raise failures.Failure(f"webhook {name}: id {number} is not delivered: {why}", code="not_delivered")
     if session.structured or session.output == "name":
