@@ -3,10 +3,13 @@
 An archive is a gzipped tar of plain files and directories. A directory's members have paths relative to it; a module is
 one member called `module`; a wheel's members are the files that it would install. Unpacking creates only new plain
 files below the target, or fails with ArchiveError and creates nothing.
+
+The files of tasks (files/task_files.py) are unpacked here too. They also keep their modes, safe links and aliases.
 """
 
 from __future__ import annotations
 
+import contextlib
 import gzip
 import io
 import os
@@ -17,18 +20,23 @@ import tempfile
 import unicodedata
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
 from depalma.errors import ConfigError, DepalmaError
+from depalma.files import links, whole_files
 from depalma.model import saved_text
 from depalma.model.ignore_rules import IgnoreRules
 
 MODULE_MEMBER = "module"
 IGNORE_FILE = ".depalmaignore"
+#: The extended header with a second path for a member at the top. Releases before 0.4 ignore it.
+ALIAS_HEADER = "DEPALMA.alias"
+#: In archives up to this size an alias is a copy, since programs such as gzip refuse links. Beyond it, a link.
+_COPIED_BYTES = 16 * 1024 * 1024
 _CHUNK_BYTES = 64 * 1024
 _HEADER_BYTES = 1024 * 1024
 _PATH_BYTES = 2048
@@ -48,6 +56,7 @@ class Limits(Struct, frozen=True):
     ratio: int = 200  #: unpacked to packed, once `ratio_free_bytes` are unpacked
     ratio_free_bytes: int = 16 * 1024 * 1024
     depth: int = 40
+    plain: bool = True  #: no links or aliases, and only the modes 644 and 755, so that code is equal on all hosts
 
 
 DEFAULT_LIMITS = Limits()
@@ -111,7 +120,7 @@ def _directory_members(root: Path) -> Iterator[tuple[str, Path]]:
 
 def _ignore_rules(file: Path) -> IgnoreRules:
     try:
-        return IgnoreRules(saved_text.lines(saved_text.decode(file.read_bytes(), file)), file)
+        return IgnoreRules(saved_text.lines(saved_text.decode(whole_files.read(file), file)), file)
     except FileNotFoundError:
         return IgnoreRules([], file)
     except ConfigError as error:
@@ -162,7 +171,7 @@ def _wheel_members(wheel: zipfile.ZipFile, directory: Path) -> Iterator[tuple[st
         yield name, target
 
 
-def check_names(members: list[tuple[str, Path]], depth: int) -> None:
+def check_names(members: Iterable[tuple[str, object]], depth: int) -> None:
     """Refuses here, by name, what every host would refuse to unpack. Errors: ArchiveError."""
     seen: dict[str, str] = {}
     for name, _ in members:
@@ -175,6 +184,13 @@ def check_names(members: list[tuple[str, Path]], depth: int) -> None:
 
 def _pack_members(members: list[tuple[str, Path]]) -> bytes:
     check_names(members, DEFAULT_LIMITS.depth)
+    total_bytes = 0
+    for _, path in members:
+        total_bytes += path.stat().st_size
+        if total_bytes > DEFAULT_LIMITS.size_bytes:
+            raise ArchiveError(
+                f"{path}: with it the code is too large: the limit is {DEFAULT_LIMITS.size_bytes >> 20} MiB"
+            )
     plain = io.BytesIO()
     with tarfile.open(fileobj=plain, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for name, path in sorted(members):
@@ -227,7 +243,8 @@ def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[
             for count, member in enumerate(tar):
                 if problem := _member_problem(member, limits) or "too many members" * (count >= limits.members):
                     raise ArchiveError(f"{member.name[:200]!r}: {problem}")
-                if content := tar.extractfile(member):
+                content = tar.extractfile(member) if member.isfile() else None
+                if content:
                     yield member.name, member.size, _checked(iter(partial(content.read, _CHUNK_BYTES), b""))
     except (tarfile.TarError, zlib.error, ValueError, OverflowError, RecursionError, LookupError) as error:
         raise ArchiveError(f"not a sound archive: {error}") from error
@@ -242,6 +259,8 @@ def _checked(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
     seen: dict[str, bool] = {}  #: folded path → is a directory
+    link_texts: dict[str, str] = {}
+    aliases: dict[str, str] = {}
     count = size_bytes = 0
     with tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
         while (member := tar.next()) is not None:
@@ -255,12 +274,43 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
             problem = _member_problem(member, limits) or _clash(member, seen)
             if problem:
                 raise ArchiveError(f"{member.name[:200]!r}: {problem}")
-            _write(tar, member, target / member.name)
+            if member.issym():
+                link_texts[member.name] = member.linkname
+                continue
+            _write(tar, member, target / member.name, limits)
+            if ALIAS_HEADER in member.pax_headers and "/" not in member.name and not limits.plain:
+                aliases[member.name] = member.pax_headers[ALIAS_HEADER]
     reader.finish()
+    with_links = {name.partition("/")[0] for name in link_texts}
+    for name, alias in sorted(aliases.items(), key=lambda pair: pair[1]):
+        # An alias gives way to any member, and is never put into a directory that is copied itself.
+        if (
+            name_problem(alias, limits.depth)
+            or alias.partition("/")[0] in aliases
+            or _clash(tarfile.TarInfo(alias), seen)
+        ):
+            continue
+        if size_bytes > _COPIED_BYTES or name in with_links:  # in a copy, links would lead elsewhere
+            link_texts[alias] = links.text_for(alias, name)
+        else:
+            _copy(target / name, target / alias)
+    for name, text in link_texts.items():  # last, so that nothing is written through a link
+        links.make(target, name, text)
+
+
+def _copy(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    if source.is_dir():
+        shutil.copytree(source, target)
+    else:
+        shutil.copy(source, target)
 
 
 def _member_problem(member: tarfile.TarInfo, limits: Limits) -> str:
-    if member.type not in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE) or member.issparse():
+    if member.issym() and not limits.plain:
+        if len(os.fsencode(member.linkname)) > _PATH_BYTES or links.target_of(member.name, member.linkname) is None:
+            return "a link that leads out of the directory"
+    elif member.type not in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE) or member.issparse():
         return "neither a plain file nor a directory"
     if member.mode & 0o7000:
         return "has a set-id or sticky bit"
@@ -300,9 +350,11 @@ def _clash(member: tarfile.TarInfo, seen: dict[str, bool]) -> str:
     return ""
 
 
-def _write(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
+def _write(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path, limits: Limits) -> None:
     if member.isdir():
         path.mkdir(mode=0o755, parents=True)
+        if not limits.plain:
+            _set_mode(path, member.mode | 0o700)  # it has to be filled, and removed in the end
         return
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
     content = tar.extractfile(member)
@@ -316,6 +368,13 @@ def _write(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
                 raise ArchiveError(f"{member.name!r}: cut short")
             left -= len(chunk)
             file.write(chunk)
+    if not limits.plain:
+        _set_mode(path, member.mode | 0o400)
+
+
+def _set_mode(path: Path, mode: int) -> None:
+    with contextlib.suppress(PermissionError):  # some file systems, such as FAT, have no modes
+        path.chmod(mode & 0o777)
 
 
 class _Inflater:

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.errors import ConfigError
-from depalma.files import yaml_files
+from depalma.files import whole_files, yaml_files
 from depalma.model import MasterAddress, mail, saved_text
 from depalma.model.hosts import host_and_port
 from depalma.model.lease import LeaseTimes, lease_times
@@ -390,7 +390,7 @@ def _read_secret(path: Path) -> str:
     try:
         if path.stat().st_mode & 0o077:
             raise ConfigError(f"{path}: others may read it; run: chmod 600 {path}")
-        value = saved_text.secret_of(path.read_bytes(), path)
+        value = saved_text.secret_of(whole_files.read(path), path)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
     if len(value) < 32:
@@ -402,6 +402,6 @@ def read_agent_token(folder: Path) -> str:
     """Returns the agents' token, the only secret that an agent needs."""
     path = folder / "agent.token"
     try:
-        return saved_text.secret_of(path.read_bytes(), path)
+        return saved_text.secret_of(whole_files.read(path), path)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error

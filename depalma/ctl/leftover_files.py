@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path, PurePath
 from urllib.parse import unquote, unquote_to_bytes
 
@@ -12,6 +13,7 @@ import msgspec
 from depalma.ctl.failures import Failure
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+from depalma.files import links
 from depalma.model.working_directory import LeftoverFile
 
 
@@ -27,13 +29,17 @@ def fetch(session: CliSession, task: str, attempt: int, directory: Path) -> None
     """Writes the files below a directory; overwrites none, and leaves no half one. Errors: Rejected, Failure,
     OSError."""
     pieces, rest = _pieces(session, task, attempt, "bytes"), memoryview(b"")
-    for left in index_of(session, task, attempt):
+    index = index_of(session, task, attempt)
+    for left in index:
+        if left.link:
+            continue
         if left.problem:
             session.warn(clean(f"{task}: {unquote(left.path)} was not kept: {left.problem}"))
             continue
         path, missing = directory / _relative(left.path), left.size_bytes
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.touch(0o777 if left.executable else 0o666, exist_ok=False)
+        usual_mode = 0o777 if left.executable else 0o666  # agents before 0.4 tell no mode
+        path.touch(0o600 if left.mode else usual_mode, exist_ok=False)
         try:
             with path.open("wb") as file:
                 while missing:
@@ -44,10 +50,23 @@ def fetch(session: CliSession, task: str, attempt: int, directory: Path) -> None
         except BaseException:
             path.unlink()
             raise
+        if left.mode:
+            with suppress(PermissionError):  # some file systems, such as FAT, have no modes
+                path.chmod(left.mode & 0o777 | 0o400)
+    for left in index:
+        if left.link:
+            try:
+                links.make(directory, _relative(left.path).as_posix(), _decoded(left.link))
+            except OSError as error:
+                session.warn(clean(f"{task}: {unquote(left.path)} was not made: {error}"))
+
+
+def _decoded(encoded: str) -> str:
+    return unquote(encoded) if os.name == "nt" else os.fsdecode(unquote_to_bytes(encoded))
 
 
 def _relative(encoded: str) -> PurePath:
-    name = unquote(encoded) if os.name == "nt" else os.fsdecode(unquote_to_bytes(encoded))
+    name = _decoded(encoded)
     path = PurePath(name)
     if path.anchor or ".." in path.parts or not path.parts or "\0" in name:
         raise OSError(f"{name!a} would not be inside the directory")

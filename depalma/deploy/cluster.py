@@ -24,6 +24,7 @@ from depalma.deploy.ssh import HostFailed, SshResult
 from depalma.deploy.unlisted import Unlisted
 from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents
 from depalma.errors import DepalmaError, Rejected
+from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.security.certificates import CA_FILE
 
@@ -281,7 +282,7 @@ class Deployment:
 
     def client(self, deadline_s: float | None = None) -> Client:
         """Returns a client of the cluster, with the administrator's token."""
-        token = saved_text.secret_of((self.secrets / "token").read_bytes(), self.secrets / "token")
+        token = saved_text.secret_of(whole_files.read(self.secrets / "token"), self.secrets / "token")
         urls = [self.config.url(master) for master in self.config.masters]
         deadline_s = deadline_s or self.fleet.options.wait_s
         return Client(urls, token=token, ca=self.secrets / CA_FILE, deadline_s=deadline_s)

@@ -13,6 +13,7 @@ from msgspec import Struct
 from depalma.config import ClusterConfig, HostConfig, MasterConfig
 from depalma.deploy.messages import DaemonSpec, digest
 from depalma.errors import ConfigError
+from depalma.files import whole_files
 from depalma.model.owner_policy import OwnerPolicy
 from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 
@@ -131,6 +132,6 @@ def _fingerprint(*parts: object) -> str:
 
 def _read(file: Path) -> bytes:
     try:
-        return file.read_bytes()
+        return whole_files.read(file, whole_files.YAML_BYTES)
     except OSError as error:
         raise ConfigError(f"{file}: cannot be read: {error.strerror}; make it with: depalmactl cluster init") from error

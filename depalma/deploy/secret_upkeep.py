@@ -12,6 +12,7 @@ from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request
 from depalma.config import ClusterConfig, MasterConfig
 from depalma.errors import ConfigError, DepalmaError
+from depalma.files import whole_files
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.identity import TrustView
@@ -30,7 +31,7 @@ _ASK_S = 5.0
 def read_secret(file: Path) -> str:
     """Returns a token. Errors: ConfigError."""
     try:
-        return saved_text.secret_of(file.read_bytes(), file)
+        return saved_text.secret_of(whole_files.read(file), file)
     except OSError as error:
         raise ConfigError(f"{file}: cannot be read: {error.strerror}; if it is lost, copy a master's here") from error
 

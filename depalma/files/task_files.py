@@ -1,7 +1,7 @@
 """Input and output files of tasks: archives like those of code (archive.py), of what a user names.
 
-Whoever unpacks one trusts nothing in it: see `archive.unpack`. What is packed are plain files and directories only; a
-link is refused by name, so that nothing from outside the directory is sent by mistake.
+Whoever unpacks one trusts nothing in it: see `archive.unpack`. Files keep their modes. Links are sent as links, and
+only if they stay inside the tree, so that nothing from outside it is sent by mistake.
 """
 
 from __future__ import annotations
@@ -10,23 +10,42 @@ import fnmatch
 import gzip
 import hashlib
 import os
+import re
 import stat
 import tarfile
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
-from typing import IO, Any
+from pathlib import Path, PurePath
+from typing import IO, Any, NamedTuple
 
 from depalma import archive
 from depalma.archive import ArchiveError, Limits
+from depalma.files import links
 from depalma.model.names import normalised
 
 #: What the files of one task may be, unpacked. Data compresses better than code: only the size is limited.
-LIMITS = Limits(size_bytes=4 * 1024**3, members=100_000, ratio=2000)
+LIMITS = Limits(size_bytes=4 * 1024**3, members=100_000, ratio=2000, plain=False)
 #: Packed inputs of a job: whoever submits holds them in memory.
 INPUT_BYTES = 1024**3
-_FUZZED = frozenset("*?[")
+_WILDCARDS = frozenset("*?[")
 
-Member = tuple[str, Path]
+
+class Link(NamedTuple):
+    """A symbolic link."""
+
+    target: str  #: a path in the archive
+
+
+class Aliased(NamedTuple):
+    """A file or directory that tasks also find under a second path."""
+
+    path: Path
+    alias: str
+
+
+Source = Path | Link | Aliased
+#: A path in the archive, and what is there.
+Member = tuple[str, Source]
 
 
 class _Hashed:
@@ -61,144 +80,215 @@ def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int, within:
         gzip.GzipFile(fileobj=out, mode="wb", compresslevel=1, mtime=0, filename="") as packed,
         tarfile.open(fileobj=packed, mode="w|", format=tarfile.PAX_FORMAT) as tar,
     ):
-        for number, (name, path) in enumerate(sorted(members)):
+        for number, (name, source) in enumerate(sorted(members)):
             if number >= LIMITS.members:
                 raise ArchiveError(f"more than {LIMITS.members} files")
             problem = archive.name_problem(name, LIMITS.depth)
             if problem:
                 raise ArchiveError(f"{name[:200]!r}: {problem}")
-            total += _add(tar, name, path, within)
+            total += _add(tar, name, source, within)
             if total > LIMITS.size_bytes:
                 raise ArchiveError(f"the files have more than {LIMITS.size_bytes} bytes")
     return out.sha.hexdigest(), out.size_bytes
 
 
-def _add(tar: tarfile.TarFile, name: str, path: Path, within: str) -> int:
+def _add(tar: tarfile.TarFile, name: str, source: Source, within: str) -> int:
+    """Adds a member, and returns its size."""
     info = tarfile.TarInfo(name)
-    if os.name == "nt" and path.is_dir():  # which cannot be opened there
+    if isinstance(source, Aliased):
+        info.pax_headers = {archive.ALIAS_HEADER: source.alias}
+        source = source.path
+    if isinstance(source, Link):
+        info.type, info.linkname = tarfile.SYMTYPE, links.text_for(name, source.target)
+        tar.addfile(info)
+    elif os.name == "nt" and source.is_dir():  # which cannot be opened there
         info.type, info.mode = tarfile.DIRTYPE, 0o755
         tar.addfile(info)
-        return 0
-    # Not blocking: a pipe that nobody writes must not hold up whoever packs. Windows has only the last of these.
-    fd = os.open(path, os.O_RDONLY | sum(getattr(os, flag, 0) for flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY")))
-    with os.fdopen(fd, "rb", closefd=True) if not stat.S_ISDIR(os.fstat(fd).st_mode) else _Directory(fd) as file:
-        found = os.fstat(fd)
-        if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):
-            raise ArchiveError(f"{name!r}: it is not in the scratch directory")
-        if stat.S_ISDIR(found.st_mode):
-            info.type, info.mode = tarfile.DIRTYPE, 0o755
-            tar.addfile(info)
-            return 0
-        if not stat.S_ISREG(found.st_mode):
-            raise ArchiveError(f"{name!r}: neither a file nor a directory")
-        if found.st_size > LIMITS.size_bytes:
-            raise ArchiveError(f"{name!r}: the files have more than {LIMITS.size_bytes} bytes")
-        info.size = found.st_size
-        info.mode = 0o755 if found.st_mode & 0o100 else 0o644
+    else:
+        # Not blocking: a pipe that nobody writes must not hold up whoever packs. Windows has only the last of these.
+        flags = sum(getattr(os, flag, 0) for flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
+        fd = os.open(source, os.O_RDONLY | flags)
         try:
-            tar.addfile(info, file)  # type: ignore[arg-type]
-        except OSError as error:
-            raise ArchiveError(f"{name!r}: {error} (did it change while it was read?)") from error
-        return info.size
+            if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):
+                raise ArchiveError(f"{name!r}: it is not in the scratch directory")
+            _add_opened(tar, info, fd)
+        finally:
+            os.close(fd)
+    return info.size
 
 
-class _Directory:
-    """An open directory, as a context."""
-
-    def __init__(self, fd: int) -> None:
-        self._fd = fd
-
-    def __enter__(self) -> _Directory:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        os.close(self._fd)
+def _add_opened(tar: tarfile.TarFile, info: tarfile.TarInfo, fd: int) -> None:
+    status = os.fstat(fd)
+    info.mode = status.st_mode & (0o755 if os.name == "nt" else 0o777)  # Windows calls files writable by all
+    if stat.S_ISDIR(status.st_mode):
+        info.type = tarfile.DIRTYPE
+        tar.addfile(info)
+        return
+    if not stat.S_ISREG(status.st_mode):
+        raise ArchiveError(f"{info.name!r}: neither a file nor a directory")
+    if status.st_size > LIMITS.size_bytes:
+        raise ArchiveError(f"{info.name!r}: the files have more than {LIMITS.size_bytes} bytes")
+    info.size = status.st_size
+    try:
+        with open(fd, "rb", closefd=False) as file:
+            tar.addfile(info, file)
+    except OSError as error:
+        raise ArchiveError(f"{info.name!r}: {error} (did it change while it was read?)") from error
 
 
 # ---------------------------------------------------------------- inputs
 
 
+class _Input(NamedTuple):
+    path: Path  #: without any link in it
+    name: str
+    typed: str  #: the relative path by which it was given, if a task can have that too; else its name
+
+
 def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
     """Returns what the entries name: `PATH`, or `PATH=NAME` to call it otherwise; a directory brings what is below it.
 
-    Errors: ArchiveError that names the entry: nothing there, a link below a directory, a name twice.
+    `data/a.csv` is found as `a.csv` and as `data/a.csv`; only as the latter if another input is called `a.csv` too.
+    Errors: ArchiveError that names the entry: nothing there, a link to something else than an input, a name twice.
     """
-    found: dict[str, Path] = {}
-    for entry in entries:
-        text = os.fspath(entry)
-        path, name = Path(os.path.expanduser(text)), ""
-        if not path.exists() and "=" in text:
-            before, _, name = text.rpartition("=")
-            path = Path(os.path.expanduser(before))
-        if not path.exists():
-            raise ArchiveError(f"{text}: no such file or directory")
-        name = name.strip("/") or Path(os.path.abspath(path)).name  # of a link, its own name
-        for member, inside in _below(name, path.resolve()):
-            if member in found:
-                raise ArchiveError(f"{text}: {member!r} is given twice")
-            found[member] = inside
-    archive.check_names(list(found.items()), LIMITS.depth)
+    inputs = [_parse_input(os.fspath(entry)) for entry in entries]
+    uses = Counter(one.name for one in inputs)
+    inputs = [one._replace(name=one.typed) if uses[one.name] > 1 else one for one in inputs]
+    names = {one.path: one.name for one in inputs}
+    found: dict[str, Source] = {}
+    for one in inputs:
+        for name, source in _below(one.name, one.path, names):
+            if name in found:
+                raise ArchiveError(f"{one.path}: {name!r} is given twice")
+            found[name] = source
+        if one.typed != one.name:
+            found[one.name] = Aliased(one.path, one.typed)
+    archive.check_names(found.items(), LIMITS.depth)
     return sorted(found.items())
 
 
-def _below(name: str, path: Path) -> Iterator[Member]:
-    yield name, path
-    if not path.is_dir():
+def _parse_input(text: str) -> _Input:
+    path, name = Path(os.path.expanduser(text)), ""
+    if not path.exists() and "=" in text:
+        before, _, name = text.rpartition("=")
+        path, name = Path(os.path.expanduser(before)), name.strip("/")
+    if not path.exists():
+        raise ArchiveError(f"{text}: no such file or directory")
+    if name:
+        return _Input(path.resolve(), name, name)
+    name = Path(os.path.abspath(path)).name  # of a link, its own name
+    is_below_here = not path.anchor and not archive.name_problem(path.as_posix(), LIMITS.depth)
+    return _Input(path.resolve(), name, path.as_posix() if is_below_here else name)
+
+
+def _below(name: str, path: Path, input_names: dict[Path, str]) -> Iterator[Member]:
+    if path.is_symlink():
+        yield name, _link_among_inputs(path, input_names)
         return
-    for entry in sorted(os.scandir(path), key=lambda one: one.name):
-        if entry.is_symlink():
-            raise ArchiveError(f"{entry.path}: links are not taken along")
-        yield from _below(f"{name}/{entry.name}", Path(entry.path))
+    yield name, path
+    if path.is_dir():
+        for inner in sorted(path.iterdir()):
+            yield from _below(f"{name}/{inner.name}", inner, input_names)
+
+
+def _link_among_inputs(link: Path, input_names: dict[Path, str]) -> Link:
+    written = link.parent / link.readlink()
+    # The last part is not resolved: a link to a link stays one.
+    target = Path(os.path.normpath(os.path.join(os.path.realpath(written.parent), written.name)))
+    for root in (*reversed(target.parents), target):
+        if root in input_names:
+            return Link(PurePath(input_names[root], target.relative_to(root)).as_posix())
+    raise ArchiveError(f"{link}: the link leads to {target}, which is not among the inputs; add it, or remove the link")
 
 
 # ---------------------------------------------------------------- outputs
 
 
-def output_members(directory: Path, globs: Sequence[str]) -> list[Member]:
+def output_members(directory: Path, globs: Sequence[str], former_path: str = "") -> list[Member]:
     """Returns what below the directory matches the globs: `*` and `?` stay within a name, `**` is any depth, a
     directory that matches brings what is below it.
 
-    Errors: ArchiveError: a name without wildcards that is not there, a link or device that matches.
+    `former_path` is a regular expression for where the task had the directory, if it has been moved since: absolute
+    links begin with that. Links that lead out of the directory are left out.
+    Errors: ArchiveError: a name without wildcards that is not there or is such a link; a device that matches.
     """
+    outputs = _Outputs(directory, former_path or re.escape(str(directory)))
     parts = [tuple(normalised(glob).split("/")) for glob in globs]
-    found: dict[str, Path] = {}
-    used: set[int] = set()
-    _look(directory, (), parts, found, used)
-    for number, glob in enumerate(globs):
-        if number not in used and not _FUZZED & set(glob):
-            raise ArchiveError(f"there is no {glob!r} in the scratch directory")
-    return sorted(found.items())
+    outputs.add(_matching(directory, (), parts))
+    names = set(map(normalised, outputs.found))
+    for glob in globs:
+        if _WILDCARDS & set(glob) or normalised(glob) in names:
+            continue
+        if os.path.islink(directory / glob):
+            raise ArchiveError(f"{glob!r} is a link that leads out of the scratch directory")
+        raise ArchiveError(
+            f"there is no {glob!r} in the scratch directory "
+            "(--output names files that the task writes there; --stdout saves what it prints)"
+        )
+    return sorted(outputs.found.items())
 
 
-def _look(
-    directory: Path, above: tuple[str, ...], globs: list[tuple[str, ...]], found: dict[str, Path], used: set[int]
-) -> None:
+def _matching(directory: Path, above: tuple[str, ...], globs: list[tuple[str, ...]]) -> Iterator[str]:
     with os.scandir(directory) as scanned:
         entries = list(scanned)
     for entry in entries:
         path = (*above, entry.name)
         if path == (".depalma",):  # the job's script
             continue
-        hits = [number for number, glob in enumerate(globs) if _matches(path, glob)]
-        if hits:
-            used.update(hits)
-            _take(entry, "/".join(path), found)
+        if any(_matches(path, glob) for glob in globs):
+            yield "/".join(path)
         elif entry.is_dir(follow_symlinks=False) and len(path) < LIMITS.depth:
-            _look(Path(entry.path), path, globs, found, used)
+            yield from _matching(Path(entry.path), path, globs)
 
 
-def _take(entry: os.DirEntry[str], name: str, found: dict[str, Path]) -> None:
-    if entry.is_symlink() or not (entry.is_file(follow_symlinks=False) or entry.is_dir(follow_symlinks=False)):
-        raise ArchiveError(f"{name!r}: neither a file nor a directory")
-    if name.count("/") >= LIMITS.depth:
-        raise ArchiveError(f"{name[:200]!r}: deeper than {LIMITS.depth} directories")
-    if len(found) >= LIMITS.members:
-        raise ArchiveError(f"more than {LIMITS.members} files")
-    found[name] = Path(entry.path)
-    if entry.is_dir(follow_symlinks=False):
-        with os.scandir(entry.path) as entries:
-            for inner in entries:
-                _take(inner, f"{name}/{inner.name}", found)
+class _Outputs:
+    """Collects members of a directory, with what is below them and what their links lead to. It follows no link."""
+
+    def __init__(self, directory: Path, former_path: str) -> None:
+        self.found: dict[str, Source] = {}
+        self._directory = directory
+        self._former_path = former_path
+
+    def add(self, names: Iterable[str]) -> None:
+        waiting = deque(names)
+        asked_for = set(waiting)
+        while waiting:
+            name = waiting.popleft()
+            if name in self.found:
+                continue
+            if name.count("/") >= LIMITS.depth:
+                raise ArchiveError(f"{name[:200]!r}: deeper than {LIMITS.depth} directories")
+            if len(self.found) >= LIMITS.members:
+                raise ArchiveError(f"more than {LIMITS.members} files")
+            path = self._directory / name
+            mode = path.lstat().st_mode
+            if stat.S_ISLNK(mode):
+                needed = self._add_link(name, is_asked_for=name in asked_for)
+                asked_for.update(needed)
+                waiting.extend(needed)
+            elif stat.S_ISREG(mode):
+                self.found[name] = path
+            elif stat.S_ISDIR(mode):
+                self.found[name] = path
+                waiting.extend(f"{name}/{inner}" for inner in os.listdir(path))
+            else:
+                raise ArchiveError(f"{name!r}: neither a file nor a directory")
+
+    def _add_link(self, name: str, *, is_asked_for: bool) -> list[str]:
+        """Adds a link if it is safe, and returns what has to come along so that it leads somewhere.
+
+        A directory comes along only with a link that was asked for: any other may well lead to all of the inputs.
+        """
+        target = links.target_of(name, os.readlink(self._directory / name), self._former_path)
+        if target is None:
+            return []
+        self.found[name] = Link(target)
+        reached = PurePath()
+        for part in target.split("/"):
+            reached /= part
+            if os.path.islink(self._directory / reached) or os.path.isfile(self._directory / reached):
+                return [str(reached)]
+        return [target] if is_asked_for and target and os.path.isdir(self._directory / target) else []
 
 
 def _matches(path: tuple[str, ...], glob: tuple[str, ...]) -> bool:

@@ -9,6 +9,7 @@ import errno
 import io
 import os
 import stat
+import sys
 from typing import IO
 
 _MIB = 1024 * 1024
@@ -27,6 +28,11 @@ def read(path: str | os.PathLike[str], limit_bytes: int = SMALL_BYTES) -> bytes:
     """Returns the contents of a file. Errors: OSError, with EFBIG if it is larger than the limit."""
     with open(path, "rb") as file:
         return read_stream(file, os.fspath(path), limit_bytes)
+
+
+def read_or_stdin(name: str, limit_bytes: int) -> bytes:
+    """Does the same for a name of the command line, where `-` is the standard input."""
+    return read_stream(sys.stdin.buffer, "stdin", limit_bytes) if name == "-" else read(name, limit_bytes)
 
 
 def read_stream(stream: IO[bytes], name: str, limit_bytes: int) -> bytes:

@@ -18,6 +18,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddic
 import yaml
 
 from depalma.errors import ConfigError
+from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
 from depalma.model.times import parse_moment
@@ -32,7 +33,7 @@ _Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 def load(path: Path, shape: object) -> Any:
     """Returns what stands in the file, as mappings, lists and values. Errors: FileNotFoundError, ConfigError."""
     try:
-        data = path.read_bytes()
+        data = whole_files.read(path, whole_files.YAML_BYTES)
     except FileNotFoundError:
         raise
     except OSError as error:

@@ -35,6 +35,8 @@ class LeftoverFile(Struct, frozen=True, omit_defaults=True):
     size_bytes: int = 0
     executable: bool = False
     problem: str = ""  #: why it is not kept
+    mode: int = 0  #: its permission bits; 0 = not known
+    link: str = ""  #: percent-encoded text of a link that stays inside the directory; clients make it despite `problem`
 
 
 class JobDirectories(Struct, frozen=True):

@@ -128,9 +128,7 @@ async def test_the_next_task_of_a_slot_sees_none_of_them(leader: FakeLeader, tmp
     ("text", "globs", "words"),
     [
         ("true", ("result.txt",), "there is no 'result.txt' in the scratch directory"),
-        ("ln -s /etc/passwd stolen", ("stolen",), "'stolen': neither a file nor a directory"),
-        ("ln -s /etc directory", ("*",), "'folder': neither a file nor a directory"),
-        ("mkdir d; ln -s /etc/passwd d/x", ("d",), "'d/x': neither a file nor a directory"),
+        ("ln -s /etc/passwd stolen", ("stolen",), "'stolen' is a link that leads out"),
         ("mkfifo pipe", ("*",), "'pipe': neither a file nor a directory"),
         ("head -c 3000000 /dev/urandom >large", ("large",), "packed, the files have more than 2000000 bytes"),
         ("touch \"$(printf 'a\\nb')\"", ("*",), "a name with a control character"),
@@ -146,6 +144,13 @@ async def test_outputs_that_cannot_be_kept_fail_the_task(
     assert "the output files cannot be kept: " in report.error
     assert words in report.error
     assert report.outputs is None
+
+
+async def test_links_that_lead_out_are_no_outputs(leader: FakeLeader) -> None:
+    report = await leader.run(sh("ln -s /etc absolute; ln -s .. relative", outputs=("*",)))
+
+    assert (report.outcome, report.outputs) == ("succeeded", None)
+    assert report.folder.names == ("absolute", "relative")
 
 
 async def test_a_pattern_that_nothing_matches_is_no_error(leader: FakeLeader) -> None:

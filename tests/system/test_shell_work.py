@@ -102,11 +102,11 @@ def test_all_that_a_failed_task_wrote_comes_back(call: Call) -> None:
     Path("changed").write_text("1\n")
     text = (
         "echo 2 >changed; echo $DEPALMA_ATTEMPT >log; mkdir d; : >d/empty; head -c 2500000 /dev/zero >d/large; "
-        "ln -s same link; echo x >\"$(printf 'a\\n\\377')\"; chmod 0 log d; exit 3"
+        "ln -s ../same link; echo x >\"$(printf 'a\\n\\377')\"; chmod 0 log d; exit 3"
     )
     said = call("run --retries 1 --input same --input changed --output log --output never", text, code=3).stderr
     assert "changed, d/empty, d/large, link and 1 more" in said
-    assert "link was not kept: a link to 'same'" in call("result last --output got").stderr
+    assert "link was not kept: a link to '../same'" in call("result last --output got").stderr
     expected = {"changed": b"2\n", "log": b"2\n", "d/empty": b"", "d/large": bytes(2500000), "a\n\udcff": b"x\n"}
     assert files("got") == expected
     call("result last --attempt 1 --output first")

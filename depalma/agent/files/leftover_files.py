@@ -26,6 +26,7 @@ import msgspec
 
 from depalma.agent.files.agent_directory import opened_directory, read_slice
 from depalma.agent.monitor import mounts
+from depalma.files import links
 from depalma.model import AttemptRef
 from depalma.model.working_directory import LEFT_INDEX, DirectoryReport, LeftoverFile
 
@@ -70,9 +71,9 @@ def directory_of(output: Path, ref: AttemptRef) -> Path:
     return output / f"{ref[0]}/{ref[1]}.{ref[2]}{ENDING}"
 
 
-def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool]) -> DirectoryReport:
+def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool], former_path: str = "") -> DirectoryReport:
     """Moves the files of a scratch directory to `target`. Those that cannot be kept are counted and named all the
-    same."""
+    same. `former_path` is a regular expression for the path that the task knew the directory by."""
     kept: list[LeftoverFile] = []
     names: list[str] = []
     count = size_bytes = disk_bytes = 0
@@ -86,7 +87,7 @@ def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool]) -> D
             if count <= _NAMED:
                 names.append(os.fsencode(entry.name).decode(errors="backslashreplace")[:_NAME_CHARACTERS])
             if count <= _MOST_FILES:
-                kept.append(_move(entry, target, len(kept)))
+                kept.append(_move(entry, target, len(kept), former_path))
         if count > _MOST_FILES:
             kept.append(LeftoverFile("*", problem=f"{count - _MOST_FILES} files beyond the first {_MOST_FILES}"))
         if kept:
@@ -94,13 +95,17 @@ def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool]) -> D
     return DirectoryReport(False, disk_bytes, count, size_bytes, tuple(names))
 
 
-def _move(entry: Entry, target: Path, number: int) -> LeftoverFile:
+def _move(entry: Entry, target: Path, number: int, former_path: str) -> LeftoverFile:
     name, mode, path = quote(os.fsencode(entry.name)), entry.status.st_mode, f"{target}/{number}"
     try:
         if not number:
             target.mkdir(mode=0o700, parents=True, exist_ok=True)
         if stat.S_ISLNK(mode):
-            return LeftoverFile(name, problem=f"a link to {os.readlink(entry.path)!a}")
+            text = os.readlink(entry.path)
+            inside = links.target_of(entry.name, text, former_path)
+            link = "" if inside is None else quote(os.fsencode(links.text_for(entry.name, inside)))
+            # Clients before 0.4 know no `link`, and without a `problem` would write an empty file.
+            return LeftoverFile(name, problem=f"a link to {text!a}", link=link)
         if not stat.S_ISREG(mode):
             return LeftoverFile(
                 name, problem="a directory that cannot be entered" if stat.S_ISDIR(mode) else "no plain file"
@@ -110,7 +115,7 @@ def _move(entry: Entry, target: Path, number: int) -> LeftoverFile:
             os.chmod(path, 0o600)
     except OSError as error:
         return LeftoverFile(name, problem=str(error.strerror))
-    return LeftoverFile(name, entry.status.st_size, bool(mode & 0o100))
+    return LeftoverFile(name, entry.status.st_size, bool(mode & 0o100), mode=mode & 0o777)
 
 
 def read(directory: Path, stream: str, offset: int, limit_bytes: int) -> tuple[bytes, int]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import time
 from collections.abc import Container
 from pathlib import Path
@@ -29,6 +30,10 @@ class StagingDirectory:
     def __init__(self, root: Path, limit_bytes: int) -> None:
         self._root = root / "staged"
         self._output = root / "output"
+        #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
+        self._scratch = (
+            f"({re.escape(str(root))}|{re.escape(os.path.realpath(root))})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
+        )
         self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
         self._rests: dict[AttemptRef, DirectoryReport] = {}  #: what `collect` has found besides the outputs
         self.kept_bytes = 0  #: of all files that attempts have left
@@ -45,7 +50,8 @@ class StagingDirectory:
         target.chmod(0o700)
         inputs, before = self._elsewhere.setdefault(ref, set()), time.time() - 1
         for entry in leftover_files.entries(str(target), str(target)):
-            os.utime(entry.path, (before, before))  # or a change within the same tick of the clock would not show
+            # Otherwise a change within the same tick of the clock would not show.
+            os.utime(entry.path, (before, before), follow_symlinks=False)
             inputs.add(_version(entry.name, os.lstat(entry.path)))
 
     def collect(self, ref: AttemptRef, globs: tuple[str, ...]) -> Payload | None:
@@ -54,13 +60,15 @@ class StagingDirectory:
         directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
         part = self._out / f"{name_of(ref)}.part"
         try:
-            members = task_files.output_members(directory, globs)
+            members = task_files.output_members(directory, globs, self._scratch)
             if not members:
                 return None
             with open(part, "wb") as file:
                 digest, size_bytes = task_files.pack(members, file, self._limit_bytes, os.path.realpath(directory))
             os.rename(part, self._out / digest)
-            self._elsewhere.setdefault(ref, set()).update(_version(name, path.lstat()) for name, path in members)
+            self._elsewhere.setdefault(ref, set()).update(
+                _version(name, os.lstat(directory / name)) for name, _ in members
+            )
             return Payload(digest=digest, size_bytes=size_bytes)
         finally:
             part.unlink(missing_ok=True)
@@ -75,7 +83,7 @@ class StagingDirectory:
         directory, elsewhere = self._root / f"{name_of(ref)}.done", self._elsewhere.pop(ref, set())
         target = leftover_files.directory_of(self._output, ref)
         found = leftover_files.keep(
-            str(directory), target, lambda entry: _version(entry.name, entry.status) in elsewhere
+            str(directory), target, lambda entry: _version(entry.name, entry.status) in elsewhere, self._scratch
         )
         self.kept_bytes += found.files_bytes
         _remove(directory)

@@ -19,6 +19,7 @@ from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import login_name
+from depalma.files import whole_files
 
 if TYPE_CHECKING:
     from depalma.ctl.render.progress import CodeProgress
@@ -113,7 +114,7 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
     try:
         packed_name, kind, archive = pack(path, name)
         if requirements is not None:
-            needs = as_sent(requirements.read_bytes(), str(requirements))
+            needs = as_sent(whole_files.read(requirements), str(requirements))
             needs_digest = check(needs, str(requirements))
     except (ArchiveError, BadRequirements) as error:
         raise click.UsageError(str(error), ctx) from error

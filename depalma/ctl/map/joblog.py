@@ -9,11 +9,11 @@ import socket
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any, BinaryIO
 
 import click
 
+from depalma.files import whole_files
 from depalma.model import saved_text
 
 _HEADING = b"Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n"
@@ -23,7 +23,7 @@ _ENTRY = re.compile(r"([0-9]{1,18})(?:\t[^\t]*){5}\t(-?[0-9]+)\t([0-9]+)\t")
 def outcomes(path: str) -> dict[int, bool]:
     """Returns for each number in the log whether it ever succeeded. Errors: click.UsageError, OSError."""
     try:
-        data = Path(path).read_bytes()
+        data = whole_files.read(path, whole_files.LIST_BYTES)
     except FileNotFoundError:
         return {}
     if data and not data.removeprefix(b"\xef\xbb\xbf").startswith(b"Seq\t"):

@@ -7,7 +7,6 @@ import getpass
 import io
 import os
 import posixpath
-import sys
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -31,6 +30,7 @@ from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec import dependency_options, long_job_options, mail_options
 from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.time_options import MOMENT
+from depalma.files import whole_files
 from depalma.model.nesting import JOB_USER, parent_variables
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -294,10 +294,7 @@ def stage_files(session: CliSession, options: dict[str, Any], spec: dict[str, An
 
 def _stdin(name: str | None) -> bytes:
     try:
-        if name is None or name == "-":
-            return sys.stdin.buffer.read() if name else b""
-        with open(name, "rb") as file:
-            return file.read()
+        return b"" if name is None else whole_files.read_or_stdin(name, whole_files.STDIN_BYTES)
     except OSError as error:
         raise click.BadParameter(f"{name}: {error.strerror}", param_hint="'--stdin'") from error
 

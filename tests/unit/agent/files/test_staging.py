@@ -33,8 +33,8 @@ def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: 
     reached, go_on = threading.Event(), threading.Event()
     write = archive._write
 
-    def slow(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
-        write(tar, member, path)
+    def slow(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path, limits: archive.Limits) -> None:
+        write(tar, member, path, limits)
         reached.set()
         assert go_on.wait(30.0)
 
