@@ -218,6 +218,7 @@ class Runner:
 
     def _command_environment(self, job: LocalJob) -> dict[str, str]:
         variables = self.job_environment(job)
+        variables["DEPALMA_PYTHON"] = sys.executable  # with it, scontrol and scancel work inside a Slurm script
         for name in (MAIL_TYPE, MAIL_USER):  # or the jobs that it submits with its environment would send mail too
             variables.pop(name, None)
         if job.code_index > 0:

@@ -20,7 +20,7 @@ ARGUMENTS = "depalma.arguments"
 #: The settings of a command whose last arguments are another command.
 PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
 #: These have Slurm's options and output, not ours, and are listed under `slurm`.
-SLURM_COMMANDS = ("sbatch", "squeue", "scancel", "sinfo", "sacct", "srun")
+SLURM_COMMANDS = ("sbatch", "squeue", "scancel", "sinfo", "sacct", "srun", "scontrol", "sacctmgr", "sshare")
 
 
 class CliCommand(click.Command):

@@ -86,7 +86,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "config": ("commands.config:config", "The cluster file: check"),
         "doctor": ("commands.doctor:doctor", "Check the cluster and the connection to it"),
         "selftest": ("selftest.command:selftest", "Show on this cluster that its promises hold"),
-        "slurm": ("slurm.commands:slurm", "sbatch, squeue, scancel, sinfo, sacct, srun: install"),
+        "slurm": ("slurm.commands:slurm", "Install sbatch, squeue and Slurm's other commands"),
         "completion": ("commands.completion:completion", "Print the completion script for a shell"),
         "version": ("commands.version:version", "Print the version"),
     },

@@ -9,6 +9,8 @@ import select
 import sys
 from typing import Any, BinaryIO, TextIO, cast
 
+from depalma.files import whole_files
+
 
 class _WaitingStream(io.RawIOBase):
     """Waits for input and for room, also where a program that shares the pipe or terminal has made it non-blocking.
@@ -70,6 +72,22 @@ def open_streams() -> None:
                 stream.reconfigure(errors="backslashreplace")
             if _is_nonblocking(stream):
                 setattr(sys, name, _waiting(stream))
+
+
+def has_unread_input() -> bool:
+    """Returns whether data waits in a file or pipe that is the standard input. It reads nothing, and does not wait."""
+    if whole_files.bytes_left(sys.stdin.buffer) > 0:
+        return True
+    if sys.stdin.isatty():
+        return False
+    try:
+        import fcntl
+        import termios
+
+        waiting_bytes = fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4))
+    except (OSError, ImportError):  # neither /dev/null nor Windows can tell
+        return False
+    return int.from_bytes(waiting_bytes, sys.byteorder, signed=True) > 0
 
 
 def give_up_what_cannot_be_written() -> None:

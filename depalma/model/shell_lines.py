@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 
+#: A word without any of these means the same to a shell as it does as the name of a program.
+SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
-_ARGUMENTS = r"[ \t](?:[^;&|\n(]*[ \t])?"
+_ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
 #: What only bash has at the place of a command.
 _COMMANDS = (
     r"(?:\[\[|source|declare|typeset|let|shopt|pushd|popd|mapfile|readarray|function|select|coproc|disown|builtin"
@@ -26,7 +28,7 @@ _COMMANDS = (
 )
 #: What only bash has anywhere outside of quotes.
 _OPERATORS = (
-    r"&>|\|&|;&|<<<|[<>]\(|\$'|\$\([ \t]*<[^\s()]*[ \t]*[^\s()]*\)",
+    r"&>|\|&|;&|<<<|[<>]\(|\$'|\$\([ \t]*<[ \t]*[^\s()]*[ \t]*\)",
     r">&[ \t]*(?:[A-Za-z_~]|[^\s;&|<>]*[./])",  # to a file; after `>&`, sh takes only a descriptor
     r"(?<![^\s)])(?:[0-9]{2,3}|\{\w+\})[<>]",  # a descriptor above 9, or in a variable
     r"(?<!\$)\{(?=[^\s{};|&]*(?:,|\w\.\.-?\w))[^\s{};|&]*\}",  # {a,b} and {1..9}

@@ -15,7 +15,7 @@ from tests.compat.comparison import Owners, Surface
 from tests.compat.schema_surface import http_surface
 
 _SCRIPT = """#!/bin/sh
-#SBATCH --job-name=variables --array=0-0
+#SBATCH --job-name=variables --array=0-0 --ntasks=1 --cpus-per-task=1
 #DEPALMA --gang=1
 env
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import string
 import subprocess
 import sys
 from glob import glob
@@ -15,6 +16,7 @@ import yaml
 from click.testing import CliRunner
 
 from depalma.ctl.main import cli
+from depalma.ctl.slurm import task_ids
 from depalma.ctl.spec.job_options import login_name
 from tests.system.calm import START_S, STEADY
 
@@ -24,6 +26,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 @pytest.fixture(scope="module")
 def cluster(start_cluster):
     lab = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (DOCS / "slurm.md").read_text(), re.DOTALL)[1])["settings"]
+    lab["slurm"]["account=physics"] = ""
     made = start_cluster(masters=1, agents=1, slots=4, settings=STEADY | lab, start_s=START_S)
     yield made
     assert made.stop() == []
@@ -107,12 +110,12 @@ def test_an_array_with_gaps_from_submission_to_accounting(call):
     assert call("squeue -hp short -o '%i %l %C %m'").stdout == f"{job}_[2-3,10] 1:00:00 2 400M\n"
     call(f"release {job}")
     call(f"wait {job}", code=1)
-    own = f"{job}000000010"
+    own = task_ids.encode(int(job), 10)
     assert Path(f"logs/gaps.010.{own}").read_text() == f"{Path.cwd()} exported unset 200\n{own} 4 11\n"
     assert call(f"sacct -nXP -j {job} -o jobid,state,exitcode").stdout.split() == [
         f"{job}_2|COMPLETED|0:0", f"{job}_3|FAILED|1:0", f"{job}_10|COMPLETED|0:0", f"{job}_11|CANCELLED|0:0",
     ]  # fmt: skip
-    assert f"logs/gaps.003.{job}000000003" in call(f"show {job}").stdout
+    assert f"logs/gaps.003.{task_ids.encode(int(job), 3)}" in call(f"show {job}").stdout
 
 
 def test_what_nextflow_and_snakemake_ask(call, wait_until):
@@ -206,3 +209,69 @@ def test_no_other_slurm_is_hidden_unasked(call, tmp_path):
     assert [path.read_text() for path in tmp_path.iterdir()] == ["real"]
     for _ in range(2):
         call("slurm install bin", PATH=str(tmp_path / "bin"))
+
+
+def test_repeated_options_add_up_in_sacct_and_replace_each_other_in_squeue(call):
+    one, two = (call(f"sbatch --parsable -H -J {name} --wrap true").stdout.strip() for name in ("rep1", "rep2"))
+    assert call(f"squeue -h -j {one} -j {two} -o %j").stdout == "rep2\n"
+    call(f"scancel {one}")
+    for choice in (f"-j {one} --jobs={two}", f"--name rep1 --name rep2 -s CA -s PD -u {login_name()} -u other"):
+        assert call(f"sacct -nP {choice} -o JobName -o State").stdout == "rep1|CANCELLED\nrep2|PENDING\n"
+    call(f"scancel {two}")
+
+
+def test_every_format_letter_is_known_and_scontrol_shows_and_releases_a_job(call):
+    first = call("sbatch --parsable -H --wrap true").stdout.strip()
+    job = call(
+        f"sbatch --parsable -t 5 -d afterok:{first} -w h1 --wrap 'scontrol show job $SLURM_JOB_ID'"
+    ).stdout.strip()
+    assert call(f"squeue -hj {job} -o '%Z %E %n'").stdout == f"{Path.cwd()} afterok:{first} h1\n"
+    assert (
+        call(f"squeue -j {job} -o %all").stdout == call(f"squeue -j {job} -o %{'|%'.join(string.ascii_letters)}").stdout
+    )
+    assert call(f"sinfo -hp all -o %{'|%'.join('aAbBcCdDeEfFgGhHiIlLmMnNoOpPrRsStTuUvVwXYzZ')}").stdout.count("|") == 42
+    assert f"|{Path.cwd()}" in call(f"sacct -Pj {job} -o ALL").stdout
+    assert "JobState=PENDING Reason=Dependency" in call(f"scontrol -o show jobid={job}").stdout
+    for line in ("show job 99999", f"hold {job}_1", "release", "reboot", ""):
+        assert call(f"scontrol {line}", code=1).stderr.startswith("scontrol: error: ")
+    call(f"scontrol release {first}")
+    call(f"wait {job}")
+    assert {f"JobId={job}", "TimeLimit=00:05:00"} < set(Path(f"slurm-{job}.out").read_text().split())
+
+
+def test_the_accounts_are_those_of_the_labs_setting(call):
+    assert call("sacctmgr -n -s list user ann format=account%256").stdout.split() == ["physics"]
+    assert call("sacctmgr show assoc where user=ann format=User,Account -P").stdout == "User|Account\nann|physics\n"
+    assert call("sshare -U --format Account%256 --noheader").stdout.split() == ["physics"]
+    call("sacctmgr add account other", code=1)
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [("", "-/- 1/-"), ("-n 2", "2/- 2/- 2/-"), ("-c 2", "-/2 1/2"), ("-N 2", "-/- 2/- 2/-")],
+)
+def test_tasks_and_cpus_per_task_are_set_only_if_they_were_asked_for(call, options, said):
+    line = "echo ${SLURM_NTASKS--}/${SLURM_CPUS_PER_TASK--}"
+    call(f"sbatch -W -o out {options}", f"{line}; srun sh -c '{line}'")
+    assert Path("out").read_text().split() == said.split()
+
+
+def test_sbatch_waits_with_the_exit_codes_of_slurm(call):
+    call("sbatch --wait --wrap 'kill -9 $$'", code=1)
+    call("sbatch --wait --array 2-4 --wrap 'exit $SLURM_ARRAY_TASK_ID'", code=4)
+
+
+def test_an_id_that_has_come_round_never_cancels_by_guessing(call):
+    array = "sbatch --parsable -H -a 200000-200001 --wrap true"
+    older = int(call(array).stdout)
+    own = task_ids.encode(older, 200_000)
+    between = {f"j{number}": {"command": "true", "hold": True} for number in range(task_ids.decode(own).period - 1)}
+    Path("graph").write_text(yaml.safe_dump({"jobs": between}))
+    call("submit -f graph")
+    newer = int(call(array).stdout)
+
+    assert f"{older}_200000 or {newer}_200000" in call(f"scancel {own}", code=1).stderr
+    call(f"cancel {older}-{newer - 1}")
+    call(f"scancel {own}")
+    assert call(f"squeue -hj {newer} -o %K").stdout == "200001\n"
+    call(f"cancel {newer}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 import click
@@ -10,7 +11,9 @@ from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.job_options import build_spec, login_name, spec_options, stage_files
+from depalma.ctl.spec.bash_functions import with_functions
+from depalma.ctl.spec.command_words import job_spec, read_command
+from depalma.ctl.spec.job_options import login_name, spec_options
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 
 _COLUMNS = (
@@ -62,10 +65,10 @@ def cron() -> None:
 )
 @click.argument("schedule", metavar="NAME")
 @click.argument("times", metavar="CRON")
-@click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG…", type=click.UNPROCESSED)
-@click.pass_obj
+@click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
+@click.pass_context
 def add(
-    session: CliSession,
+    ctx: click.Context,
     /,
     schedule: str,
     times: str,
@@ -75,12 +78,15 @@ def add(
     overlap: str,
     **options: Any,
 ) -> None:
-    """Submit CMD as a job at each tick of CRON: MINUTE HOUR DAY MONTH WEEKDAY, or like @daily."""
+    """Submit CMD as a job at each tick of CRON: MINUTE HOUR DAY MONTH WEEKDAY, or like @daily.
+
+    A shell line or a script is taken as by `run`. A script that is sent along stays as it is now.
+    """
+    session: CliSession = ctx.obj
     if options.get("after") or options.get("after_each"):
         raise click.UsageError("a schedule waits for no job: --after and --after-each are for single jobs")
-    spec = build_spec(words, options, default_name=options.get("name") or schedule)
+    spec = with_functions(job_spec(ctx, read_command(ctx, words), name=schedule), os.environ)
     warn_of_unknown_places(session, [spec])
-    stage_files(session, options, spec)
     view = session.post(
         "/v1/schedules",
         {

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
-import re
 import sys
 from typing import Any
 
@@ -18,10 +16,10 @@ from depalma.ctl.render.job_ending import cause, exit_code
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.dependency_options import put_after
-from depalma.ctl.spec.job_options import build_spec, spec_options, stage_files
+from depalma.ctl.spec.command_words import job_spec, read_command
+from depalma.ctl.spec.job_options import spec_options
 from depalma.ctl.spec.post_job import post_job
-from depalma.ctl.standard_streams import unbuffered
+from depalma.ctl.standard_streams import has_unread_input, unbuffered
 
 
 @command(
@@ -33,42 +31,51 @@ from depalma.ctl.standard_streams import unbuffered
         "depalmactl run --gpus 1 -- bash",
         "depalmactl run --on-host h1 -- hostname",
         "depalmactl run 'ls | wc -l' > count.txt",
+        "zcat words.gz | depalmactl run -i -- sort",
     ),
 )
 @spec_options()
 @click.option(
     "-t/-T", "--tty/--no-tty", default=None, help="Run it on this terminal (as a bare shell is); -T, --no-tty: do not."
 )
-@click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG…", type=click.UNPROCESSED)
-@click.pass_obj
-def run(session: CliSession, /, words: tuple[str, ...], tty: bool | None, **options: Any) -> None:
-    """Submit a command, stream its output, and exit with its exit code.
+@click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass on the standard input, as --stdin - does.")
+@click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
+@click.pass_context
+def run(ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, passes_stdin: bool, **options: Any) -> None:
+    """Submit a command, a shell line or a script, stream its output, and exit with its exit code.
 
     Ctrl-C cancels the job; if the terminal closes, it goes on. The output continues across retries and leader changes.
     Exit codes: the job's own, 128+n for signal n, 125 when Depalma itself failed.
     """
+    session: CliSession = ctx.obj
     session.passes_job_code = True
-    spec = build_spec(words, options, default_name=os.path.basename(words[0]))
-    if len(words) == 1 and _is_shell_line(words[0]):
-        name = options["name"] or os.path.basename(words[0].split()[0])[:200]
-        spec |= {"argv": ["/bin/sh", "-c", words[0]], "name": name}
     if tty and (options["stdin"] or session.structured):
         raise click.UsageError("with --tty, input and output are the terminal's: leave out --stdin and -o")
-    put_after(session, spec, options)
-    stage_files(session, options, spec)
-    if tty or (tty is None and wants_terminal(words) and not (options["stdin"] or session.structured)):
+    if passes_stdin and options["stdin"] not in (None, "-"):
+        raise click.UsageError("-i or --stdin FILE, not both")
+    if tty is None:
+        tty = wants_terminal(words) and not (options["stdin"] or session.structured)
+    if passes_stdin and not tty:
+        ctx.params["stdin"] = "-"
+    spec = job_spec(ctx, read_command(ctx, words))
+    if tty:
         sys.exit(run_interactive(session, spec))
     job = post_job(session, spec)
+    # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
+    is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
     with attending(session, job):
-        sys.exit(attend(session, job))
+        code = attend(session, job)
+    if not is_settled:  # the program before the pipe may have been slow
+        _warn_of_unread_input(session)
+    sys.exit(code)
 
 
-def _is_shell_line(word: str) -> bool:
-    """Returns whether a word is a line for the shell, and not the path of a program, which may have blanks."""
-    parts = word.split()
-    if not parts or os.path.exists(word):
+def _warn_of_unread_input(session: CliSession) -> bool:
+    """Warns if there is any, and returns whether it did."""
+    if not has_unread_input():
         return False
-    return bool(re.search(r"[|;<>]|&&", word)) or (len(parts) > 1 and ("/" not in parts[0] or os.path.isfile(parts[0])))
+    session.warn("the job does not get the data on stdin: -i passes it on, and </dev/null silences this warning")
+    return True
 
 
 def attend(session: CliSession, job: int) -> int:

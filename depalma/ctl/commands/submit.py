@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from pathlib import Path
+import shlex
+import shutil
 from typing import Any
 
 import click
 
-from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, command
+from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.dependency_options import put_after
-from depalma.ctl.spec.job_options import build_spec, spec_options, stage_files
+from depalma.ctl.spec.command_words import follows_dashes, job_spec, read_command
+from depalma.ctl.spec.job_options import spec_options
 from depalma.ctl.spec.post_job import post_job
-from depalma.model import saved_text
 
 
 @command(
@@ -42,9 +41,10 @@ def submit(
 ) -> None:
     """Submit a job and print its id.
 
-    After `--`, or with more than a file's name, CMD runs as given (no shell). A file, `-` (stdin) or `<(…)` is a
-    script: it is sent along, and its `#DEPALMA --option` and `#SBATCH` lines count as options. Options on the command
-    line take precedence over those of the script. With `-f` it is a YAML file of jobs that wait for each other.
+    A text file, `-` (stdin) or `<(…)` is a script: it is sent along, and its `#DEPALMA --option` and `#SBATCH` lines
+    count as options, under those of the command line. One word with blanks or operators is a line for the shell.
+    Anything else, and any file after `--`, is a program on the hosts. `-f` takes a YAML file of jobs that wait for
+    each other.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -56,14 +56,15 @@ def submit(
         return
     if not words:
         raise click.UsageError("Missing argument '-- CMD ARG… | SCRIPT ARG…'.", ctx)
-    if _is_script(ctx, words):
-        spec, wait, dry_run = _script_job(ctx, session, words)
-        session.passes_job_code = wait
-    else:
-        spec = build_spec(words, options, default_name=Path(words[0]).name)
-        put_after(session, spec, options)
-        if not dry_run:
-            stage_files(session, options, spec)
+    given = read_command(ctx, words, sends_every_script=True)
+    if given.script:
+        wait = session.passes_job_code = wait or "wait" in given.script.sbatch
+        dry_run = dry_run or "test-only" in given.script.sbatch
+    elif not (given.is_shell_line or follows_dashes(ctx) or shutil.which(given.words[0])):
+        # Nobody waits for this job, so a mistyped name would be noticed late.
+        hint = f"for a program that only the hosts have: depalmactl submit -- {shlex.join(words)}"
+        raise click.UsageError(f"no such script: {words[0]} ({hint})", ctx)
+    spec = job_spec(ctx, given, upload=not dry_run)
     if dry_run:
         from depalma.ctl.spec.dry_run import show_trial
 
@@ -85,37 +86,3 @@ def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False) 
             click.echo(job)
     if not waits and not session.structured:
         session.narrate(f"submitted job {job} ({count(tasks, 'task')}); see: depalmactl show {job}")
-
-
-# ---------------------------------------------------------------- scripts
-
-
-def _is_script(ctx: click.Context, words: tuple[str, ...]) -> bool:
-    """Returns whether a script is meant, not a command. Errors: click.UsageError."""
-    arguments: list[str] = ctx.meta[ARGUMENTS]
-    if len(arguments) > len(words) and arguments[-len(words) - 1] == "--":
-        return False
-    path = Path(words[0])
-    if words[0] in ("-", "/dev/stdin") or path.is_file() or path.is_fifo():
-        return True
-    if path.suffix or "/" in words[0]:
-        raise click.UsageError(f"no such script: {words[0]} (a command that is on the hosts goes after --)", ctx)
-    raise click.UsageError(f"put -- before a command: depalmactl submit -- {' '.join(words)}", ctx)
-
-
-def _script_job(ctx: click.Context, session: CliSession, words: Sequence[str]) -> tuple[dict[str, Any], bool, bool]:
-    """Returns the job, whether to wait for it, and whether it is a dry run. Errors: click.UsageError."""
-    from depalma.ctl.spec.script import Script, ScriptError
-    from depalma.ctl.spec.script_job import script_spec
-
-    try:
-        if words[0] == ctx.params["stdin"] == "-":
-            raise ScriptError("stdin is the script; give --stdin a file")
-        script = Script.read(words[0])
-        dry_run = ctx.params["dry_run"] or "test-only" in script.sbatch
-        spec = script_spec(ctx, session, script, words[1:], upload=not dry_run)
-    except saved_text.BadText as error:
-        raise click.UsageError(f"{error} (programs go after --)", ctx) from error
-    except ScriptError as error:
-        raise click.UsageError(f"{words[0]}: {error}", ctx) from error
-    return spec, ctx.params["wait"] or "wait" in script.sbatch, dry_run

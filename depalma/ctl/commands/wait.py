@@ -54,6 +54,14 @@ def wait_and_exit(
     session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
 ) -> NoReturn:
     """Waits for the jobs, prints them for programs, and exits."""
+    codes = [exit_code(session, view) for view in wait_and_print(session, jobs, limit_s=limit_s, eta=eta)]
+    sys.exit(next((code for code in codes if code), 0))
+
+
+def wait_and_print(
+    session: CliSession, jobs: Sequence[int], *, limit_s: float | None = None, eta: bool = False
+) -> Sequence[Mapping[str, Any]]:
+    """Waits for the jobs, prints how they ended, and returns them."""
     deadline = None if limit_s is None else time.monotonic() + limit_s
     views = []
     unfinished = deque(jobs)
@@ -73,8 +81,7 @@ def wait_and_exit(
             )
         views.append(view)
     print_endings(session, views)
-    codes = [exit_code(session, view) for view in views]
-    sys.exit(next((code for code in codes if code), 0))
+    return views
 
 
 def print_endings(session: CliSession, views: Sequence[Mapping[str, Any]]) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 import click
 
 from depalma.ctl import failures
-from depalma.ctl.command import ARGUMENTS, PASS_THROUGH, CliCommand, command
+from depalma.ctl.command import PASS_THROUGH, CliCommand, command
 from depalma.ctl.commands.submit import announce
 from depalma.ctl.commands.wait import print_endings, wait_and_exit, watcher_for
 from depalma.ctl.interruptions import attending
@@ -26,9 +26,10 @@ from depalma.ctl.render.job_ending import exit_code
 from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.dependency_options import put_after
-from depalma.ctl.spec.job_options import build_spec, payload_of, spec_options, stage_files
+from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
+from depalma.ctl.spec.job_options import payload_of, spec_options
 from depalma.ctl.spec.post_job import post_job
+from depalma.model.jobs import SCRIPT_START
 
 if TYPE_CHECKING:
     from depalma.ctl.map.printer import Printer
@@ -75,7 +76,9 @@ class _Map(CliCommand):
     "-C", "--colsep", type=Parsed("colsep", parse_colsep), metavar="REGEX", help="Split arguments into {1}, {2}, …"
 )
 @click.option("--link", is_flag=True, help="Take one argument of each source at a time; shorter sources repeat.")
-@click.option("-r", "--no-run-if-empty", "skip_empty", is_flag=True, help="Leave out empty arguments.")
+@click.option(
+    "-r", "--no-run-if-empty", "skip_empty", is_flag=True, help="Leave out empty arguments; succeed if none is left."
+)
 @click.option("--literal-braces", is_flag=True, help="Replace only {}; other braces are the command's own.")
 @click.option("--dry-run", "--dryrun", is_flag=True, help="Only print the commands; submit nothing.")
 @click.option("--print", "prints", is_flag=True, help="Wait, and print the output of each task when it ends.")
@@ -113,9 +116,15 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     follows = bool(options["prints"] or options["log"] or options["halt"])
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
-    tasks = _tasks(ctx, session, words, options)
+    given = _command(ctx, words)
+    rows = _rows(session, given.words, words[len(given.words) :], options)
+    if not rows:
+        session.narrate("there is no argument, so nothing was submitted")
+        return
+    tasks = _tasks(given.words, rows, options)
+    argv = tasks.template.argv(rows, starter=SCRIPT_START if given.script else ())
     name = words[0].split()[0].partition("=")[0]  # everybody sees names: not the value of `KEY=secret program`
-    spec = build_spec(tasks.template.argv(), options, default_name=name)
+    spec = job_spec(ctx, given, argv=argv, name=name, upload=bool(tasks.numbers) and not options["dry_run"])
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")
     elif options["dry_run"]:
@@ -125,7 +134,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
             log = _open_log(stack, session, spec, options) if options["log"] else None
             sys.exit(_follow(session, spec, tasks, options, log))
     else:
-        job = _submit(session, spec, _arguments(tasks), options, is_open=options["is_open"])
+        job = _submit(session, spec, _arguments(tasks), is_open=options["is_open"])
         announce(session, job, len(tasks.numbers), waits=waits)
         if waits:
             wait_and_exit(session, [job], eta=options["eta"])
@@ -152,15 +161,18 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
             raise click.UsageError(f"--{name.removesuffix('s')}: {found[0]} is replaced in the command only")
 
 
-def _tasks(ctx: click.Context, session: CliSession, words: Sequence[str], options: Options) -> _Tasks:
+def _command(ctx: click.Context, words: Sequence[str]) -> Command:
     at = separator(words)
     if not at or not words[0].strip():
         raise click.UsageError(f"no command before '{words[0]}' (arguments that are commands run with 'eval {{}}')")
-    if ctx.meta[ARGUMENTS][: -len(words)][-1:] != ["--"]:
+    if not follows_dashes(ctx):
         _refuse_shell_words(words[:at])
-    rows = _rows(session, words[:at], words[at:], options)
+    return read_command(ctx, words[:at])
+
+
+def _tasks(words: Sequence[str], rows: list[Row], options: Options) -> _Tasks:
     widths = min(map(len, rows)), max(map(len, rows))
-    template = Template(words[:at], *widths, literal_braces=options["literal_braces"])
+    template = Template(words, *widths, literal_braces=options["literal_braces"])
     if options["tagstring"]:
         Template([options["tagstring"]], *widths)  # for its refusals
     if options["is_open"] and not template.is_plain:
@@ -214,10 +226,8 @@ def _print_commands(session: CliSession, tasks: _Tasks) -> None:
         sys.stdout.buffer.flush()
 
 
-def _submit(session: CliSession, spec: Options, arguments: Sequence[str], options: Options, *, is_open: bool) -> int:
+def _submit(session: CliSession, spec: Options, arguments: Sequence[str], *, is_open: bool) -> int:
     spec |= {"count": len(arguments), "arguments": payload_of(session, arguments)} | ({"open": True} if is_open else {})
-    put_after(session, spec, options)
-    stage_files(session, options, spec)
     return post_job(session, spec)
 
 
@@ -244,7 +254,7 @@ def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options,
     arguments = _arguments(tasks)
     first = arguments[: _at_once(session, options)] if options["halt"] else arguments
     printer = _printer(session, tasks, options) if options["prints"] else None
-    job = _submit(session, spec, first, options, is_open=len(first) < len(arguments))
+    job = _submit(session, spec, first, is_open=len(first) < len(arguments))
     with attending(session, job, needs_us=bool(log or options["halt"])):
         owns_stdout = not printer and options["log"] != "-"
         if owns_stdout:

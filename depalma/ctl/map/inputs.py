@@ -8,12 +8,12 @@ import sys
 from collections.abc import Sequence
 from itertools import chain, cycle, islice, product
 from math import prod
-from pathlib import Path
 from typing import NamedTuple
 
 import click
 
 from depalma.ctl.option_values import MAX_TASKS
+from depalma.files import whole_files
 from depalma.model import saved_text
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
@@ -64,6 +64,8 @@ def rows_of(
 ) -> list[Row]:
     """Returns all combinations of the sources; with `link`, their n-th values together. Errors: click.UsageError."""
     if not all(source.values for source in sources):
+        if skip_empty:
+            return []
         raise click.UsageError(_NOTHING)
     if link:
         longest = max(len(source.values) for source in sources)
@@ -81,8 +83,6 @@ def rows_of(
         rows = [tuple((cell or "").strip(" \t\r\n") for value in row for cell in colsep.split(value)) for row in rows]
     if skip_empty:
         rows = [row for row in rows if "".join(row).strip()]
-    if not rows:
-        raise click.UsageError(_NOTHING)
     return rows
 
 
@@ -101,9 +101,11 @@ def parse_colsep(text: str) -> re.Pattern[str]:
 
 def _read(name: str, *, null: bool) -> list[str]:
     try:
-        data = sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes()
+        data = whole_files.read_or_stdin(name, whole_files.LIST_BYTES)
     except OSError as error:
         raise click.UsageError(f"{name}: {error.strerror}") from error
+    if data.count(b"\0" if null else b"\n") > MAX_TASKS:  # counted first, as a list takes many times the room
+        raise click.UsageError(f"{name}: the file has more than {MAX_TASKS:,} arguments, the limit of a job")
     if null:
         return data.decode("utf-8", "surrogateescape").removesuffix("\0").split("\0") if data else []
     where = "stdin" if name == "-" else name

@@ -7,16 +7,18 @@ shell line, so none can break out of its quotes.
 
 from __future__ import annotations
 
+import os
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import click
 
 from depalma.ctl.map.inputs import Row
 from depalma.ctl.render.text_format import count
 from depalma.model.jobs import JOB_SLOT
+from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
 
 #: `${1}` and `${#}` are the shell's.
 REPLACEMENT = re.compile(r"\{\}|(?<!\$)\{(?:[#%]|(?P<position>-?[1-9][0-9]{0,5})?(?P<part>\.|//|/\.|/)?)\}")
@@ -26,7 +28,6 @@ _UNSUPPORTED = re.compile(
     r"|0[#%]|choose_k|uniq)\}",
     re.DOTALL,
 )
-_SHELL_CHARACTERS = re.compile(r"[\s|&;<>()$`\\\"'*?\[#~=%]")
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 
 
@@ -54,7 +55,9 @@ class Template:
     def __init__(self, words: Sequence[str], fewest: int = 1, most: int = 1, *, literal_braces: bool = False) -> None:
         self._fewest, self._most = fewest, most
         self._literal_braces = literal_braces
-        self._is_shell_line = len(words) == 1 and bool(_SHELL_CHARACTERS.search(words[0]))
+        self._is_shell_line = (
+            len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not os.path.exists(words[0])
+        )
         if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise click.UsageError(
                 f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})"
@@ -66,14 +69,20 @@ class Template:
         #: Whether a task's argument is its one value as it is.
         self.is_plain = most == 1 and all(match[0] == "{}" for match in self._used)
 
-    def argv(self) -> list[str]:
-        """Returns the command of the job."""
+    def argv(self, rows: Iterable[Row] = (), starter: Sequence[str] = ()) -> list[str]:
+        """Returns the command of the job for these rows. `starter` goes before its words, to start a script."""
         if self.is_plain and not self._is_shell_line:
-            return self._words
+            return [*starter, *self._words]
         line = self._line(self._reference)
+        shell = shell_for(line) if self._is_shell_line else "/bin/sh"
+        # With `eval {}` the arguments are shell lines themselves.
+        if re.search(r"\beval\s+[\"']?\{", self._words[0]) and any(shell_for(" ".join(row)) == "bash" for row in rows):
+            shell = "bash"
+        if not self._is_shell_line:
+            line = f"{shlex.join(['exec', *starter])} {line}"
         if not self.is_plain:
-            line = f'eval "$1"; {"" if self._is_shell_line else "exec "}{line}'
-        return ["/bin/sh", "-c", line, "sh", "{}"]
+            line = f'eval "$1"; {line}'
+        return [shell, "-c", line, "sh", "{}"]
 
     def argument(self, row: Row, number: int) -> str:
         """Returns the argument of the task for a row; `number` counts rows from 1."""
@@ -91,6 +100,8 @@ class Template:
             if match[0] == "{%}":
                 return self._reference(match, quote)
             values = _values(match, row, number).values()
+            if quote == "$'":
+                return re.sub(r"(['\\])", r"\\\1", " ".join(values))
             if quote == "'":
                 return " ".join(values).replace("'", "'\"'\"'")
             return re.sub(r'([$`"\\])', r"\\\1", " ".join(values)) if quote else shlex.join(values)
@@ -118,7 +129,7 @@ class Template:
             names = ["1"] if self.is_plain else list(_values(match, ("",) * self._most, 0))
         references = ["$1" if name == "1" else f"${{{name}}}" for name in names]
         if quote:
-            return f"'\"{' '.join(references)}\"'" if quote == "'" else " ".join(references)
+            return f'\'"{" ".join(references)}"{quote}' if quote.endswith("'") else " ".join(references)
         if self._fewest < self._most and match[0] != "{%}":  # a column that a row lacks is no word, not an empty one
             return " ".join(f'${{{name}+"${name}"}}' for name in names)
         return " ".join(f'"{reference}"' for reference in references)
@@ -172,16 +183,22 @@ class _ShellText:
     @property
     def quote(self) -> str:
         """The quote that is open; arithmetic counts as `"`, as it takes no quotes within."""
-        return {"'": "'", '"': '"', "((": '"'}.get(self._open[-1], "")
+        return {"'": "'", "$'": "$'", '"': '"', "((": '"'}.get(self._open[-1], "")
 
     def before_value(self, text: str) -> str:
         position = 0
         while position < len(text):
             sign, inner = text[position], self._open[-1]
-            if sign == (")" if inner.startswith("(") else inner):
+            if sign == (")" if inner.startswith("(") else inner[-1:]):
                 self._open.pop()
             elif inner == "'":
                 pass
+            elif inner == "$'":
+                if sign == "\\":
+                    position += 1
+            elif text.startswith("$'", position) and not self.quote:
+                self._open.append("$'")
+                position += 1
             elif sign in "\\$" and position == len(text) - 1:  # it would act on the variable
                 return text[:-1] + ("\\" + sign if self.quote or sign == "$" else "")
             elif sign == "\\":

@@ -32,7 +32,7 @@ def files_text(left: Row) -> str:
 
 
 def notes(job: Row, directories: Row | None) -> list[str]:
-    """Returns what one has to know who looks for the files of a job."""
+    """Returns where the tasks of a job ran, and which files and processes they left behind."""
     if directories is None:
         return []
     lines = []
@@ -49,6 +49,14 @@ def notes(job: Row, directories: Row | None) -> list[str]:
         lines.append(f"and so did {count(more, 'other task')}")
     if directories["tasks_with_files"]:
         lines.append(f"get these files with: depalmactl result {job['id']} --all --output DIR")
+    killed = directories.get("first_killed", {})  # since 0.4
+    for task, sentence in killed.items():
+        lines.append(f"task {task}: {clean(sentence)}")
+    if killed:
+        others = directories["tasks_with_killed"] - len(killed)
+        if others:
+            lines.append(f"the same happened to {count(others, 'other task')}")
+        lines.append("a task ends with its first process: after starting programs with &, end the script with `wait`")
     return lines
 
 

@@ -1,4 +1,7 @@
-"""The formats of `squeue` and `sinfo`: `-o '%.18i %j'`, `-O jobid:10,name`, `-S -t,i`. [pure]"""
+"""Formats of tables. [pure]
+
+`squeue` and `sinfo` have `-o '%.18i %j'`, `-O jobid:10,name` and `-S -t,i`; `sacct` has `-o JobID%20,State`.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,8 @@ class Column(NamedTuple, Generic[T]):
 
 def from_names(text: str, columns: Mapping[str, Column[T]]) -> str:
     """Returns the format of -o that means the same as that of -O. Errors: ValueError."""
+    if text.lower() == "all":
+        return "%all"
     letters = {column.name: letter for letter, column in columns.items()}
     parts = []
     for entry in filter(None, text.split(",")):
@@ -29,6 +34,11 @@ def from_names(text: str, columns: Mapping[str, Column[T]]) -> str:
         suffix = rest.lstrip(".0123456789")
         parts.append(f"%{rest.removesuffix(suffix) if colon else 20}{letters[name.lower()]}{suffix}")
     return "".join(parts)
+
+
+def expanded(form: str, columns: Mapping[str, Column[T]]) -> str:
+    """Returns a format with all letters in the place of `%all`."""
+    return "|".join(f"%{letter}" for letter in sorted(columns, key=str.swapcase)) if form == "%all" else form
 
 
 def letters_of(form: str, columns: Mapping[str, Column[T]]) -> list[str]:
@@ -68,3 +78,43 @@ def lines(rows: Sequence[T], form: str, columns: Mapping[str, Column[T]], *, hea
             (cell.rjust if right else cell.ljust)(width)[: width or None] + after
             for cell, right, width, after in zip(cells, parts[::4], widths, parts[3::4], strict=True)
         )
+
+
+class AccountingField(NamedTuple):
+    """A field of `sacct`, `sacctmgr` or `sshare`."""
+
+    name: str
+    width: int = 0  #: below 0: aligned to the left; 0: not given
+
+
+def parse_fields(form: str) -> list[AccountingField]:
+    """Returns the fields of `JobID%-20,State`. Errors: ValueError."""
+    fields = []
+    for text in re.findall(r"[^,\s]+", form) or [form]:
+        match = re.fullmatch(r"(\w+)(?:%(-?[0-9]{1,4}))?", text)
+        if not match:
+            raise ValueError(f'Invalid field requested: "{text}"')
+        fields.append(AccountingField(match[1], int(match[2] or 0)))
+    return fields
+
+
+def accounting_lines(
+    fields: Sequence[AccountingField], table: list[list[str]], options: Mapping[str, str]
+) -> Iterator[str]:
+    """Yields the lines of a table, as --noheader, --parsable, --parsable2 and --delimiter ask."""
+    is_parsable = options.keys() & {"parsable", "parsable2"}
+    widths = [field.width or 10 for field in fields]
+    header = [] if "noheader" in options else [[field.name for field in fields]]
+    if header and not is_parsable:
+        header.append(["-" * abs(width) for width in widths])
+    for cells in header + table:
+        if is_parsable:
+            yield options.get("delimiter", "|").join(cells if "parsable2" in options else [*cells, ""])
+        else:
+            yield "".join(map(_fitted, cells, widths))
+
+
+def _fitted(text: str, width: int) -> str:
+    if len(text) > abs(width):
+        text = text[: abs(width) - 1] + "+"
+    return text.rjust(width).ljust(-width) + " "

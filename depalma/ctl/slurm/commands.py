@@ -22,7 +22,7 @@ _STEP = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/srun" ] || exec "$DEPALMA_SCRAT
 
 @click.group("slurm", cls=SubGroup, examples=("depalmactl slurm install",))
 def slurm() -> None:
-    """Slurm's commands: sbatch, squeue, scancel, sinfo, sacct, srun.
+    """Slurm's commands: sbatch, squeue, scancel, sinfo, sacct, srun, scontrol, sacctmgr, sshare.
 
     Without being installed they work as `depalmactl sbatch` and so on. See docs/slurm.md.
     """
@@ -33,7 +33,7 @@ def slurm() -> None:
 @click.argument("folder", default="~/.local/bin", metavar="[DIR]")
 @click.pass_obj
 def install(session: CliSession, folder: str, shadow: bool) -> None:
-    """Put the six commands into DIR (~/.local/bin).
+    """Put the commands into DIR (~/.local/bin).
 
     Other programs of these names are never replaced. To remove the commands, delete their files.
     """

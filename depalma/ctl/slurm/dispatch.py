@@ -26,7 +26,7 @@ class SlurmCommand(click.Command):
     def invoke(self, ctx: click.Context) -> int:
         module = import_module(f"depalma.ctl.slurm.{self.name}")
         try:
-            options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name == "scancel")
+            options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name not in ("sbatch", "srun"))
             if options.keys() & {"help", "usage"}:
                 click.echo(f"Usage: {self.name} [OPTIONS] ...\n\n{module.main.__doc__}\n")
                 click.echo(textwrap.fill(f"Options, as in Slurm: {module.OPTIONS}", 100, break_on_hyphens=False))

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Any
 
 from depalma.ctl.session import CliSession
+from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
 
 #: The partition of all hosts, and of jobs that name none.
 DEFAULT_PARTITION = "all"
 UNFINISHED = "held,blocked,queued,assigned,running,suspended"
+#: An id that has come round more often than this since its task was submitted is not found any more.
+_MOST_ROUNDS = 100
 View = dict[str, Any]
 
 
@@ -46,6 +49,43 @@ class Lab:
     def job(self, job: int) -> View:
         """Returns a job. Errors: Rejected."""
         return dict(self.session.get(f"/v1/jobs/{job}"))
+
+    def existing(self, jobs: Iterable[int]) -> Iterator[View]:
+        """Yields those of the jobs that the cluster knows."""
+        for job in jobs:
+            try:
+                yield self.job(job)
+            except Rejected as error:
+                if error.code not in ("unknown_job", "job_gone"):
+                    raise
+
+    def parse_job_id(self, text: str) -> notation.JobId:
+        """Returns what an id names. Errors: ValueError.
+
+        An id that the tasks of several arrays have had means the array that is not over, or else the newest.
+        """
+        named = notation.parse_job_id(text)
+        if not named.period or not named.indices or named.job + named.period > self._newest_job:
+            return named
+        index = named.indices[0]
+        candidates = range(named.job, self._newest_job + 1, named.period)[-_MOST_ROUNDS:]
+        arrays = [view for view in self.existing(candidates) if self._has_index(view, index)]
+        unfinished = [view for view in arrays if view["finished_at"] is None]
+        if len(unfinished) > 1:
+            choices = " or ".join(f"{view['id']}_{index}" for view in unfinished)
+            raise ValueError(f"the job id {text} is ambiguous: write {choices}")
+        return notation.JobId((unfinished or arrays)[-1]["id"], [index]) if arrays else named
+
+    @cached_property
+    def _newest_job(self) -> int:
+        return max((int(view["id"]) for view in self.session.get("/v1/jobs", limit=1, since=1)["jobs"]), default=0)
+
+    def _has_index(self, view: View, index: int) -> bool:
+        tagged = notation.tagged_indices(view["tags"], view["tasks"]["total"])
+        if tagged or view["tasks"]["total"] == 1:
+            return index in tagged
+        tasks = self.session.get(f"/v1/jobs/{view['id']}/tasks", after=index - 1, limit=1)["tasks"]
+        return any(task["index"] == index for task in tasks)
 
     def jobs(self, **query: Any) -> Iterator[View]:
         """Yields all jobs that match, newest first."""

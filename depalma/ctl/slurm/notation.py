@@ -7,11 +7,10 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from depalma.ctl.slurm import task_ids
 from depalma.model import MAX_TASKS
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
 
-#: A task of an array has a job id of its own: that of the array times this, plus its index.
-TASK_ID_FACTOR = 1_000_000_000
 _ARRAY_TAG = "slurm-array:"
 _MAX_HOSTS = 100_000
 
@@ -84,13 +83,23 @@ def ranges(numbers: Iterable[int]) -> str:
     return ",".join(f"{first}-{last}" if last > first else str(first) for first, last in spans)
 
 
-def parse_job_id(text: str) -> tuple[int, Sequence[int] | None]:
-    """Returns job and indices of `42_7`, `42_[1-3]` or a task's own id; None for all of `42`. Errors: ValueError."""
+class JobId(NamedTuple):
+    """A job, or some tasks of an array."""
+
+    job: int
+    indices: Sequence[int] | None  #: None for the whole job
+    period: int = 0  #: as in `task_ids.Task`
+
+
+def parse_job_id(text: str) -> JobId:
+    """Returns what `42`, `42_7`, `42_[1-3]` or a task's own id names. Errors: ValueError."""
     match = re.fullmatch(r"([1-9][0-9]{0,17})(?:_\*|_(.+))?", text)
     if not match:
         raise ValueError(f"Invalid job id {text!r} (such as 42, 42_7 or 42_[1-3])")
-    job, index = divmod(int(match[1]), TASK_ID_FACTOR)
-    return (job, [index]) if job else (index, parse_array(match[2]).indices if match[2] else None)
+    task = task_ids.decode(int(match[1]))
+    if task is not None:
+        return JobId(task.job, [task.array_index], task.period)
+    return JobId(int(match[1]), parse_array(match[2]).indices if match[2] else None)
 
 
 def entries(text: str) -> list[str]:

@@ -12,14 +12,17 @@ class UnknownOption(ValueError):
 
 
 class OptionTable:
-    """The options of a command, written as `t:time=` (takes a value), `nice?` (may have one) and `H:hold`."""
+    """The options of a command, written as `t:time=` (takes a value), `nice?` (may have one) and `H:hold`.
+
+    An option that is given again replaces its value, except that the lists of one like `j:jobs+` add up.
+    """
 
     def __init__(self, table: str) -> None:
         self._kinds: dict[str, str] = {}
         self._letters: dict[str, str] = {}
         for entry in table.split():
             letter, _, word = entry.rpartition(":")
-            name = word.rstrip("=?")
+            name = word.rstrip("=?+")
             self._kinds[name] = word[len(name) :]
             self._letters[letter] = name
 
@@ -39,7 +42,7 @@ class OptionTable:
                 name = self._long_name(given)
                 if equals and not self._kinds[name]:
                     raise ValueError(f"--{name} takes no value")
-                found[name] = value if equals else self._next_value(name, rest)
+                self._store(found, name, value if equals else self._next_value(name, rest))
             elif word.startswith("-") and word != "-":
                 if word[1] not in self._letters:
                     raise UnknownOption(f"{word[:2]}: no such option")
@@ -47,12 +50,16 @@ class OptionTable:
                 if value and not self._kinds[name]:
                     rest.appendleft(f"-{value}")
                     value = ""
-                found[name] = value or self._next_value(name, rest)
+                self._store(found, name, value or self._next_value(name, rest))
             else:
                 others.append(word)
                 if not anywhere:
                     break
         return found, [*others, *rest]
+
+    def _store(self, found: dict[str, str], name: str, value: str) -> None:
+        adds_up = self._kinds[name] == "+" and name in found
+        found[name] = f"{found[name]},{value}" if adds_up else value
 
     def _long_name(self, given: str) -> str:
         names = [given] if given in self._kinds else [name for name in self._kinds if name.startswith(given)]
@@ -63,9 +70,9 @@ class OptionTable:
         raise UnknownOption(f"--{given}: no such option")
 
     def _next_value(self, name: str, rest: deque[str]) -> str:
-        if self._kinds[name] == "=" and not rest:
+        if self._kinds[name] in ("=", "+") and not rest:
             raise ValueError(f"--{name}: a value is missing")
-        follows = self._kinds[name] == "=" or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())
+        follows = self._kinds[name] in ("=", "+") or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())
         return rest.popleft() if follows else ""
 
 
@@ -77,7 +84,7 @@ _INSTEAD = {
     "the job runs on one host, wherever it is in the network": """contiguous network= segment= spread-job switches=
         consolidate-segments spread-segments k:no-kill? resv-ports? stepmgr batch=""",
     "the host is used as it is": "cpu-freq= gpu-freq= power= reboot delay-boot=",
-    "there are no burst buffers; $DEPALMA_SCRATCH is a local folder": "bb= bbf=",
+    "there are no burst buffers; $DEPALMA_SCRATCH is a local directory": "bb= bbf=",
     "the job goes to the cluster of your context": "M:clusters= cluster-constraint=",
     "the script runs on the host itself; start the container in it": "container= container-id= container-type=",
     "peak memory and processor time are measured, nothing else": "acctg-freq= profile=",
@@ -95,10 +102,13 @@ _INSTEAD = {
 INSTEAD = {entry.rpartition(":")[2].rstrip("=?"): text for text, table in _INSTEAD.items() for entry in table.split()}
 _OF_JOBS = """A:account= b:begin= D:chdir= workdir= comment= C:constraint= cpus-per-gpu= c:cpus-per-task= deadline=
     d:dependency= e:error= x:exclude= exclusive? export= export-file= G:gpus= gpus-per-node= gpus-per-socket=
-    gpus-per-task= gres= H:hold i:input= J:job-name= kill-on-invalid-dep= L:licenses= mail-type= mail-user= mem=
+    gpus-per-task= gres= H:hold i:input= J:job-name= kill-on-invalid-dep= L:licenses= mail-type+ mail-user= mem=
     mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue F:nodefile= w:nodelist= N:nodes= n:ntasks= ntasks-per-gpu=
     ntasks-per-node= tasks-per-node= open-mode= o:output= O:overcommit p:partition= prefer= priority= q:qos= Q:quiet
     requeue? signal= test-only t:time= tres-per-task= use-min-nodes v:verbose wckey= h:help usage V:version
     """ + " ".join(_INSTEAD.values())
 SBATCH = OptionTable(f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=")
-SRUN = OptionTable(f"{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env")
+SRUN = OptionTable(
+    f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env external-launcher
+    X:disable-status quit-on-interrupt"""
+)

@@ -11,9 +11,11 @@ from pathlib import Path
 from shlex import quote
 from typing import Any
 
+from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
-from depalma.ctl.slurm.notation import TASK_ID_FACTOR, Array, parse_memory
+from depalma.ctl.slurm.notation import Array, parse_memory
 from depalma.ctl.slurm.translation import Translation
+from depalma.files import whole_files
 from depalma.model import saved_text
 
 #: The shell programs that are sent with each Slurm script.
@@ -35,7 +37,7 @@ def exported(values: Mapping[str, str], environ: Mapping[str, str]) -> dict[str,
     entries = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", values.get("export", ""))
     entries = [re.sub(r"""(?s)^(\w+=)(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
     if file := values.get("export-file"):
-        data = Path(f"/dev/fd/{file}" if file.isdecimal() else file).read_bytes()
+        data = whole_files.read(f"/dev/fd/{file}" if file.isdecimal() else file)
         entries += [saved_text.decode(entry, file) for entry in data.split(b"\0") if entry]
     found = {}
     if "ALL" in map(str.upper, entries):
@@ -56,13 +58,18 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
         "cluster-name": slurm.cluster,
         "submit-dir": os.getcwd(),
         "submit-host": socket.gethostname(),
-        "cpus-per-task": slurm.cpus_per_task if slurm.tasks > 1 else cpus,
-        **dict.fromkeys(("ntasks", "nprocs", "tasks-per-node"), slurm.tasks),
+        "tasks-per-node": slurm.tasks,
         **dict.fromkeys(("cpus-on-node", "job-cpus-per-node"), cpus),
         **{f"job-{name}": values[name] for name in _OF_THE_JOB if name in values},
         **{name: values[name] for name in _AS_GIVEN if name in values},
         **{name: parse_memory(values[name]) >> 20 for name in ("mem-per-cpu", "mem-per-gpu") if name in values},
     }
+    # Slurm sets these only on request. Lightning takes SLURM_NTASKS to mean that srun starts its processes.
+    if any(name.startswith("ntasks") for name in values):
+        found["ntasks"] = found["nprocs"] = slurm.tasks
+    has_own_cpus = cpus != ceil(slurm.cpus)  # by our option --cpus
+    if has_own_cpus or "cpus-per-task" in values or "cpu" in values.get("tres-per-task", ""):
+        found["cpus-per-task"] = cpus if has_own_cpus and slurm.tasks == 1 else slurm.cpus_per_task
     if "ntasks-per-node" in values:
         found["ntasks-per-node"] = slurm.tasks
     if spec.get("memory_bytes") and not found.keys() & {"mem-per-cpu", "mem-per-gpu"}:
@@ -109,7 +116,7 @@ def _array_variables(array: Array | None, tasks: range) -> Iterator[str]:
         yield f"SLURM_ARRAY_TASK_ID=$(({indices[0]} + (DEPALMA_TASK_INDEX - {tasks[0]}) * {array.step}))"
     else:
         yield f"pick_index {' '.join(map(str, indices))}"
-    yield f"SLURM_JOB_ID=$((DEPALMA_JOB_ID * {TASK_ID_FACTOR} + SLURM_ARRAY_TASK_ID))"
+    yield f"SLURM_JOB_ID={task_ids.shell_expression('DEPALMA_JOB_ID', 'SLURM_ARRAY_TASK_ID')}"
     yield f'export SLURM_ARRAY_TASK_ID SLURM_ARRAY_JOB_ID="$DEPALMA_JOB_ID" SLURM_ARRAY_TASK_COUNT={len(indices)}'
     yield f"export SLURM_ARRAY_TASK_MIN={indices[0]} SLURM_ARRAY_TASK_MAX={indices[-1]}"
     yield f"export SLURM_ARRAY_TASK_STEP={array.step}"

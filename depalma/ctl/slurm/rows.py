@@ -8,10 +8,10 @@ from functools import cached_property
 from math import ceil
 from typing import Any
 
-from depalma.ctl.slurm import notation
+from depalma.ctl.render.working_directories import directories_of
+from depalma.ctl.slurm import notation, task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
 from depalma.ctl.slurm.notation import clock_text, size_text
-from depalma.errors import Rejected
 
 CODES = {
     "PENDING": "PD", "RUNNING": "R", "SUSPENDED": "S", "COMPLETED": "CD", "FAILED": "F", "CANCELLED": "CA",
@@ -44,6 +44,12 @@ class Job:
     def request(self) -> View:
         """`cpus`, `memory_bytes` and `timeout_s` of a task."""
         return dict(self.lab.session.get(f"/v1/jobs/{self.id}/usage"))
+
+    @cached_property
+    def directory(self) -> str:
+        """Where it runs; empty for a scratch directory, and if the caller may not know."""
+        found = directories_of(self.lab.session, self.id)
+        return str(found["cwd"] or found["submit_dir"]) if found else ""
 
     def tag(self, name: str) -> str:
         """Returns the value of an option that is kept as a tag."""
@@ -94,6 +100,14 @@ class Row:
             return "BeginTime"
         return _REASONS.get(self.view["state"], "None")
 
+    @property
+    def ends_at(self) -> float | None:
+        """When it ended, or else when it reaches its time limit."""
+        if self.state == "RUNNING" and self.task["started_at"] and self.job.request["timeout_s"]:
+            return float(self.task["started_at"] + self.job.request["timeout_s"])
+        finished_at: float | None = self.view["finished_at"]
+        return finished_at
+
     def time_left(self, used_s: float = 0, *, short: bool = False) -> str:
         """Returns the time limit, less what was used."""
         limit_s = self.job.request["timeout_s"]
@@ -109,7 +123,9 @@ Field = Callable[[Row], object]
 #: Those that several commands have.
 FIELDS: dict[str, Field] = {
     "id": lambda row: f"{row.job.id}_{row.indices}" if row.indices else row.job.id,
-    "raw": lambda row: row.job.id if row.index is None else row.job.id * notation.TASK_ID_FACTOR + row.index,
+    "raw": lambda row: (
+        row.job.id if row.index is None or "[" in row.indices else task_ids.encode(row.job.id, row.index)
+    ),
     "name": lambda row: row.job.view["name"],
     "user": lambda row: row.job.view["user"],
     "partition": lambda row: row.job.tag("partition") or row.job.view["group"] or DEFAULT_PARTITION,
@@ -120,6 +136,8 @@ FIELDS: dict[str, Field] = {
     "memory": lambda row: size_text(row.job.request["memory_bytes"]),
     "priority": lambda row: row.job.view["priority"],
     "submit": lambda row: moment_text(row.job.view["submitted_at"]),
+    "dependency": lambda row: row.job.tag("slurm-dependency") if row.view["state"] in ("blocked", "held") else "",
+    "restarts": lambda row: max(0, row.task["attempt"] - 1),
     "exit": lambda row: f"{row.task['exit_code'] or 0}:{row.task['signal'] or 0}",
 }
 FILTERS = ("name", "user", "partition", "account", "qos")
@@ -141,10 +159,10 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
     hosts = notation.parse_hosts(options["nodelist"]) if "nodelist" in options else None
     unfinished = ACTIVE.issuperset(states)
     named: dict[int, list[Sequence[int] | None]] = {}
-    for number, indices in map(notation.parse_job_id, notation.entries(ids)):
+    for number, indices, _ in map(lab.parse_job_id, notation.entries(ids)):
         named.setdefault(number, []).append(indices)
     query |= {name: wanted[name][0] for name in ("name", "user") if len(wanted.get(name, ())) == 1}
-    views = _existing(lab, named) if ids else lab.jobs(state=UNFINISHED if unfinished else None, **query)
+    views = lab.existing(named) if ids else lab.jobs(state=UNFINISHED if unfinished else None, **query)
     rows = []
     for view in sorted(views, key=lambda view: view["id"]):
         job = Job(lab, view)
@@ -158,15 +176,6 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
                 and (hosts is None or row.host in hosts)
             ]
     return rows
-
-
-def _existing(lab: Lab, jobs: Iterable[int]) -> Iterator[View]:
-    for job in jobs:
-        try:
-            yield lab.job(job)
-        except Rejected as error:
-            if error.code not in ("unknown_job", "job_gone"):
-                raise
 
 
 def collapsed(rows: Iterable[Row]) -> list[Row]:

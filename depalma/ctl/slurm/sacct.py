@@ -10,6 +10,8 @@ from math import ceil
 import click
 
 from depalma.ctl.render.text_format import clean
+from depalma.ctl.slurm import columns
+from depalma.ctl.slurm.columns import AccountingField
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import clock_text, parse_memory, size_text
 from depalma.ctl.slurm.options import OptionTable
@@ -17,9 +19,9 @@ from depalma.ctl.slurm.rows import FIELDS, Field, Row, collapsed, moment_text, p
 from depalma.model.times import parse_past
 
 OPTIONS = OptionTable(
-    """A:accounts= L:allclusters X:allocations a:allusers array b:brief M:clusters= delimiter= D:duplicates E:endtime=
-    o:format= fields= h:help e:helpformat j:jobs= local l:long name= noconvert N:nodelist= n:noheader p:parsable
-    P:parsable2 r:partition= q:qos= S:starttime= s:state= u:user= units= usage V:version"""
+    """A:accounts+ L:allclusters X:allocations a:allusers array b:brief M:clusters= delimiter= D:duplicates E:endtime=
+    o:format+ fields+ h:help e:helpformat j:jobs+ local l:long name+ noconvert N:nodelist= n:noheader p:parsable
+    P:parsable2 r:partition+ q:qos= S:starttime= s:state+ u:user+ units= usage V:version"""
 )
 _DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
 
@@ -69,11 +71,27 @@ _FIELDS: dict[str, tuple[int, Field]] = {
     "ReqTRES": (10, _tres),
     "AllocTRES": (10, _tres),
     "MaxRSS": (10, lambda row: size_text(peak, "K") if (peak := row.task.get("peak_memory_bytes")) else ""),
+    "WorkDir": (20, lambda row: row.job.directory),
+    "WCKey": (10, lambda row: row.job.tag("wckey")),
+    "Constraints": (19, lambda row: row.job.tag("slurm-constraint")),
+    "Licenses": (10, lambda row: row.job.tag("slurm-licenses")),
+    "Reservation": (20, lambda row: row.job.tag("slurm-reservation")),
+    "Restarts": (8, FIELDS["restarts"]),
+    "ReqNodes": (8, lambda row: 1),
 }
-#: Often asked for and not known here: empty, as Slurm leaves what it has not measured.
+#: The other fields of Slurm's manual. They are empty, as Slurm leaves what it has not measured.
 _EMPTY = (
     "AveCPU", "AveRSS", "AveVMSize", "MaxVMSize", "MaxDiskRead", "MaxDiskWrite", "NTasks", "SystemCPU", "UserCPU",
-    "Group", "WorkDir",
+    "Group", "AdminComment", "AssocID", "AveCPUFreq", "AveDiskRead", "AveDiskWrite", "AvePages", "BlockID",
+    "ConsumedEnergy", "ConsumedEnergyRaw", "Container", "DBIndex", "Eligible", "Exclusive", "Extra", "FailedNode",
+    "Flags", "GID", "Layout", "MaxPages", "McsLabel", "MinCPU", "OriginalSLUID", "OverSubscribe", "Planned",
+    "PlannedCPU", "PlannedCPURAW", "QOSRAW", "QOSREQ", "ReqCPUFreq", "ReqCPUFreqGov", "ReqCPUFreqMax", "ReqCPUFreqMin",
+    "ReqReservation", "ReservationId", "Reserved", "ResvCPU", "ResvCPURAW", "SegmentSize", "SLUID", "StdErr", "StdIn",
+    "StdOut", "SubmitLine", "Suspended", "SystemComment", "UID", "WCKeyID",
+    *(f"{extreme}{place}" for extreme in ("MaxDiskRead", "MaxDiskWrite", "MaxPages", "MaxRSS", "MaxVMSize", "MinCPU")
+      for place in ("Node", "Task")),
+    *(f"TRESUsage{way}{what}" for way in ("In", "Out")
+      for what in ("Ave", "Max", "MaxNode", "MaxTask", "Min", "MinNode", "MinTask", "Tot")),
 )  # fmt: skip
 _NOT_OF_STEPS = ("User", "Partition", "QOS", "Comment", "Priority", "Reason", "Timelimit", "ReqMem", "ReqTRES")
 
@@ -88,24 +106,28 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     units = options.get("units", "").upper()
     if units not in ("", *"KMGTP"):
         raise ValueError("--units takes K, M, G, T or P")
-    form = "JobID,State,ExitCode" if "brief" in options else ",".join(_FIELDS) if "long" in options else ""
-    form = options.get("format") or options.get("fields") or form or os.environ.get("SACCT_FORMAT") or _DEFAULT
-    names, widths = zip(*map(_column, re.findall(r"[^,\s]+", form) or [form]), strict=True)
-    table = [] if "noheader" in options else [list(names)]
-    parsable = options.keys() & {"parsable", "parsable2"}
-    if table and not parsable:
-        table.append(["-" * abs(width) for width in widths])
+    fields = [_completed(field) for field in columns.parse_fields(_format(options))]
+    names = [field.name for field in fields]
+    table = []
     for row in _rows(lab, options):
         if ".batch" not in options.get("jobs", ""):
             table.append([_cell(row, name, units, of_step=False) for name in names])
         if "allocations" not in options and row.state != "PENDING" and row.view["started_at"]:
             table.append([_cell(row, name, units, of_step=True) for name in names])
-    for cells in table:
-        if parsable:
-            click.echo(options.get("delimiter", "|").join(cells + [""] * ("parsable2" not in options)))
-        else:
-            click.echo("".join(map(_fitted, cells, widths)))
+    for line in columns.accounting_lines(fields, table, options):
+        click.echo(line)
     return 0
+
+
+def _format(options: dict[str, str]) -> str:
+    given = ",".join(value for name, value in options.items() if name in ("format", "fields"))
+    if given.upper() == "ALL":
+        return ",".join(sorted([*_FIELDS, *_EMPTY]))
+    if given:
+        return given
+    if "brief" in options:
+        return "JobID,State,ExitCode"
+    return ",".join(_FIELDS) if "long" in options else os.environ.get("SACCT_FORMAT") or _DEFAULT
 
 
 def _rows(lab: Lab, options: dict[str, str]) -> list[Row]:
@@ -120,12 +142,12 @@ def _rows(lab: Lab, options: dict[str, str]) -> list[Row]:
     return rows if "array" in options else collapsed(rows)
 
 
-def _column(text: str) -> tuple[str, int]:
-    match = re.fullmatch(r"(\w+)(?:%(-?[1-9][0-9]{0,3}))?", text)
+def _completed(field: AccountingField) -> AccountingField:
+    """Returns a field with its whole name and its width."""
     for name in (*_FIELDS, *_EMPTY):
-        if match and name.lower().startswith(match[1].lower()):
-            return name, int(match[2] or (_FIELDS[name][0] if name in _FIELDS else 10))
-    raise ValueError(f'Invalid field requested: "{text}"; see: sacct --helpformat')
+        if name.lower().startswith(field.name.lower()):
+            return AccountingField(name, field.width or (_FIELDS[name][0] if name in _FIELDS else 0))
+    raise ValueError(f'Invalid field requested: "{field.name}"; see: sacct --helpformat')
 
 
 def _cell(row: Row, name: str, units: str, *, of_step: bool) -> str:
@@ -138,9 +160,3 @@ def _cell(row: Row, name: str, units: str, *, of_step: bool) -> str:
     if of_step and name.startswith("Job"):
         return "batch" if name == "JobName" else f"{text}.batch"
     return text
-
-
-def _fitted(text: str, width: int) -> str:
-    if len(text) > abs(width):
-        text = text[: abs(width) - 1] + "+"
-    return text.rjust(width).ljust(-width) + " "

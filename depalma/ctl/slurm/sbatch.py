@@ -42,10 +42,17 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if "parsable" in given or "quiet" not in given:
         click.echo(job if "parsable" in given else f"Submitted batch job {job}")
     if "wait" in given:
-        from depalma.ctl.commands.wait import wait_and_exit
-
-        wait_and_exit(lab.session, [job])
+        return _wait(lab, job)
     return 0
+
+
+def _wait(lab: Lab, job: int) -> int:
+    """Returns the highest exit code of the job's tasks; one that was ended by a signal, or never ran, has 1."""
+    from depalma.ctl.commands.wait import wait_and_print
+
+    if wait_and_print(lab.session, [job])[0]["state"] == "succeeded":
+        return 0
+    return max([1, *(task["exit_code"] or 0 for task in lab.tasks(job) if not task["signal"])])
 
 
 def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequence[str]) -> dict[str, Any] | None:
@@ -56,7 +63,9 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
     script.sbatch.setdefault("export", Given(0, "ALL"))
     add_options(script.sbatch, COMMAND_LINE, options)
     ctx = submit.make_context("submit", [], parent=click.get_current_context().parent)
-    spec = script_spec(ctx, lab.session, script, arguments, upload="test-only" not in script.sbatch)
+    spec = script_spec(
+        ctx, script, script.argv(arguments), default_name=script.name, upload="test-only" not in script.sbatch
+    )
     if "test-only" not in script.sbatch:
         return spec
     from depalma.ctl.spec.dry_run import show_trial

@@ -102,6 +102,22 @@ _COLUMNS: dict[str, Column[Line]] = {
     "E": Column("reason", "REASON", lambda line: line.host["reason"] or "none"),
     "u": Column("user", "USER", lambda line: "Unknown"),
     "H": Column("timestamp", "TIMESTAMP", lambda line: moment_text(line.host["since"])),
+    "U": Column("userlong", "USER", lambda line: "Unknown"),
+    "b": Column("features_act", "ACTIVE_FEATURES", lambda line: ",".join(line.host["labels"]) or "(null)"),
+    "e": Column("freemem", "FREE_MEM", lambda line: line.host["load"]["memory_available_bytes"] >> 20),
+    "O": Column("cpusload", "CPU_LOAD", lambda line: f"{line.host['load']['load5']:.2f}"),
+    "o": Column("nodeaddr", "NODE_ADDR", lambda line: line.host["address"] or line.host["name"]),
+    "v": Column("version", "VERSION", lambda line: line.host["version"]),
+    "X": Column("sockets", "SOCKETS", lambda line: 1),
+    "Y": Column("cores", "CORES", lambda line: line.host["slots"]),
+    "Z": Column("threads", "THREADS", lambda line: 1),
+    "B": Column("maxcpuspernode", "MAX_CPUS_PER_NODE", lambda line: "UNLIMITED"),
+    "I": Column("priorityjobfactor", "PRIO_JOB_FACTOR", lambda line: 1),
+    "p": Column("prioritytier", "PRIO_TIER", lambda line: 1),
+    "M": Column("preemptmode", "PREEMPT_MODE", lambda line: "REQUEUE"),
+    "S": Column("allocnodes", "ALLOCNODES", lambda line: "all"),
+    "V": Column("cluster", "CLUSTER", lambda line: "N/A"),
+    "i": Column("reservation", "RESERVATION", lambda line: ""),
 }
 
 
@@ -111,6 +127,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError(f"Unrecognized option: {words[0]}")
     form = options.get("format") or columns.from_names(options.get("Format", ""), _COLUMNS)
     form = form or os.environ.get("SINFO_FORMAT") or next(_FORMATS[key] for key in _FORMATS if options.keys() >= {*key})
+    form = columns.expanded(form, _COLUMNS)
     letters = [letter for letter in columns.letters_of(form, _COLUMNS) if letter not in _SUMS]
     letters += "n" * ("Node" in options)
     merged: dict[tuple[object, ...], tuple[str, dict[str, View]]] = {}

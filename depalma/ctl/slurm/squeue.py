@@ -25,7 +25,7 @@ _FORMATS = {
 _DEFAULT = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
 _COLUMNS: dict[str, Column[Row]] = {
     "i": Column("jobarrayid", "JOBID", FIELDS["id"]),
-    "A": Column("jobid", "JOBID", lambda row: row.job.id if "[" in row.indices else FIELDS["raw"](row)),
+    "A": Column("jobid", "JOBID", FIELDS["raw"]),
     "F": Column("arrayjobid", "ARRAY_JOB_ID", lambda row: row.job.id),
     "K": Column("arraytaskid", "ARRAY_TASK_ID", lambda row: row.indices.strip("[]") or "N/A"),
     "j": Column("name", "NAME", FIELDS["name"]),
@@ -41,7 +41,7 @@ _COLUMNS: dict[str, Column[Row]] = {
     "L": Column("timeleft", "TIME_LEFT", lambda row: row.time_left(row.elapsed_s, short=True)),
     "V": Column("submittime", "SUBMIT_TIME", FIELDS["submit"]),
     "S": Column("starttime", "START_TIME", lambda row: moment_text(row.view["started_at"], "N/A")),
-    "e": Column("endtime", "END_TIME", lambda row: moment_text(row.view["finished_at"], "N/A")),
+    "e": Column("endtime", "END_TIME", lambda row: moment_text(row.ends_at, "N/A")),
     "D": Column("numnodes", "NODES", lambda row: 1),
     "C": Column("numcpus", "CPUS", FIELDS["cpus"]),
     "c": Column("mincpus", "MIN_CPUS", FIELDS["cpus"]),
@@ -55,6 +55,29 @@ _COLUMNS: dict[str, Column[Row]] = {
     "Q": Column("prioritylong", "PRIORITY", FIELDS["priority"]),
     "p": Column("priority", "PRIORITY", FIELDS["priority"]),
     "o": Column("command", "COMMAND", lambda row: row.job.view["command"]),
+    "Z": Column("workdir", "WORK_DIR", lambda row: row.job.directory or "(null)"),
+    "E": Column("dependency", "DEPENDENCY", lambda row: FIELDS["dependency"](row) or "(null)"),
+    "f": Column("feature", "FEATURES", lambda row: row.job.tag("slurm-constraint") or "(null)"),
+    "W": Column("licenses", "LICENSES", lambda row: row.job.tag("slurm-licenses") or "(null)"),
+    "v": Column("reservation", "RESERVATION", lambda row: row.job.tag("slurm-reservation") or "(null)"),
+    "w": Column("wckey", "WCKEY", lambda row: row.job.tag("wckey") or "(null)"),
+    "n": Column("reqnodes", "REQ_NODES", lambda row: row.job.tag("slurm-nodelist")),
+    "x": Column("excnodes", "EXC_NODES", lambda row: row.job.tag("slurm-exclude")),
+    "y": Column("nice", "NICE", lambda row: -row.job.view["priority"]),
+    # Users of the cluster are no accounts of the system.
+    "U": Column("userid", "UID", lambda row: "N/A"),
+    "g": Column("groupname", "GROUP", lambda row: "N/A"),
+    "G": Column("groupid", "GROUP", lambda row: "N/A"),
+    # What Slurm prints for a job that does not ask for these.
+    "d": Column("mintmpdisk", "MIN_TMP_DISK", lambda row: 0),
+    "h": Column("oversubscribe", "OVER_SUBSCRIBE", lambda row: "OK"),
+    "H": Column("sockets", "SOCKETS_PER_NODE", lambda row: "*"),
+    "I": Column("cores", "CORES_PER_SOCKET", lambda row: "*"),
+    "J": Column("threads", "THREADS_PER_CORE", lambda row: "*"),
+    "z": Column("sct", "S:C:T", lambda row: "*:*:*"),
+    "O": Column("contiguous", "CONTIGUOUS", lambda row: 0),
+    "X": Column("corespec", "CORE_SPEC", lambda row: "N/A"),
+    "s": Column("selectjobinfo", "SELECT_JOBINFO", lambda row: ""),
 }
 
 
@@ -66,6 +89,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         options["user"] = options["users"]
     form = options.get("format") or columns.from_names(options.get("Format", ""), _COLUMNS)
     form = form or next((_FORMATS[name] for name in _FORMATS if name in options), os.environ.get("SQUEUE_FORMAT", ""))
+    form = columns.expanded(form or _DEFAULT, _COLUMNS)
     states = parse_states(options.get("states") or ("PD" if "start" in options else ",".join(ACTIVE)))
     ids, header = options.get("jobs", ""), "noheader" not in options
     if not options.get("iterate", "1").lstrip("0").isdecimal():
@@ -78,7 +102,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         columns.sort(rows, options.get("sort", "P,t,-p"), _COLUMNS)
         if header and options.keys() & {"long", "iterate"}:
             click.echo(time.ctime())
-        for line in columns.lines(rows, form or _DEFAULT, _COLUMNS, header=header):
+        for line in columns.lines(rows, form, _COLUMNS, header=header):
             click.echo(line)
         if "iterate" not in options:
             return 0

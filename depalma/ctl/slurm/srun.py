@@ -17,6 +17,7 @@ from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
+from depalma.files import whole_files
 
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit")
@@ -32,7 +33,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     step = [f"--{name}={options.pop(name)}" for name in _OF_THE_STEP if name in options]
     text = 'exec "$@"' if "pty" in options else f'exec srun {shlex.join(step)} -- "$@"'
     options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
-    # The comment names the functions that have to be serialised.
+    # The comment names the functions that have to be sent along.
     spec = job_of(lab, Script(f"{text} # {' '.join(' '.join(words).split())}\n", name="srun"), options, words)
     if spec is None:
         return 0
@@ -53,4 +54,4 @@ def _stdin(lab: Lab) -> bytes:
     if stat.S_ISFIFO(mode) and os.name == "posix" and not select.select([sys.stdin], [], [], _SILENT_PIPE_S)[0]:
         lab.session.warn(f"nothing came on stdin within {_SILENT_PIPE_S:g} s: the command gets no input")
         return b""
-    return sys.stdin.buffer.read() if stat.S_ISFIFO(mode) or stat.S_ISREG(mode) else b""
+    return whole_files.read_or_stdin("-", whole_files.STDIN_BYTES) if stat.S_ISFIFO(mode) or stat.S_ISREG(mode) else b""

@@ -6,12 +6,12 @@ import re
 import shlex
 import time
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
 from depalma.ctl.slurm.options import INSTEAD
+from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.quantities import parse_size
 from depalma.model.times import parse_moment
@@ -22,6 +22,8 @@ COMMAND_LINE = 1 << 62
 _RENAMED = {"job-name": "--name", "chdir": "--cwd", "mail-type": "--mail-type", "mail-user": "--mail-user"}
 _FLAGS = {"no-requeue": "--not-restartable", "hold": "--hold"}
 _TAGGED = ("partition", "account", "qos", "wckey", "comment")
+#: The cluster does not tell these of a job, so tags such as `slurm-constraint:avx` keep them for `squeue`.
+_REMEMBERED = ("dependency", "constraint", "licenses", "reservation", "nodelist", "exclude")
 _OLD_NAMES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
 _MEMORY = ("mem", "mem-per-cpu", "mem-per-gpu")
 _RIVALS = (_MEMORY, ("requeue", "no-requeue"), ("nice", "priority"))
@@ -39,10 +41,17 @@ class Given(NamedTuple):
 
 
 def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -> None:
-    """Adds the options of a line; they replace earlier ones that say the same."""
+    """Adds the options of a line; they replace earlier ones that say the same. A script's types of mail add up."""
     for name, value in values.items():
         for rival in next((names for names in _RIVALS if name in names), ()):
             given.pop(rival, None)
+        if (
+            name == "mail-type"
+            and name in given
+            and line != COMMAND_LINE
+            and "NONE" not in f"{given[name].value},{value}".upper()
+        ):
+            value = f"{given[name].value},{value}"
         given[_OLD_NAMES.get(name, name)] = Given(line, value)
 
 
@@ -63,6 +72,7 @@ class Translation:
         self._given, self._lab = given, lab
         self._open = dict(self.values)  #: those that the lab does not translate
         self._group = ""
+        self.cpus = 1.0  #: of the whole job
         self._by_the_lab()
         self.array = self._read("array", self._array)
         self.signal = self._read("signal", _signal)
@@ -71,6 +81,10 @@ class Translation:
         self._places()
         self.tasks, self.cpus_per_task = self._resources()
         self._read("dependency", self._dependency)
+
+    def remembered_tags(self) -> list[str]:
+        """Returns the tags from which Slurm's commands learn what the job asked for."""
+        return [f"slurm-{name}:{self.values[name]}"[:200] for name in _REMEMBERED if self.values.get(name)]
 
     def _read(self, name: str, parse: Callable[[str], T]) -> T | None:
         try:
@@ -218,6 +232,7 @@ class Translation:
         if cpus != 1 or name == "cpus-per-task":
             self._add(name, "--cpus", f"{cpus:g}")
             self._check_fit(name, "slots", cpus, f"{cpus:g} slots")
+        self.cpus = cpus
         return tasks, max(1, int(each))
 
     def _countable(self, name: str, factor: int) -> dict[str, float]:
@@ -264,7 +279,7 @@ class Translation:
 
     def _after(self, kind: str, text: str) -> None:
         text, _, delay = text.partition("+")
-        job, indices = notation.parse_job_id(text)
+        job, indices, _ = self._lab.parse_job_id(text)
         if indices is not None:
             self._note("dependency", f"the job waits for the whole array {job}")
         if kind == "after":
@@ -332,4 +347,4 @@ def _host_names(text: str) -> list[str]:
 
 
 def _host_file(name: str) -> list[str]:
-    return notation.parse_hosts(saved_text.decode(Path(name).read_bytes(), name))
+    return notation.parse_hosts(saved_text.decode(whole_files.read(name), name))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -16,7 +15,9 @@ from typing import NamedTuple
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH, UnknownOption
 from depalma.ctl.slurm.translation import Given, Translation, add_options, at_line
+from depalma.files import whole_files
 from depalma.model import saved_text
+from depalma.model.jobs import SCRIPT_START
 
 _USES_SLURM = re.compile(r"^#SBATCH|^[ \t]*srun\s|\$\{?SLURM_", re.MULTILINE)
 
@@ -49,11 +50,15 @@ class Script:
     @classmethod
     def read(cls, name: str) -> Script:
         """Reads a file, a pipe or (`-`) stdin. Errors: ScriptError, BadText, OSError."""
-        text = saved_text.decode(sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes(), name)
+        text = saved_text.decode(whole_files.read_or_stdin(name, whole_files.SCRIPT_BYTES), name)
         is_file = name != "-" and Path(name).is_file() and not name.startswith(("/dev/stdin", "/dev/fd/"))
         if not is_file and not text.strip():
             raise ScriptError("the script is empty")
         return cls(text, Path(name) if is_file else None)
+
+    def argv(self, arguments: Iterable[str]) -> list[str]:
+        """Returns the command of its job."""
+        return [*SCRIPT_START, self.name, *arguments]
 
     def directives(self, lab: Lab) -> list[Directive]:
         """Returns what it asks for, as arguments of `submit`, by line. Errors: ScriptError."""

@@ -21,15 +21,17 @@ from typing import Any
 
 import click
 
+from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.dependency_options import put_after
-from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.interpreters import BY_SUFFIX
+from depalma.ctl.spec.job_options import build_spec, spec_options, stage_files
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
-from depalma.model.jobs import SCRIPT_START
+from depalma.model.shell_lines import shell_for
 
 #: Options whose values add up instead of replacing each other.
 _REPEATED = (
@@ -39,16 +41,29 @@ _REPEATED = (
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
 
 
+@command("submit", context_settings=PASS_THROUGH, examples=())
+@spec_options(files=True, hold=True, array=True)
+@click.option("--wait", "--dry-run", "-f", "--file", "of_submit", is_flag=True)
+@click.argument("words", nargs=-1)
+def _directive(**_: Any) -> None:
+    """Is never run: it parses the options of a directive."""
+
+
 def script_spec(
-    ctx: click.Context, session: CliSession, script: Script, arguments: Sequence[str], *, upload: bool
+    ctx: click.Context, script: Script, argv: Sequence[str], *, default_name: str, upload: bool
 ) -> dict[str, Any]:
-    """Returns the job of a script; `ctx` is of `submit`. Warns of what is not honoured. Errors: ScriptError."""
+    """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
+    session: CliSession = ctx.obj
     interpreter_of(script.text)
     options = merged(ctx, script.directives(Lab(session)))
-    spec = build_spec([*SCRIPT_START, script.name, *arguments], options, default_name=script.name, script=True)
+    for name in ("array", "gang"):
+        if options.get(name) and name not in ctx.params:
+            raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
+    spec = build_spec(argv, options, default_name=default_name, script=True)
     put_after(session, spec, options)
     lines = []
     if script.slurm:
+        spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
         taken = exported(script.slurm.values, os.environ)
         if "PATH" in taken and "PATH" not in spec.get("env", {}):  # the host's own programs are still found
             lines.append(f"PATH={shlex.quote(taken.pop('PATH'))}:$PATH")
@@ -74,7 +89,7 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = ()) -> 
     """Writes the script and what starts it. Errors: ScriptError."""
     name = re.sub(r"[\x00-\x1f\x7f\\]", "_", script.name)
     text = script.text
-    if _is_python(text):  # whatever it was saved as, it is UTF-8 now
+    if _is_python(script):  # whatever it was saved as, it is UTF-8 now
         text = re.sub(r"\A(.*\n[ \t]*#.*?coding[:=][ \t]*)[-\w.]+", r"\1utf-8", text)
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
@@ -90,12 +105,15 @@ def _start_lines(script: Script, name: str) -> Iterator[str]:
         relative = path.relative_to(Path.cwd()).as_posix() if path.is_relative_to(Path.cwd()) else name
         original = f'"$PWD"/{shlex.quote(relative)}'
         yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
-    if _is_python(script.text):
+    if _is_python(script):
         yield 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"'
     # By `env`, because sh drops variables with such names.
     functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
-    shell = "bash" if functions or (script.for_slurm and script.path is None) else "/bin/sh"
-    words = [*(["env", *functions] if functions else []), *(interpreter_of(script.text) or [shell])]
+    interpreter = _named_interpreter(script)
+    if not interpreter:
+        needs_bash = functions or (script.for_slurm and script.path is None)
+        interpreter = ["bash" if needs_bash else shell_for(script.text)]
+    words = ["env", *functions, *interpreter] if functions else interpreter
     yield f'exec {shlex.join(words)} "$_d_script" "$@"'
 
 
@@ -111,8 +129,14 @@ def interpreter_of(text: str) -> list[str]:
     return words
 
 
-def _is_python(text: str) -> bool:
-    return any(re.search(r"(^|/)(python|pypy)[0-9.]*$", word) for word in interpreter_of(text))
+def _named_interpreter(script: Script) -> list[str]:
+    """Returns the interpreter that the script's first line or its suffix names, if any."""
+    by_suffix = BY_SUFFIX.get(os.path.splitext(script.name)[1].lower(), "")
+    return interpreter_of(script.text) or by_suffix.split()
+
+
+def _is_python(script: Script) -> bool:
+    return any(re.search(r"(^|/)(python|pypy)[0-9.]*$", word) for word in _named_interpreter(script))
 
 
 def merged(ctx: click.Context, directives: Sequence[Directive]) -> dict[str, Any]:
@@ -124,9 +148,9 @@ def merged(ctx: click.Context, directives: Sequence[Directive]) -> dict[str, Any
     errors = []
     for line, arguments in directives:
         try:
-            inner = ctx.command.make_context("submit", [*arguments, "--", "-"], parent=ctx.parent)
+            inner = _directive.make_context("submit", [*arguments, "--", "-"], parent=ctx.parent)
             params = inner.params
-            if params.pop("words") != ("-",) or params["wait"] or params["dry_run"] or params["graph"]:
+            if params.pop("words") != ("-",) or params["of_submit"]:
                 raise click.UsageError("only options that describe the job")
         except click.UsageError as error:
             message = error.format_message().rstrip(".")

@@ -268,7 +268,7 @@ def test_mistyped_command_gets_a_suggestion(words: list[str], near: str) -> None
         (["submit", "--env", "1=2", "--", "true"], "'1=...' is not NAME=VALUE"),
         (["submit", "--cpus", "0", "--", "true"], "--cpus"),
         (["submit", "nosuch.sh"], "no such script: nosuch.sh"),
-        (["submit", "make", "all"], "depalmactl submit -- make all"),
+        (["submit", "nosuch", "all"], "depalmactl submit -- nosuch all"),
         (["submit"], "CMD"),
         (["run"], "CMD"),
         (["map", "echo {}", ":::"], "nothing to map over"),

@@ -210,3 +210,7 @@ def test_what_adds_up_adds_up_and_of_the_rest_the_last_wins(tmp_path: Path) -> N
     options = merged(context, directives(text))
     assert options["resources"] == {"lic": 1, "tape": 2}
     assert (options["retries"], options["tags"]) == (2, ("s", "t"))
+
+
+def test_types_of_mail_add_up_over_lines() -> None:
+    assert arguments_of("#SBATCH --mail-type=BEGIN\n#SBATCH --mail-type=END\n") == ["--mail-type", "BEGIN,END"]

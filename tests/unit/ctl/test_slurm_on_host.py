@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 
 import pytest
 
@@ -16,6 +17,7 @@ def shell(tmp_path):
         "PATH": f"{ON_HOST}:{os.environ['PATH']}", "DEPALMA_SCRATCH": str(tmp_path), "DEPALMA_HOST": "h1",
         "DEPALMA_JOB_ID": "42", "SLURM_JOB_ID": "42", "SLURM_NTASKS": "2", "SLURM_CPUS_ON_NODE": "2",
         "SLURM_JOB_NAME": "$(a) %j", "SLURM_JOB_NODELIST": "h1", "DEPALMA_GPUS": "3,5",
+        "DEPALMA_PYTHON": sys.executable,
     }  # fmt: skip
 
     def run(*words):
@@ -57,6 +59,9 @@ def test_patterns_of_file_names(shell, pattern, name):
         ("srun -l --gpus-per-task=1 printenv CUDA_VISIBLE_DEVICES | sort", "0: 3 1: 5"),
         ("srun -n1 --gres=gpu:a100:2 printenv CUDA_VISIBLE_DEVICES", "3,5"),
         ("scontrol show hostnames $SLURM_JOB_NODELIST", "h1"),
+        ("scontrol show hostnames 'n[09-10,12],m'", "n09 n10 n12 m"),
+        ("srun -n1 --external-launcher -Z --oom-kill-step --cpu-bind none --wait-for-children echo hi", "hi"),
+        ("srun --new-flag echo true; echo $?; srun --test-only echo no; srun -V | cut -c-5", "1 slurm"),
     ],
 )
 def test_steps(shell, line, said):

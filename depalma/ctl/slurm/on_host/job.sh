@@ -18,6 +18,10 @@ begin_job() {
     [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS"
     [ "$DEPALMA_ATTEMPT" -le 1 ] || export SLURM_RESTART_COUNT=$((DEPALMA_ATTEMPT - 1))
+    # Steps get these back from srun, as in Slurm, after a tool such as Snakemake has removed all SLURM_ variables.
+    for _d_name in JOB_ID JOB_NAME JOB_USER JOB_ACCOUNT JOB_PARTITION JOB_NODELIST JOB_NUM_NODES NODEID CPUS_ON_NODE; do
+        eval "export _d_kept_$_d_name=\"\$SLURM_$_d_name\""
+    done
 }
 
 # file_name DIRECTORY PATTERN: sets _d_name.

@@ -1,0 +1,88 @@
+"""`scontrol`: shows and steers jobs, and expands lists of hosts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+import click
+
+from depalma.client import calls
+from depalma.ctl.render.text_format import clean
+from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.notation import clock_text, entries, parse_hosts
+from depalma.ctl.slurm.options import OptionTable
+from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, select
+from depalma.model import MAX_TASKS
+
+OPTIONS = OptionTable("a:all M:clusters= d:details h:help o:oneliner Q:quiet usage v:verbose V:version")
+_OF_WHOLE_JOBS = ("hold", "release", "suspend", "resume")
+
+
+def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
+    """Take one of: show job [ID], show hostnames [LIST], show config; hold, release, suspend or resume ID..."""
+    # `show jobid=42` is `show jobid 42`.
+    action, *arguments = [part for word in words for part in word.split("=", 1)] or [""]
+    action = action.lower()
+    entity = arguments.pop(0).lower() if arguments and arguments[0].isalpha() else ""
+    listed = ",".join(arguments)
+    if action == "show" and entity in ("hostname", "hostnames"):
+        hosts = parse_hosts(listed or os.environ.get("SLURM_JOB_NODELIST", ""))
+        if not hosts:
+            raise ValueError("host list is empty")
+        click.echo("\n".join(hosts))
+    elif action == "show" and entity in ("job", "jobs", "jobid"):
+        _show_jobs(lab, listed, on_one_line="oneliner" in options)
+    elif action == "show" and entity == "config":
+        click.echo(f"{'ClusterName':23} = {lab.settings['cluster']}\n{'MaxArraySize':23} = {MAX_TASKS}")
+    elif action in _OF_WHOLE_JOBS:
+        _steer(lab, action, listed)
+    else:
+        raise ValueError(f"{' '.join(words[:2])!r} is not supported; see: scontrol --help")
+    return 0
+
+
+def _named_rows(lab: Lab, ids: str) -> list[Row]:
+    """Returns the rows of jobs that must exist. Errors: ValueError."""
+    rows = []
+    for text in entries(ids):
+        found = select(lab, text, CODES, {})
+        if not found:
+            raise ValueError(f"Invalid job id specified: {text}")
+        rows += found
+    if not rows:
+        raise ValueError("No job identification provided")
+    return rows
+
+
+def _steer(lab: Lab, action: str, ids: str) -> None:
+    if any(lab.parse_job_id(text).indices is not None for text in entries(ids)):
+        raise ValueError(f"{action} takes whole jobs, not tasks of an array")
+    lab.session.run(calls.change(action, sorted({row.job.id for row in _named_rows(lab, ids)})))
+
+
+def _show_jobs(lab: Lab, ids: str, *, on_one_line: bool) -> None:
+    rows = _named_rows(lab, ids) if ids else select(lab, "", ACTIVE, {})
+    if not rows:
+        click.echo("No jobs in the system")
+    for row in collapsed(rows):
+        lines = [clean(line) for line in _job_lines(row)]
+        click.echo(" ".join(lines) if on_one_line else "\n   ".join(lines) + "\n")
+
+
+def _job_lines(row: Row) -> Iterator[str]:
+    value = {name: field(row) for name, field in FIELDS.items()}
+    array = f" ArrayJobId={row.job.id} ArrayTaskId={row.indices.strip('[]')}" if row.indices else ""
+    yield f"JobId={value['raw']}{array} JobName={value['name']}"
+    yield f"UserId={value['user']}"
+    yield f"Priority={value['priority']} Account={value['account'] or '(null)'} QOS={value['qos']}"
+    yield f"JobState={row.state} Reason={row.reason} Dependency={value['dependency'] or '(null)'}"
+    yield f"Restarts={value['restarts']} ExitCode={value['exit']}"
+    yield f"RunTime={clock_text(row.elapsed_s)} TimeLimit={row.time_left()}"
+    yield f"SubmitTime={value['submit']}"
+    yield f"StartTime={moment_text(row.view['started_at'])} EndTime={moment_text(row.ends_at)}"
+    yield f"Partition={value['partition']}"
+    yield f"NodeList={row.host or '(null)'}"
+    yield f"NumNodes=1 NumCPUs={value['cpus']} MinMemoryNode={value['memory']}"
+    yield f"Command={row.job.view['command']}"
+    yield f"WorkDir={row.job.directory or '(null)'}"

@@ -1,0 +1,172 @@
+"""Tells a script, a program and a shell line apart, for `submit`, `run`, `map` and `cron add` alike."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import click
+
+from depalma.ctl.command import ARGUMENTS
+from depalma.ctl.session import CliSession
+from depalma.ctl.spec.dependency_options import put_after
+from depalma.ctl.spec.interpreters import BY_SUFFIX
+from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.model import saved_text
+from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
+
+if TYPE_CHECKING:
+    from depalma.ctl.spec.script import Script
+
+#: So much of a file is read to tell what it is.
+_HEAD_BYTES = 16 * 1024
+
+
+class Command(NamedTuple):
+    """What a user wants to run: a program, unless it is a script or a shell line."""
+
+    words: Sequence[str]
+    script: Script | None = None
+    is_shell_line: bool = False
+
+    @property
+    def name(self) -> str:
+        """The default name of its job. Everybody sees names, so it leaves out the value of `KEY=secret program`."""
+        if self.script:
+            return self.script.name
+        program = self.words[0].split()[0].partition("=")[0] if self.is_shell_line else self.words[0]
+        return os.path.basename(program)
+
+    def argv(self) -> list[str]:
+        """Returns what hosts execute."""
+        if self.script:
+            return self.script.argv(self.words[1:])
+        if self.is_shell_line:
+            return [shell_for(self.words[0]), "-c", self.words[0]]
+        return list(self.words)
+
+
+def follows_dashes(ctx: click.Context) -> bool:
+    """Returns whether the command was typed after `--`."""
+    before_command = ctx.meta[ARGUMENTS][: -len(ctx.params["words"])]
+    return "--" in before_command
+
+
+def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script: bool = False) -> Command:
+    """Returns what the words mean. Errors: click.UsageError, OSError.
+
+    A script that also works as a program (`./step`) is started as one, unless the caller `sends_every_script`.
+    """
+    first = words[0]
+    if len(words) == 1 and _is_shell_line(first):
+        _warn_if_only_here(ctx, first.split()[0])
+        return Command(words, is_shell_line=True)
+    if follows_dashes(ctx):
+        _warn_if_only_here(ctx, first)
+        return Command(words)
+    if os.path.isfile(first) and not first.startswith(("/dev/stdin", "/dev/fd/")):
+        if not os.access(first, os.R_OK):  # it may still be executable
+            return Command(words)
+        with open(first, "rb") as file:
+            head = file.read(_HEAD_BYTES)
+        if head.startswith((b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")):  # programs of Linux and macOS
+            return Command([f"./{first}", *words[1:]] if _is_only_here(first) else words)
+        is_script = sends_every_script or _must_be_sent(first, head, ctx.params)
+    else:  # stdin, a pipe, or a program of the hosts
+        is_script = first == "-" or (os.path.exists(first) and not os.path.isdir(first))
+    return Command(words, _read_script(ctx, first) if is_script else None)
+
+
+def job_spec(
+    ctx: click.Context, command: Command, *, argv: Sequence[str] = (), name: str = "", upload: bool = True
+) -> dict[str, Any]:
+    """Returns the job of a command with the options of `ctx`, and uploads its files. Errors: click.UsageError.
+
+    `argv` and `name` replace those of the command.
+    """
+    session: CliSession = ctx.obj
+    argv, name = argv or command.argv(), name or command.name
+    if command.script:
+        from depalma.ctl.spec.script import ScriptError
+        from depalma.ctl.spec.script_job import script_spec
+
+        try:
+            spec = script_spec(ctx, command.script, argv, default_name=name, upload=upload)
+        except (ScriptError, saved_text.BadText) as error:
+            raise click.UsageError(f"{command.words[0]}: {error}", ctx) from error
+    else:
+        spec = build_spec(argv, ctx.params, default_name=name)
+        put_after(session, spec, ctx.params)
+        if upload:
+            stage_files(session, ctx.params, spec)
+    _warn_of_slurms_output(session, command, spec.get("outputs", ()))
+    return spec
+
+
+def _is_shell_line(word: str) -> bool:
+    if not word.strip() or os.path.exists(word) or not SHELL_CHARACTERS.search(word):
+        return False
+    # The path of a program on the hosts may have blanks and brackets too: `/opt/Fiji (old)/run`.
+    program = word.split()[0]
+    may_be_a_path = "/" in program and "=" not in program and not os.path.isfile(program)
+    return not may_be_a_path or bool(re.search(r"""[|;<>$`"*{\n]|&&|&$|^[~(']|\s[-'/]""", word))
+
+
+def _must_be_sent(path: str, head: bytes, options: dict[str, Any]) -> bool:
+    """Returns whether a text file is a script that would not do what it says if hosts started it as a program."""
+    if not os.path.dirname(path):
+        return _is_only_here(path)
+    if options["cwd"] and not os.path.isabs(path) and os.path.abspath(options["cwd"]) != os.getcwd():
+        return False  # the path names a file of that directory
+    if not os.access(path, os.X_OK) or not re.match(rb"#![^\r\n]+\n", head) or b"\n#DEPALMA" in head:
+        return True
+    starts_empty = not options["inputs"] and any(options[name] for name in ("in_scratch", "outputs", "scratch"))
+    return starts_empty and not options["cwd"] and not os.path.isabs(path)
+
+
+def _is_only_here(name: str) -> bool:
+    """Returns whether a bare name is of a script or program in this directory, which a search of PATH would miss."""
+    if "/" in name or not os.path.isfile(name) or shutil.which(name):
+        return False
+    if os.access(name, os.X_OK) or os.path.splitext(name)[1].lower() in (".sh", *BY_SUFFIX):
+        return True
+    with open(name, "rb") as file:  # it may as well be data, as after `run nvidia-smi > nvidia-smi`
+        return file.read(8).startswith((b"#!", b"#SBATCH", b"#DEPALMA"))
+
+
+def _warn_if_only_here(ctx: click.Context, program: str) -> None:
+    if _is_only_here(program):
+        ctx.obj.warn(
+            f"hosts will look for {program} in their PATH; for the file in this directory, "
+            f"write ./{program}, or name it without -- and quotes"
+        )
+
+
+def _read_script(ctx: click.Context, name: str) -> Script:
+    from depalma.ctl.spec.script import Script, ScriptError  # with Slurm's options, which most commands never need
+
+    try:
+        if name == ctx.params["stdin"] == "-":
+            raise ScriptError("stdin is the script; give --stdin a file")
+        return Script.read(name)
+    except saved_text.BadText as error:
+        raise click.UsageError(f"{error} (programs go after --)", ctx) from error
+    except ScriptError as error:
+        raise click.UsageError(f"{name}: {error}", ctx) from error
+
+
+def _warn_of_slurms_output(session: CliSession, command: Command, outputs: Sequence[str]) -> None:
+    """Slurm's `--output out.log` is our `--stdout`. Here the job would run to its end, and then fail."""
+    text = " ".join(command.words)
+    if command.script and outputs:
+        text += re.sub(r"(?m)^#.*", "", command.script.text)
+    for name in outputs:
+        looks_like_a_log = re.search(r"%[0-9]*[jAax]|^[^*?\[]*\.(log|out)$", name)
+        if looks_like_a_log and name not in text:
+            session.warn(
+                f"--output {name} keeps a file that the job writes itself, and the job fails without it; "
+                "to save what the job prints, use --stdout"
+            )

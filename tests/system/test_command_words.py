@@ -1,0 +1,165 @@
+"""Scripts, programs, shell lines, standard input and transferred files, as users type them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import stat
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from depalma.ctl.main import cli
+from tests.system.calm import START_S, STEADY
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    made = start_cluster(masters=1, agents=1, slots=2, settings=STEADY, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture
+def call(environment, tmp_path, monkeypatch):
+    """Runs depalmactl in this process, in a directory with some scripts and a program."""
+    monkeypatch.chdir(tmp_path)
+    Path("plain.sh").write_text('echo "$1"\n')
+    Path("bashy.sh").write_text('cat <<< "$1"\n')
+    Path("plain.py").write_text("import sys\nprint(sys.argv[1])\n")
+    Path("asks").write_text("#!/bin/sh\n#DEPALMA --env SAY=echo\n$SAY $1\n")
+    Path("step").write_text('#!/bin/sh\necho "$1"\n')
+    shutil.copy("/bin/echo", "a.out")
+    for name in ("asks", "step"):
+        Path(name).chmod(0o755)
+
+    def run(line, stdin=None, code=0):
+        result = CliRunner().invoke(cli, shlex.split(line), input=stdin, env=environment)
+        assert result.exit_code == code, (line, result.output)
+        return result
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "plain.sh {}", "./plain.sh {}", "bashy.sh {}", "plain.py {}", "./asks {}", "./step {}", "step {}",
+        "--in-scratch ./step {}", "a.out {}", "/bin/echo {}", "echo {}", "'echo {} | cat'", "-- 'A=/b echo {}'",
+        "'./step {} &> log; cat log'",
+    ],
+)  # fmt: skip
+def test_all_commands_read_the_same_words_alike(call, words):
+    filled = words.replace("{}", "hello")
+    assert call(f"run {filled}").stdout == "hello\n"
+    # A tick may be a minute away, so the schedule is compared with the job that has just run.
+    schedule = json.loads(call(f"-o json cron add yearly @yearly {filled}").stdout)
+    call("cron rm yearly")
+    assert schedule["command"] == json.loads(call("-o json show last").stdout)["command"]
+    assert ("inputs" in schedule["spec"]) == (".depalma/start" in str(schedule["spec"]["argv"]))
+    assert call(f"map --print {words} ::: hello").stdout == "hello\n"
+    assert call(f"map --print {words.replace('{}', '{.}')} ::: hello.txt").stdout == "hello\n"
+    call(f"submit --wait {filled}")
+    assert call("logs last").stdout == "hello\n"
+
+
+def test_a_line_of_bash_fails_when_its_command_fails(call):
+    for line in ("run 'false &> log'", "map --wait 'eval {}' ::: 'false &> log'"):
+        call(line, code=1)
+    assert call("""map --print "cat <<< $'{}\\t'" ::: "it's" """).stdout == "it's\t\n"
+    assert call("run 'echo $0'").stdout == "/bin/sh\n"
+
+
+def test_a_line_of_bash_does_not_start_on_a_host_without_bash(call):
+    assert "bash: command not found" in call("run --cwd . --env PATH=/nowhere ': &> log'", code=127).stderr
+    assert not Path("log").exists()
+
+
+def test_wait_tells_of_processes_that_were_killed_at_the_end(call):
+    call("submit --array 1-4 'sleep 600 &'")
+    said = call("wait last").stderr
+    assert "processes that it left running were killed" in said
+    assert "the same happened to 1 other task" in said
+
+
+def test_a_file_does_not_hide_the_program_of_its_name(call):
+    Path("echo").write_text("#!/bin/sh\nexit 1\n")
+    Path("of-the-hosts").touch()
+    assert call("run echo hello").stdout == "hello\n"
+    call("run of-the-hosts", code=127)
+    assert "write ./step" in call("run -- step", code=127).stderr
+
+
+def test_directives_that_a_command_cannot_honour_are_refused(call):
+    Path("array.sh").write_text("#SBATCH --array=1-3\ntrue\n")
+    for line in ("run array.sh", "map array.sh ::: a"):
+        assert "--array" in call(line, code=2).stderr
+
+
+def test_run_warns_of_input_that_it_does_not_pass_on(ctl):
+    dropped = ctl("run", "wc", "-l", stdin="b\na\n")
+    assert (dropped.stdout, dropped.stderr.count("-i passes")) == ("0\n", 1)
+    for words, stdin, lines in ((["-i"], "b\na\n", "2\n"), ([], "", "0\n")):
+        done = ctl("run", *words, "wc", "-l", stdin=stdin)
+        assert (done.stdout, "warning" in done.stderr) == (lines, False)
+
+
+@pytest.mark.parametrize(("source", "stdin"), [("", ""), ("", "\n\n"), (":::", ""), ("::: a :::: /dev/null", "")])
+def test_map_succeeds_over_nothing_only_with_no_run_if_empty(call, source, stdin):
+    assert call(f"map -r --print 'echo {{}}' {source}", stdin).stdout == ""
+    call(f"map 'echo {{}}' {source}", "", code=2)
+
+
+def test_slurms_habit_of_output_is_told_of_stdout_before_and_after_the_job(call):
+    assert "--stdout" in call("submit --output out.log plain.sh").stderr
+    assert "--stdout" in call("wait last", code=1).stderr
+    assert "--stdout" not in call("submit --wait --output out.log 'echo a > out.log'").stderr
+
+
+@pytest.mark.parametrize("outputs", ["--output ckpt", ""])
+def test_files_keep_their_modes_and_links_both_ways(call, outputs):
+    Path("data/raw").mkdir(parents=True)
+    Path("data/raw/a.csv").write_text("rows\n")
+    Path("data/raw/a.csv").chmod(0o600)
+    Path("data/raw/newest").symlink_to("a.csv")
+    line = (
+        "stat -c %a raw/a.csv data/raw/a.csv; readlink data/raw/newest; mkdir ckpt; cp raw/newest ckpt/epoch3; "
+        "cd ckpt; ln -s epoch3 last; ln -s $PWD/epoch3 best; ln -s /etc/passwd outside"
+    )
+    ran = call(f"run --input data/raw {outputs} '{line}'")
+    assert ran.stdout == "600\n600\na.csv\n"
+    assert "ckpt/outside" in ran.stderr
+
+    call("result last --output got")
+    assert sorted(map(str, Path("got").rglob("*"))) == ["got/ckpt", "got/ckpt/best", "got/ckpt/epoch3", "got/ckpt/last"]
+    assert (os.readlink("got/ckpt/last"), os.readlink("got/ckpt/best")) == ("epoch3", "epoch3")
+    assert stat.S_IMODE(os.stat("got/ckpt/last").st_mode) == 0o600
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "config check huge", "submit -f huge", "submit huge", "run ./huge", "sbatch huge", "run --stdin huge true",
+        "run --input huge true", "map echo :::: huge", "map --joblog huge --resume echo ::: a", "code add huge.py",
+        "code add ignoring", "code add plain.py --requirements huge", "sbatch --export-file huge plain.sh",
+        "sbatch --nodefile huge plain.sh",
+    ],
+)  # fmt: skip
+def test_a_file_that_is_too_large_is_refused_by_name(call, environment, line):
+    Path("ignoring").mkdir()
+    for name in ("huge", "huge.py", "ignoring/.depalmaignore"):
+        with open(name, "wb") as sparse:
+            sparse.truncate(1 << 40)  # so large that an attempt to read it fails at once
+
+    result = CliRunner().invoke(cli, shlex.split(line), env=environment)
+
+    assert result.exit_code != 0
+    assert "too large" in result.stderr or "more than" in result.stderr
+    assert any(name in result.stderr for name in ("huge", ".depalmaignore"))
+
+
+def test_a_pipe_is_refused_when_too_much_has_come(ctl):
+    assert "the limit is 16 MiB" in ctl("submit", "-f", "/dev/stdin", stdin="#" * (17 << 20), code=2).stderr
