@@ -6,12 +6,14 @@ What only one of these needs is imported when it is used: YAML, msgspec and TLS 
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
 from depalma.client.http.connections import NEEDS_CA
 from depalma.errors import ConfigError
+from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.nesting import AGENT_SOCKET
 
@@ -97,7 +99,7 @@ def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trus
     from depalma.security.trust import BadCA, Trust
 
     try:
-        return Trust(ca)
+        return Trust(ca, allow_proxy=True)
     except BadCA as error:
         raise ConfigError(str(error)) from error
 
@@ -116,6 +118,8 @@ def _urls(masters: Sequence[str] | str | None) -> tuple[str, ...]:
             good = False
         if not good:
             raise ConfigError(f"masters: {url!r} given; allowed: https://HOST:PORT or http://HOST:PORT")
+        if "?" in url or "#" in url or not re.fullmatch(r"[!-~]*", split.path):
+            raise ConfigError(f"masters: {url!r} given; allowed after the port: only a proxy's path, percent-encoded")
     return tuple(urls)
 
 
@@ -130,7 +134,6 @@ def _token(token: str | None, token_file: str | os.PathLike[str] | None, environ
         return ""
     path = os.path.expanduser(token_file)
     try:
-        with open(path, "rb") as file:
-            return saved_text.secret_of(file.read(), path)
+        return saved_text.secret_of(whole_files.read(path), path)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error

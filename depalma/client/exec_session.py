@@ -16,6 +16,7 @@ import aiohttp
 
 from depalma.client.exec import ExecResult
 from depalma.client.http.connections import ConnectionPool
+from depalma.client.http.transport import Response
 from depalma.errors import DepalmaError
 from depalma.model.exec_protocol import (
     CHUNK_BYTES,
@@ -74,6 +75,13 @@ async def converse(connections: ConnectionPool, granted: ExecGranted, source: So
                     ssl=verifying(trust),
                 )
         except (aiohttp.WSServerHandshakeError, aiohttp.ClientConnectorError) as error:
+            if isinstance(error, aiohttp.WSServerHandshakeError) and error.headers:
+                answer = Response(error.status, {name.lower(): value for name, value in error.headers.items()})
+                if answer.status == 421:
+                    endpoints.follow(answer)  # a follower has forwarded the grant, but cannot carry the session
+                if answer.is_proxied:
+                    advice = "a proxy must pass WebSockets on, and to the leader"
+                    raise ExecNotStarted(f"{url} answered {answer.status}, and nothing was run: {advice}") from error
             raise ExecNotStarted(f"{url} does not lead any more, and nothing was run: {error}") from error
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             lost = f"the connection to {url} broke before anything was heard: {str(error) or type(error).__name__}"

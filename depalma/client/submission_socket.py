@@ -92,6 +92,9 @@ class SubmissionSocket:
             self._headers[url] = {"content-type": MSGPACK, "depalma-master": response.getheader("depalma-master")}
             return connection
         connection.close()
-        if response.status not in (421, 503):  # these say that it does not lead
+        answer = Response(response.status, response.headers)
+        pool.endpoints.heard(url, answer)
+        # 421 and 503 say that this master does not lead. Through a proxy, the client cannot choose the one that does.
+        if answer.is_proxied or answer.status not in (421, 503):
             self._refused_at = time.time()
         return None

@@ -10,6 +10,8 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 MASTER, HOST = "master", "host"
+#: How the common name of a cluster's CA begins, in every release.
+CA_NAME_PREFIX = "Depalma "
 _PREFIX = "depalma://"
 
 
@@ -17,6 +19,12 @@ def names_in(certificate: Any) -> list[str]:
     """Returns the URIs in a certificate, as `getpeercert` returns it."""
     found = certificate.get("subjectAltName", ()) if isinstance(certificate, dict) else ()
     return [value for kind, value in found if kind == "URI"]
+
+
+def is_cluster_ca(certificate: Any) -> bool:
+    """Returns whether Depalma has made a CA's certificate, as `get_ca_certs` returns it."""
+    attributes = [attribute for part in certificate["subject"] for attribute in part]
+    return any(key == "commonName" and value.startswith(CA_NAME_PREFIX) for key, value in attributes)
 
 
 def role_of(certificate: Any) -> str:

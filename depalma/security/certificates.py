@@ -16,7 +16,8 @@ from urllib.parse import quote, unquote
 from msgspec import Struct
 
 from depalma.errors import ConfigError
-from depalma.security.certificate_names import MASTER, role_of, uri_hosts
+from depalma.files import whole_files
+from depalma.security.certificate_names import CA_NAME_PREFIX, MASTER, role_of, uri_hosts
 from depalma.security.pem_files import read_pem
 
 if TYPE_CHECKING:
@@ -100,7 +101,7 @@ class CertificateAuthority:
         from cryptography import x509
 
         key = _new_key()
-        common_name = f"Depalma CA {x509.random_serial_number():040x}"
+        common_name = f"{CA_NAME_PREFIX}CA {x509.random_serial_number():040x}"
         builder = _begin(key.public_key(), common_name, cluster, now)
         builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -319,7 +320,7 @@ def certificate_pem(certificate: x509.Certificate) -> bytes:
 
 def _read(file: Path) -> bytes:
     try:
-        return file.read_bytes()
+        return whole_files.read(file)
     except OSError as error:
         raise ConfigError(f"{file}: cannot be read: {error.strerror}") from error
 

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 _PREFIX = "depalma-join-1."
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----\s*", re.DOTALL)
+_MAX_INPUT_BYTES = 65_536
 
 
 class UnauthenticatedMaster(DepalmaError):
@@ -73,8 +74,10 @@ class JoinString(Struct, frozen=True, array_like=True):
     def read_from(cls, stream: BinaryIO) -> JoinString:
         """Reads lines until they make a join string, which a mail may have wrapped. Errors: ConfigError."""
         data = b""
-        while (line := stream.readline()) and (line.strip() or not stream.isatty()):
+        while (line := stream.readline(_MAX_INPUT_BYTES)) and (line.strip() or not stream.isatty()):
             data += line
+            if len(data) > _MAX_INPUT_BYTES:
+                raise ConfigError("--join: the input is too large for a join string")
             with contextlib.suppress(ConfigError):
                 return cls.read(saved_text.decode(data, "--join"))
         return cls.read(saved_text.decode(data, "--join"))

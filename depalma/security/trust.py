@@ -1,5 +1,6 @@
 """TLS contexts for clients of the API, which accept only certificates of masters from the cluster's own CA.
 
+A user's client may be given another CA instead, for a reverse proxy that ends TLS.
 `context_from` needs the standard library only, as an agent's monitor uses it too.
 """
 
@@ -11,7 +12,7 @@ import ssl
 from pathlib import Path
 from typing import Any
 
-from depalma.security.certificate_names import MASTER, names_in, role_of
+from depalma.security.certificate_names import MASTER, is_cluster_ca, names_in, role_of
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +88,10 @@ def _loaded(ca: Path, own: Path | None, pem: str = "") -> tuple[ssl.SSLContext, 
 class Trust:
     """The TLS context of a client, reloaded when the CA's file or the own certificate changes. Thread-safe."""
 
-    def __init__(self, ca: str | os.PathLike[str], own: str | os.PathLike[str] = "") -> None:
+    def __init__(
+        self, ca: str | os.PathLike[str], own: str | os.PathLike[str] = "", *, allow_proxy: bool = False
+    ) -> None:
+        self._allow_proxy = allow_proxy
         self.authority = Path(ca).expanduser()
         self.own = Path(own).expanduser() if own else None
         self.show_own = True  #: whether to send the own certificate; takes effect at the next `refresh`
@@ -112,6 +116,8 @@ class Trust:
         from depalma.security import cross_signing
 
         self.refresh()
+        if not isinstance(self.context, MastersOnly):
+            return  # the CAs of a proxy are not ours to replace
         offered = cross_signing.offered_at(url)
         if pem := cross_signing.successor(self.pem, offered):
             self._followed = fingerprint(self.authority), pem
@@ -131,7 +137,11 @@ class Trust:
     def _read(self) -> tuple[ssl.SSLContext, str]:
         own = self.own if self.own is not None and self.show_own and self.own.exists() else None
         outdated, instead = self._followed
-        return _loaded(self.authority, own, instead if outdated == fingerprint(self.authority) else "")
+        context, pem = _loaded(self.authority, own, instead if outdated == fingerprint(self.authority) else "")
+        if self._allow_proxy and not any(map(is_cluster_ca, context.get_ca_certs())):
+            # No master has a certificate of these CAs, so the user means a proxy: ordinary https, by its host name.
+            context = ssl.create_default_context(cadata=pem)
+        return context, pem
 
 
 def verifying(trust: Trust | None) -> ssl.SSLContext | bool:

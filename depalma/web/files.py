@@ -17,6 +17,7 @@ from depalma.web.origins import master_origins
 
 STATIC = Path(__file__).with_name("static")
 _NAME = re.compile(r"(?:\w[\w.-]*/)*\w[\w.-]*", re.ASCII)
+_MAX_DEPTH = 20
 _TYPES = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
@@ -50,6 +51,8 @@ async def page(api: Api, request: web.Request) -> web.StreamResponse:
     file = _read(STATIC / name) if _NAME.fullmatch(name) else None
     if file is None:
         raise Problem("not_found", f"the web UI has no file {shown(name)}")
+    if name == "index.html":
+        file = _with_relative_links(file, depth=request.rel_url.raw_path.removeprefix("/ui/").count("/"))
     # When its own master dies, the web UI goes on with another.
     others = "".join(f" {origin} ws{origin.removeprefix('http')}" for origin in master_origins(api))
     headers = {
@@ -72,17 +75,27 @@ def _read(path: Path) -> _File | None:
     try:
         changed_ns = path.stat().st_mtime_ns
         if path not in _files or _files[path].changed_ns != changed_ns:
-            data = path.read_bytes()
-            etag = f'W/"{hashlib.sha256(data).hexdigest()[:20]}"'
-            _files[path] = _File(changed_ns, data, gzip.compress(data, mtime=0), etag)
+            _files[path] = _packed(changed_ns, path.read_bytes())
     except OSError:
         return None
     return _files[path]
 
 
+def _packed(changed_ns: int, data: bytes) -> _File:
+    etag = f'W/"{hashlib.sha256(data).hexdigest()[:20]}"'
+    return _File(changed_ns, data, gzip.compress(data, mtime=0), etag)
+
+
+def _with_relative_links(index: _File, depth: int) -> _File:
+    """Returns index.html for an address `depth` directories below /ui. A proxy may have put any path before that."""
+    if depth > _MAX_DEPTH:
+        raise Problem("not_found", "the web UI has no view at so long an address")
+    return _packed(index.changed_ns, index.plain.replace(b'"/ui/static/', b'"' + b"../" * depth + b"static/"))
+
+
 async def to_page(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends a browser to the web UI."""
-    return web.Response(status=302, headers={"Location": "/ui/"})
+    """Sends a browser to the web UI. The address is relative, to keep the path of a proxy."""
+    return web.Response(status=302, headers={"Location": "ui/"})
 
 
 ROUTES = (

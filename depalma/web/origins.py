@@ -33,6 +33,8 @@ def master_origins(api: Api) -> list[str]:
 
 def check(api: Api, request: web.Request) -> web.Response | None:
     """Checks a request that names an origin; returns the answer to a preflight. Errors: Problem not_authorised."""
+    if request.method == "GET" and request.path.startswith("/ui/static/"):
+        return None  # these files are public, and without them the web UI could not show the refusal below
     origin = request.headers["Origin"]
     if origin.partition("://")[2] != request.headers.get("Host", "?").lower() and origin not in master_origins(api):
         raise Problem(

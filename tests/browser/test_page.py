@@ -626,7 +626,7 @@ def test_a_view_whose_file_did_not_arrive_stops_no_other_and_offers_a_way_on(own
     own_page.locator(COMPLETE).wait_for()  # some browsers try a failed import again: that must fail too
     own_page.unroute_all()
 
-    own_page.get_by_role("link", name="Load the web UI again").click()
+    own_page.get_by_role("link", name="Load the page again").click()
 
     expect(own_page.locator("h1")).to_have_text("Queue")
 

@@ -12,6 +12,7 @@ from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_flag, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.streaming import live_response
 from depalma.leader.change_notifier import ANY
 from depalma.leader.task_failures import with_failures
 from depalma.model.views import EventPage
@@ -56,8 +57,7 @@ def _check_kept(api: Api, after: int) -> None:
 
 
 async def _stream(api: Api, request: web.Request, after: int) -> web.StreamResponse:
-    response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
-    response.enable_chunked_encoding()
+    response = live_response("application/x-ndjson")
     led = api.leads
     hub = api.services.notifier
     try:

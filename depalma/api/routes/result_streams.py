@@ -20,6 +20,7 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.services import Services
+from depalma.api.streaming import live_response
 from depalma.consensus import NotLeader
 from depalma.event_loop import Slices
 from depalma.leader.change_notifier import LEADER
@@ -279,8 +280,7 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     if not api.leads:  # a stream is told only of a later change
         raise NotLeader(api.services.replica.leader_id)
     session = wanted.session and api.caller.scoped(wanted.session)
-    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream", "Cache-Control": "no-store"})
-    response.enable_chunked_encoding()
+    response = live_response("application/octet-stream")
     results = api.streams.open(session)
     try:
         for job, cursor in cursors.items():

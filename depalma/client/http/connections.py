@@ -20,7 +20,10 @@ from depalma.errors import ConfigError, DepalmaError, NoLeader
 if TYPE_CHECKING:
     from depalma.security.trust import Trust
 
-NEEDS_CA = "https needs the certificate of the cluster's CA: give ca=… or --ca, or set DEPALMA_CA"
+NEEDS_CA = (
+    "https needs the certificate of the cluster's CA: give ca=… or --ca, or set DEPALMA_CA (behind a proxy that ends "
+    "TLS: the proxy's CA, or a bundle such as /etc/ssl/certs/ca-certificates.crt)"
+)
 #: Idle connections kept per master.
 KEPT_PER_MASTER = 8
 #: Bodies up to this size are sent with their headers (one packet, one wake-up of the master).
@@ -34,7 +37,8 @@ _REQUEST_LINE = re.compile(r"[!-~]+ [!-~]+")
 class HttpConnection:
     """One connection, opened by its first request. Errors of all methods: FAILURES."""
 
-    def __init__(self, host: str, port: int, trust: Trust | None, timeout_s: float) -> None:
+    def __init__(self, host: str, port: int, trust: Trust | None, timeout_s: float, prefix: str = "") -> None:
+        self._prefix = prefix  #: the path below which a reverse proxy serves the API
         self.sock: socket.socket | None = None
         self._address = host, port
         self._trust = trust
@@ -50,14 +54,15 @@ class HttpConnection:
     def to(cls, url: str, trust: Trust | None, *, timeout_s: float) -> HttpConnection:
         """Returns a connection to a base URL, not yet opened. Errors: ConfigError, if it could not be verified."""
         parts = urlsplit(url)
+        prefix = parts.path.rstrip("/")
         if parts.scheme != "https":
-            return cls(parts.hostname or "", parts.port or 80, None, timeout_s)
+            return cls(parts.hostname or "", parts.port or 80, None, timeout_s, prefix)
         if trust is None:
             raise ConfigError(f"{url}: {NEEDS_CA}")
-        return cls(parts.hostname or "", parts.port or 443, trust, timeout_s)
+        return cls(parts.hostname or "", parts.port or 443, trust, timeout_s, prefix)
 
     def connect(self) -> socket.socket:
-        """Connects; with https, returns after the other side has proved to be a master."""
+        """Connects; with https, returns after the other side has proved who it is."""
         if self._trust is None:
             return self._connect()
         import ssl  # not for plain http; a Trust has imported it
@@ -76,7 +81,8 @@ class HttpConnection:
         try:
             if self._trust is not None:
                 self._trust.refresh()
-                sock = self._trust.context.wrap_socket(sock)
+                context = self._trust.context
+                sock = context.wrap_socket(sock, server_hostname=self._address[0] if context.check_hostname else None)
         except BaseException:
             sock.close()
             raise
@@ -85,6 +91,7 @@ class HttpConnection:
 
     def request(self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None) -> None:
         """Sends a request. Errors also: ValueError for a path or a header that would be read as something else."""
+        path = self._prefix + path
         if not _REQUEST_LINE.fullmatch(f"{method} {path}"):
             raise ValueError(f"{method} {path!r}: a path must be ASCII without spaces; percent-encode the rest")
         fields = {"Host": self._host, "Accept-Encoding": "identity", **(headers or {})}
@@ -257,7 +264,8 @@ class ConnectionPool:
         self, connection: HttpConnection, attempt: SendTo, request: Request, headers: dict[str, str]
     ) -> Response | HttpStream:
         response = connection.exchange(request, headers)
-        if request.stream and response.status < 300:
+        is_web_page = response.getheader("content-type").startswith("text/html")  # such as the login of a proxy
+        if request.stream and response.status < 300 and not is_web_page:
             return HttpStream(attempt.url, Response(response.status, response.headers), connection, response)
         answer = Response(response.status, response.headers, response.read())
         if response.will_close:

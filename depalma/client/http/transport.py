@@ -34,7 +34,10 @@ ATTEMPT_S = 1.0
 UPLOAD_BYTES_PER_S = 4_000_000.0
 #: Answers that mean "try again": the outcome is unknown, or there is nobody to decide.
 _RETRY_STATUS = frozenset({429, 502, 503, 504})
+#: How often a proxy is asked for what only the leader serves: it may pass each request to another master.
+PROXY_TRIES = 20
 UNTRUSTED = "not to be trusted: "
+_PROXY_CA = "if a proxy ends TLS there, give the CA of the proxy's certificate (--ca)"
 #: What is known of the effect of a write that found no leader.
 NOT_DONE = "nothing was changed"
 MAYBE_DONE = "whether it was done is not known"
@@ -97,6 +100,11 @@ class Response(NamedTuple):
         """The id of the master that answered."""
         return self.headers.get("depalma-master", "")
 
+    @property
+    def is_proxied(self) -> bool:
+        """Whether a reverse proxy has passed it on, or made it."""
+        return "via" in self.headers or self.headers.get("server", "depalma") != "depalma"
+
 
 class SendTo(NamedTuple):
     """Send the request to this master now."""
@@ -122,26 +130,49 @@ class Endpoints:
             raise ValueError("no master given")
         self.urls = tuple(url.rstrip("/") for url in urls)
         self._scheme = self.urls[0].partition("://")[0]
-        self.leader = ""
+        self.leader = ""  #: the base URL that is asked first: the leader's own, or one that leads there
         self.seen = 0  #: version of the state, as last reported by a master
         self.logins = logins()
         self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
         self._configured = self.urls
         self._masters = ""
+        self._own_urls: list[str] = []  #: of the masters, as they report them
         self._preferred = 0
         self._avoid_until: dict[str, float] = {}
 
-    def heard(self, url: str, headers: Mapping[str, str]) -> None:
-        """Notes that `url` answered, which master it names as leader, and the version of its state."""
+    def heard(self, url: str, answer: Response) -> None:
+        """Notes that `url` answered, where the next request should go, and the version of the state."""
+        headers = answer.headers
         self._avoid_until.pop(url, None)
-        if leader := headers.get("depalma-leader", ""):
-            self.leader = self._ours(leader)
+        self._choose_leader(url, answer)
         if (expires := headers.get("depalma-token-expires")) and (warn := self.warn) is not None:
             self.warn = None
             warn(expiry_warning(expires))
         index = headers.get("depalma-index", "")
         if index.isascii() and index.isdigit():
             self.seen = int(index)  # not the highest one: a cluster that was restored counts from an earlier one
+
+    def _choose_leader(self, url: str, answer: Response) -> None:
+        """Goes to the leader that a master names, but stays with a proxy or a tunnel that works.
+
+        Whoever uses one of these often cannot reach the masters' own addresses.
+        """
+        if answer.is_proxied:
+            self.leader = self.leader or url
+            return
+        self.learn(answer.headers.get("depalma-masters", ""))
+        is_tunnel = bool(self._own_urls) and url not in self._own_urls  # or just another name of a master
+        if is_tunnel and answer.status != 421 and answer.status not in _RETRY_STATUS:
+            self.leader = self.leader or url
+        else:
+            self.follow(answer)
+
+    def follow(self, answer: Response) -> None:
+        """Sends the next requests directly to the leader that a response names."""
+        leader = answer.headers.get("depalma-leader", "")
+        proxy_changes_scheme = answer.is_proxied and not leader.startswith(f"{self._scheme}:")
+        if leader and not proxy_changes_scheme:
+            self.leader = self._ours(leader)
 
     def keyed(self, request: Request) -> Request:
         """Returns a write with a key, and the version seen before; unchanged if it has a key."""
@@ -156,7 +187,8 @@ class Endpoints:
         """
         if masters and masters != self._masters:
             self._masters = masters
-            self.urls = tuple(dict.fromkeys([*self._configured, *map(self._ours, masters.split(","))]))
+            self._own_urls = [self._ours(url) for url in masters.split(",")]
+            self.urls = tuple(dict.fromkeys([*self._configured, *self._own_urls]))
 
     def _ours(self, url: str) -> str:
         """Returns a base URL with the scheme given by the user, whatever masters report: after https nothing is sent in
@@ -197,6 +229,7 @@ class Exchange:
         self._pause_s = BACKOFF_S[0]
         self._resume_at = 0.0
         self._timeouts = 0
+        self._misdirected = 0  #: attempts that a proxy has passed to a follower
         self._errors: dict[str, str] = {}
         self._maybe_done = request.maybe_done  #: some attempt may have reached a leader
 
@@ -232,13 +265,14 @@ class Exchange:
                 self._tried.add(url)
                 return SendTo(url, self._attempt_timeout_s(now))
         if all(self._errors.get(url, "").startswith(UNTRUSTED) for url in self._endpoints.urls):
-            raise NoLeader(f"no master proves to be one: {self._error_list()}")  # retrying cannot help
+            raise NoLeader(f"no master proves to be one: {self._error_list()}; {_PROXY_CA}")  # retrying cannot help
         return self._back_off(now)
 
     def answered(self, attempt: SendTo, answer: Response, now: float) -> bool:
         """Takes a response; True = it is the final one. Errors: Rejected, DepalmaError (an error of the master)."""
-        self._endpoints.heard(attempt.url, answer.headers)
-        self._endpoints.learn(answer.headers.get("depalma-masters", ""))
+        if not answer.master:
+            _check_foreign(attempt.url, answer)
+        self._endpoints.heard(attempt.url, answer)
         status = answer.status
         if status < 400:
             return True
@@ -248,7 +282,10 @@ class Exchange:
             self._maybe_done |= status != 421 and problem.get("code") != "no_leader"
             if status == 429:
                 self._resume_at = now + min(float(problem.get("retry_after_s") or 0.0), BACKOFF_S[1])
-            self._look_elsewhere(attempt, now)
+            if answer.is_proxied:
+                self._ask_proxy_again(attempt, answer, now)
+            else:
+                self._look_elsewhere(attempt, now)
             return False
         error = refusal(answer)
         if isinstance(error, Rejected) and error.code == FORGOTTEN and self._is_new():
@@ -282,6 +319,19 @@ class Exchange:
         """Notes that the request was sent and will be sent again: a later failure to connect does not mean it was not
         done."""
         self._maybe_done = True
+
+    def _ask_proxy_again(self, attempt: SendTo, answer: Response, now: float) -> None:
+        """Asks the other URLs, and then this one again. If they give only followers, the leader is asked directly."""
+        endpoints = self._endpoints
+        endpoints.unreachable(attempt.url, now)
+        if answer.status != 421:
+            return
+        self._errors[attempt.url] += ": the proxy must pass this request to the leader, so give it all masters"
+        self._misdirected += 1
+        if self._misdirected % PROXY_TRIES == 0:
+            endpoints.follow(answer)
+        else:
+            self._tried.discard(attempt.url)
 
     def _look_elsewhere(self, attempt: SendTo, now: float) -> None:
         """A new leader is asked at once; otherwise the next master, and after all of them a pause."""
@@ -321,9 +371,37 @@ def _describe(error: BaseException) -> str:
         return "no answer in time"
     if isinstance(error, getattr(ssl, "SSLCertVerificationError", ())):
         return f"{UNTRUSTED}{getattr(error, 'verify_message', '') or error}"
+    if "TLSV1_ALERT_PROTOCOL_VERSION" in str(error):  # aiohttp passes on only the text
+        return f"{UNTRUSTED}its version of TLS is too old; masters speak 1.3"
     if getattr(error, "reason", None) in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
         return "it does not speak TLS"
     return str(getattr(error, "strerror", None) or error) or type(error).__name__
+
+
+def _check_foreign(url: str, answer: Response) -> None:
+    """Explains a response that a proxy or another web server has made. Errors: DepalmaError, Rejected."""
+    status, content_type = answer.status, answer.headers.get("content-type", "")
+    is_our_refusal = status >= 400 and bool(answer.problem().get("code"))
+    if is_our_refusal or status == 421 or status in _RETRY_STATUS:
+        return
+    if 300 <= status < 400:
+        location = quote(answer.headers.get("location", "").partition("/v1/")[0][:200], safe="/:?&=%[]")
+        raise DepalmaError(
+            f"{url} redirects to {location} (HTTP {status}); redirects are not followed, since the token would go "
+            "along: give the final address as the master"
+        )
+    if status == 413:
+        raise Rejected(
+            f"{url}: a proxy refuses a request of this size (HTTP 413); raise its limit (nginx: client_max_body_size)",
+            code="too_large",
+        )
+    if content_type.startswith("text/html"):
+        message = f"{url}: the answer is HTTP {status}, and not from a master; check the URL, its path and the proxy"
+        if status in (401, 403):
+            raise Rejected(f"{message}, which must pass the header Authorization on", code="not_authorised")
+        if 400 <= status < 500:
+            raise Rejected(message, code="rejected")
+        raise DepalmaError(message)
 
 
 def refusal(answer: Response) -> DepalmaError:

@@ -19,6 +19,9 @@ async function tokenFromLink() {
   return redeem(code).catch((error) => refusedLink.set(error.message));
 }
 
+// The icon's link is relative, and would point elsewhere after a change of view.
+document.querySelector("link[rel=icon]").href = new URL("icon.svg", import.meta.url);
+
 session.listeners.add(({ token }) => token && refusedLink.set(""));
 tokenFromLink().then(connect);
 // A link that is pasted into a tab that shows the web UI already does not load it again.

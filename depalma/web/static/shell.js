@@ -42,6 +42,7 @@ function Trouble() {
     <${Notice}>
       <b>${unreachable ? "No master answers." : "Waiting for a leader."}</b>
       ${liveAt && ` What you see is as of ${time(liveAt)}.`}${" The page goes on by itself."}
+      ${!at && " A reverse proxy must pass on WebSockets and the header Host."}
     <//>
   `;
 }
@@ -71,7 +72,7 @@ function Side({ me, path, skip }) {
       <div>
         <button class="skip" onClick=${skip}>Skip to the content</button>
         <div class="brand">
-          <img src="/ui/static/icon.svg" width="28" height="28" alt="" />
+          <img src=${href("/static/icon.svg")} width="28" height="28" alt="" />
           <b>Depalma</b>
         </div>
         <${LinkState} />

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 from typing import Any
 
@@ -28,12 +29,14 @@ async def token_of(bench: Bench, name: str, role: str = "user") -> str:
 async def test_every_address_of_the_page_gives_it_compressed_under_its_policy(bench: Bench) -> None:
     for path in ("/", "/ui", "/ui/tasks/42.7?find=x"):
         async with bench.http.get(bench.url + path, headers={"Authorization": ""}) as answer:
-            assert await answer.read() == (STATIC / "index.html").read_bytes()
+            links = re.compile(r'(?<=")[^"]*static/')
+            resolved = links.sub(lambda link: answer.url.join(URL(link[0])).path, await answer.text())
+            assert resolved == (STATIC / "index.html").read_text()
     policy = answer.headers["Content-Security-Policy"]
     assert answer.headers["Content-Encoding"] == "gzip"
     assert {"default-src 'none'", "require-trusted-types-for 'script'"} < set(policy.split("; "))
     assert bench.url.replace("http", "ws") in policy
-    await bench.get("/ui/", 304, headers={"If-None-Match": answer.headers["ETag"]})
+    await bench.get(answer.url.path, 304, headers={"If-None-Match": answer.headers["ETag"]})
     for name in ("../files.py", "%2e%2e/files.py", "core/..%2F..%2Ffiles.py", str(STATIC / "main.js"), "core", "a%00"):
         async with bench.http.get(URL(f"{bench.url}/ui/static/{name}", encoded=True)) as answer:
             assert answer.status == 404, name

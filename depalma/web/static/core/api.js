@@ -2,7 +2,7 @@
 
 import { useLayoutEffect, useRef, useState } from "./html.js";
 import { errorOf, live, session, status } from "./live.js";
-import { withQuery } from "./router.js";
+import { PREFIX, withQuery } from "./router.js";
 import { useStore } from "./store.js";
 
 const PATIENCE_MS = 20_000;
@@ -16,7 +16,7 @@ async function attempt(path, options) {
   const timer = setTimeout(() => stop.abort(), 3 * PATIENCE_MS);
   status.listeners.add(moved);
   try {
-    const response = await fetch(origin + path, { ...options, cache: "no-store", signal: stop.signal });
+    const response = await fetch(origin + PREFIX + path, { ...options, cache: "no-store", signal: stop.signal });
     clearTimeout(timer);
     return { response, content: await response.arrayBuffer() };
   } catch {

@@ -2,7 +2,9 @@
 
 import { Store } from "./store.js";
 
-const BASE = "/ui";
+/** The path below which a reverse proxy serves the cluster; empty at a master itself. */
+export const PREFIX = new URL("../../..", import.meta.url).pathname.slice(0, -1);
+const BASE = `${PREFIX}/ui`;
 // Browsers refuse more than about three changes of the address a second, which typing and dragging exceed.
 const REPLACE_AFTER_MS = 350;
 

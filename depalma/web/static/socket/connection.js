@@ -1,18 +1,20 @@
 // A WebSocket to whichever master answers.
 
+const WATCH_PATH = new URL("../../../v1/watch", import.meta.url).pathname; // with the path of a proxy
 const SILENT_MS = 2500; // a master sends its status every second
 const LEADERLESS_MS = 3000; // a master that hears no leader may be the one that is cut off
 
 /**
- * Returns where the token may be sent: never in the clear if the web UI or the master has TLS. A plain page of masters
- * with TLS came through a tunnel, which finds the next master itself.
+ * Returns where the token may be sent: never in the clear if the web UI or the master has TLS. A page that is not at a
+ * master's own address came through a proxy or a tunnel, which finds the next master itself.
  */
 export function originsOf(own, masters) {
   const secure = (url) => url.startsWith("https:");
   const usable = secure(own)
     ? masters.map((url) => url.replace("http:", "https:"))
     : masters.filter((url) => !secure(url));
-  return [...new Set([own, ...usable.map((url) => new URL(url).origin)])];
+  const origins = usable.map((url) => new URL(url).origin);
+  return origins.includes(own) ? [...new Set([own, ...origins])] : [own];
 }
 
 export class Connection {
@@ -32,7 +34,7 @@ export class Connection {
     this.close();
     this.liveAt = performance.now();
     this.expectMessage();
-    this.socket = new WebSocket(`${this.origin.replace("http", "ws")}/v1/watch`);
+    this.socket = new WebSocket(this.origin.replace("http", "ws") + WATCH_PATH);
     this.socket.onopen = () => this.listener.opened();
     this.socket.onclose = this.socket.onerror = () => this.tryNext();
     this.socket.onmessage = (event) => {

@@ -1,6 +1,6 @@
 // Starts the shared worker. It imports nothing, so the worker gets ready while the rest of the web UI loads.
 
-const WORKER = "/ui/static/socket/worker.js";
+const WORKER = new URL("worker.js", import.meta.url).href;
 const policy = globalThis.trustedTypes?.createPolicy("depalma", { createScriptURL: () => WORKER });
 
 export const worker =

@@ -3,6 +3,7 @@
 import { call, redeem } from "../core/api.js";
 import { html, useState } from "../core/html.js";
 import { setToken } from "../core/live.js";
+import { href } from "../core/router.js";
 import { Field } from "../parts/actions.js";
 import { Command, Problem } from "../parts/layout.js";
 
@@ -25,7 +26,7 @@ export function SignIn({ reason }) {
   return html`
     <main class="sign-in">
       <form class="card" onSubmit=${submit}>
-        <img src="/ui/static/icon.svg" width="40" height="40" alt="" />
+        <img src=${href("/static/icon.svg")} width="40" height="40" alt="" />
         <h1>Sign in to Depalma</h1>
         <p class="muted">This command opens the page signed in:</p>
         <${Command} text="depalmactl ui" />
