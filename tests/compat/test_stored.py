@@ -27,6 +27,8 @@ from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS, SMTP, StoredClust
 from tests.mail_server import running_mail_server
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
+#: These releases showed their agents as 0.1.0, which masters now correct.
+MISNUMBERED = ("07f7d26", "e3db430")
 CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")
 
 
@@ -45,7 +47,11 @@ def opened(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Sto
     subprocess.run(renew, cwd=tmp_path, check=True, capture_output=True)  # certificates end after two years
     with alone(), StoredCluster(tmp_path) as cluster:
         cluster.start(*MASTERS)
-        yield cluster, json.loads((stored / "expected.json").read_text())
+        expected = json.loads((stored / "expected.json").read_text())
+        for host in expected["reads"]["/v1/hosts"]["body"]["hosts"]:
+            if host["version"] and stored.name in MISNUMBERED:
+                host["version"] = "0.2/0.3"
+        yield cluster, expected
 
 
 @pytest.mark.timeout(240)
