@@ -313,6 +313,7 @@ class Runner:
         except OSError as error:
             self.link.send(("spawn", *SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error))))
         else:
+            handle.spool_stem = str(self.spool_of(handle))
             self.fork_servers.fork(handle)
 
     def _spawn_worker(self, handle: WorkerHandle) -> None:
@@ -349,7 +350,10 @@ class Runner:
         given = (python, *program, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
         number = _WORKERS_OF_USERS if worker_key.person else _WORKERS
-        request = SpawnRequest(key, words, number, {}, "", files, slot, has_descriptor=True, person=worker_key.person)
+        extra = {os.fsencode(name): os.fsencode(value) for name, value in worker_key.start_variables.items()}
+        request = SpawnRequest(
+            key, words, number, extra, "", files, slot, has_descriptor=True, person=worker_key.person
+        )
         self.link.send(("spawn", *request), fd)
 
     def send_tasks(self, number: int, attempts: tuple[LocalAttempt, ...]) -> None:

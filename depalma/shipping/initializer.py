@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any
 
+from depalma.shipping import coroutines
+
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
 _folder = ""  #: where the initializer has gone
@@ -40,7 +42,7 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
     given = dict(namespace)
     try:
-        return function(*args, **kwargs)
+        return coroutines.completed(function(*args, **kwargs))
     finally:
         _kept.update({name: now for name, now in namespace.items() if name not in given or now is not given[name]})
 
@@ -52,6 +54,6 @@ def _is_copy(one: object, other: object) -> bool:
 def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
     global _folder
     before = os.getcwd()
-    initializer(*arguments)
+    coroutines.completed(initializer(*arguments))
     _folder = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-import itertools
-import pickle
+import re
 from pathlib import Path
 from typing import Any
 
 import cloudpickle
-import msgspec
 import pytest
 
 from depalma.client.functions import Pickled
 from depalma.model import JobSpec, Payload
-from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader
+from tests.support.source_tasks import Slot
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-_JOBS = itertools.count(1)
 IMPORTS = "import builtins, decimal, gc, json, logging, os, random, resource, signal, socket, subprocess, sys, warnings"
 STATEFUL = """
 import collections, contextvars, functools, itertools, threading
@@ -52,35 +49,6 @@ def opened(path):
 @pytest.fixture(scope="module")
 def agent_settings() -> dict[str, Any]:
     return {"slots": 1}
-
-
-class Slot:
-    """Runs source text as tasks."""
-
-    def __init__(self, leader: FakeLeader, agent: AgentProcess) -> None:
-        self.leader, self.agent, self.job = leader, agent, 0
-
-    def module(self, name: str, source: str) -> None:
-        (self.agent.root / f"code/trees/0/{name}.py").write_text(source)
-
-    async def calls(self, spec: JobSpec, arguments: list[tuple[Any, ...]]) -> list[Any]:
-        self.job = job = next(_JOBS)
-        self.leader.job(job, msgspec.structs.replace(spec, count=len(arguments)))
-        tasks = [Assignment(job, n, 1, 1, pickle.dumps((None, each, {}))) for n, each in enumerate(arguments)]
-        values = []
-        for task in tasks:
-            await self.leader.assign(task)
-            report = await self.leader.report((job, task.task, 1))
-            assert report.outcome == "succeeded", report.error
-            assert report.result is not None
-            values.append(pickle.loads(report.result.inline))
-        return values
-
-    async def run(self, *sources: str, **fields: Any) -> list[Any]:
-        """Each source is a task of one job; its result is what it has assigned to `it`."""
-        texts = [f"exec({f'import os, sys; it = None; {source}'!r}) or it" for source in sources]
-        spec = JobSpec(kind="function", function="builtins:eval", **fields)
-        return await self.calls(spec, [(text, {}) for text in texts])
 
 
 @pytest.fixture(scope="module")
@@ -270,6 +238,91 @@ async def test_an_installed_library_stays_warm_and_its_generators_are_fresh(slot
 async def test_threads_match_cores(slot: Slot, fields: dict[str, Any], threads: str) -> None:
     line = "echo -n $OMP_NUM_THREADS $OPENBLAS_NUM_THREADS $MKL_NUM_THREADS"
     assert await slot.run(f"it = os.popen({line!r}).read()", **fields) == [threads]
-    job = next(_JOBS)
+    job = slot.new_job()
     await slot.leader.run(JobSpec(kind="command", argv=("sh", "-c", line), **fields), job=job)
     assert (await slot.leader.ask_output((job, 0, 1))).data.decode() == threads
+
+
+@pytest.mark.parametrize(
+    ("change", "look"),
+    [("json.decoder.NaN = 1", "json.decoder.NaN == 1"), ("huge.DATA[7] = 1", "huge.DATA[7] == 1")],
+)
+async def test_the_next_job_sees_nothing_even_when_the_time_budget_is_used_up(
+    slot: Slot, change: str, look: str
+) -> None:
+    slot.module("huge", "DATA = bytearray(8_000_000)")
+    await slot.start(*["import huge, json"] * 500, f"import huge, json; {change}", user="eve")
+    await slot.report(500)
+
+    assert await slot.run(f"import huge, json; it = {look}", user="eve") == [False]
+
+
+async def test_standard_modules_are_not_patched(slot: Slot) -> None:
+    looks = (
+        "import resource, signal; functions = os.putenv, os.umask, os.urandom, signal.alarm, resource.setrlimit; "
+        "it = {type(each).__name__ for each in functions}, type(os.environ).__module__"
+    )
+    assert await slot.run(looks) == [({"builtin_function_or_method"}, "os")]
+
+
+async def test_every_kind_of_import_keeps_the_worker_and_its_real_loader(slot: Slot) -> None:
+    slot.module("namespace/inner", "import os\nLOADER = type(__spec__.loader).__name__\nCOPY = dict(os.environ)")
+    slot.module("needs_missing", "import there_is_no_such_module")
+    imports = """
+import contextlib, namespace.inner, pkgutil, cmath, xml.dom.minidom
+with contextlib.suppress(ImportError):
+    import needs_missing
+assert pkgutil.get_data("wsgiref", "util.py")
+it = os.getpid(), namespace.inner.LOADER, type(namespace.__loader__).__name__
+"""
+    first, second = await slot.run(imports, imports)
+
+    assert first == second, slot.agent.log.read_text()[-300:]
+    assert first[1:] == ("SourceFileLoader", "NamespaceLoader")
+
+
+async def test_the_traceback_of_an_import_shows_only_the_users_frames(slot: Slot) -> None:
+    slot.module("divides", "1 / 0")
+    await slot.start("import divides")
+
+    files = re.findall(r'([^/"]+)", line', (await slot.report()).error)
+
+    assert files == ["<string>", "<string>", "divides.py"]
+
+
+async def test_a_profiler_that_is_left_running_does_not_reach_the_next_task(slot: Slot) -> None:
+    profiles = (
+        "import cProfile, tracemalloc; it = sys.getprofile(), tracemalloc.is_tracing(); "
+        "cProfile.Profile().enable(); tracemalloc.start()"
+    )
+    assert await slot.run(profiles, profiles) == [(None, False)] * 2
+
+
+UNFORKABLE = {
+    "native_thread": "import ctypes as c\nC = c.CDLL(None)\nC.pthread_create((c.c_long * 1)(), None, C.pause, None)",
+    "open_device": "DEVICE = open('/dev/zero')",
+    "reads_gpus": "SEEN = os.getenv('CUDA_VISIBLE_DEVICES'); os.environ.copy()",
+}
+
+
+@pytest.mark.parametrize("name", UNFORKABLE)
+async def test_a_library_that_a_fork_would_break_is_imported_by_each_task(slot: Slot, name: str) -> None:
+    installed = slot.agent.root.parent / "dist-packages"
+    installed.mkdir(exist_ok=True)
+    (installed / f"{name}.py").write_text(f"import os\nPID = os.getpid()\n{UNFORKABLE[name]}")
+    is_own_import = f"import {name}; it = {name}.PID == os.getpid()"
+
+    assert await slot.run(*[is_own_import] * 3, isolate=True, env={"PYTHONPATH": str(installed)}) == [True] * 3
+
+
+async def test_a_module_that_draws_at_import_draws_for_each_isolated_task(slot: Slot) -> None:
+    slot.module("run_id", "import uuid\nID = uuid.uuid4().hex")
+    assert len(set(await slot.run(*["from run_id import ID as it"] * 3, isolate=True, user="cy"))) == 3
+
+
+async def test_a_setting_of_the_last_of_many_short_tasks_does_not_reach_the_next_job(slot: Slot) -> None:
+    umask = JobSpec(kind="function", function="os:umask", user="flo")
+    (clean,) = await slot.run("it = os.umask(0); os.umask(it)", user="flo")
+    await slot.calls(umask, [(clean,)] * 20 + [(0o777,)])
+
+    assert await slot.calls(umask, [(clean,)]) == [clean]

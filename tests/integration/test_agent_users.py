@@ -211,7 +211,7 @@ async def test_the_agent_follows_no_link_of_a_task(host: Host) -> None:
 async def test_a_worker_answers_neither_for_others_nor_with_a_path(host: Host) -> None:
     ann, _ = await host.sleeper("ann")
     send = "import gc, marshal, os; (worker,) = [o for o in gc.get_objects() if type(o).__name__ == 'Worker']; "
-    send += "worker.sock.send(marshal.dumps((*{}, None, {!r}, 0, '', None, None, '', None, 1.0, 2.0, False, False))); "
+    send += "worker.sock.send(marshal.dumps(('ended', {}, (None, {!r}), None, 1.0, 2.0, False, False))); "
     send += "os.system('sleep 999')"
     own = "(int(os.environ['DEPALMA_JOB_ID']), 0, 1)"
     assert (await host.run("bob", *call("builtins:exec", send.format(ann, ""), {}))).signal == 9

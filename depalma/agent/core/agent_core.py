@@ -612,8 +612,9 @@ class AgentCore:
         if attempt.forced_outcome == "forget":
             self._drop(attempt)
             return
-        if attempt.forced_outcome not in ("", "returned") and not attempt.job.is_function:
-            # A command may handle SIGTERM and exit with 0; a function that returned was in time.
+        # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
+        was_signalled = executor.stopping or not attempt.job.is_function
+        if attempt.forced_outcome not in ("", "returned") and was_signalled:
             code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
             if report.error_code == STUCK:
                 error = f"{error}; {report.error}"

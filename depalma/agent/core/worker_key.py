@@ -6,13 +6,23 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model import JobSpec
+from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
 #: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS", "NUMEXPR_NUM_THREADS",
-    "NUMBA_NUM_THREADS",
+    "NUMBA_NUM_THREADS", "POLARS_MAX_THREADS", "RAYON_NUM_THREADS", "PJRT_NPROC", "TF_NUM_INTRAOP_THREADS",
+    "OPENCV_FOR_THREADS_NUM",
 )  # fmt: skip
+#: Variables that take effect only when an interpreter starts. A worker applies PYTHONPATH itself, once it has imported
+#: its own modules: a job's path may hold another release of Depalma.
+_START_VARIABLES = frozenset({
+    "PYTHONUNBUFFERED", "PYTHONHASHSEED", "PYTHONWARNINGS", "PYTHONOPTIMIZE", "PYTHONUTF8", "PYTHONIOENCODING",
+    "PYTHONDONTWRITEBYTECODE", "LD_LIBRARY_PATH", "TZ",
+})  # fmt: skip
+#: Jobs that differ only in these share their workers.
+_NOT_IN_KEY = (PARENT, LOG_LEVELS)
 
 
 class WorkerKey(NamedTuple):
@@ -30,6 +40,12 @@ class WorkerKey(NamedTuple):
         """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
         return self._replace(isolated=False, user_code=()) if self.isolated or self.user_code else self
 
+    @property
+    def start_variables(self) -> dict[str, str]:
+        """The variables with which the interpreter of such a worker, or of its fork server, is started."""
+        of_job = {name: value for name, value in self.environment if name in _START_VARIABLES}
+        return {"PYTHONUNBUFFERED": "1"} | of_job
+
 
 def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
@@ -39,7 +55,7 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
 
 @lru_cache(maxsize=8)
 def _key_of_environment(cpus: float, variables: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    return tuple(sorted(item for item in _with_threads(cpus, dict(variables)).items() if item[0] != PARENT))
+    return tuple(sorted(item for item in _with_threads(cpus, dict(variables)).items() if item[0] not in _NOT_IN_KEY))
 
 
 def environment_of(spec: JobSpec) -> dict[str, str]:

@@ -1,7 +1,9 @@
 """The state in which every task finds a warm worker: that of a new process that has imported some modules.
 
-After a task, what can be put back is, and anything else is a reason for the worker to end. What an import does (a
-variable, a handler, a thread) joins the baseline, because the module is not imported again and relies on it.
+After a task, whatever can be put back is put back. Any other change makes the worker *tainted*, and it ends. What an
+import does (a variable, a handler, a thread) joins the baseline: the module is not imported again, and relies on it.
+
+The checks return what has made the worker tainted, in words for the agent's log, or None if it is clean.
 """
 
 from __future__ import annotations
@@ -9,27 +11,41 @@ from __future__ import annotations
 import _thread
 import faulthandler
 import os
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers.environment import OF_A_TASK, Environment, variables_read
+from depalma.agent.workers.environment import PER_TASK_VARIABLES, Entries, Environment, current_entries, variables_used
+from depalma.agent.workers.forks import open_files
+from depalma.agent.workers.import_hook import ImportHook
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.object_snapshot import ObjectSnapshot
 from depalma.agent.workers.process_settings import ProcessSettings
 from depalma.agent.workers.random_state import GlobalGenerators
+from depalma.agent.workers.time_budget import TimeBudget
 from depalma.shipping import script_classes
 
 #: Libraries keep some files open from their first use on; more than so many are a leak.
 _SPARE_DESCRIPTORS = 64
 #: Threads that were told to end may need a moment, and waiting for it costs less than a new worker.
 _THREADS_END_S = 0.005
-#: Looked for only after one in so many short tasks: leaked files, patches deep inside a library, and kernel settings
-#: that native code has changed.
+#: Comparing all installed modules takes longer than a short task. It is done after each of a job's first tasks, which
+#: catches every function that patches on each call, and from then on within this budget.
+_ALWAYS_CHECKED_TASKS = 8
+_BURST_S, _SHARE = 0.01, 0.02
+#: In a run of tasks as short as this, of which none has changed a setting, only one in so many is checked in full.
 _SHORT_S, _SHORT_IN_A_ROW = 0.0001, 16
+
+
+class _BeforeImport(NamedTuple):
+    """The process when an import began, including what the running task had changed by then."""
+
+    settings: list[Any]
+    variables: Entries
+    threads: int
+    children: set[int]
 
 
 class Baseline:
@@ -37,62 +53,101 @@ class Baseline:
 
     def __init__(self, environment: Environment, libraries: LibraryGlobals, on_import: Callable[[], None]) -> None:
         process_tree.become_subreaper()  # so that it sees a daemon that a task has started
-        self.unshareable: list[str] = []  #: own modules whose import depended on its task
+        ImportHook(self._importing)
+        self.unshareable: list[str] = []  #: the user's modules whose import depended on its task
         self._environment = environment
         self._on_import = on_import
         self._libraries = libraries
         libraries.accept()
-        self._own = ObjectSnapshot(libraries.own)
+        self._user_globals = ObjectSnapshot(libraries.of_users)
         self._settings = ProcessSettings()
         self._generators = GlobalGenerators()
         self._threads = _thread._count()
         self._children: set[int] = set()
         self._descriptor = _free_descriptor()
-        self._tasks = 0
-        self._tainted = ""  #: what the running task has changed for good
-        self._watch_imports()
+        self._pipes = _count_pipes()
+        self._budget = TimeBudget(_BURST_S, _SHARE)
+        self._tasks_of_job = 0
+        self._skipped_checks = False  #: after the last task
+        self._tainted: str | None = None  #: found during an import, while the task still ran
 
-    def end_task(self) -> str:
-        """Ends what a task has left running, and puts back what its answer depends on.
-
-        Returns what it has changed that cannot be put back; empty if nothing.
-        """
+    def end_task(self, took_s: float) -> str | None:
+        """Ends what a task has left running, and puts back what its answer depends on."""
+        self._tasks_of_job += 1
         try:
-            setting, children = self._settings.put_back(thorough=False), self._kill_children()
+            self._skipped_checks = self._is_in_run_of_short_tasks(took_s) and self._settings.interpreter_is_clean()
+            setting = None if self._skipped_checks else self._settings.put_back()
+            children = self._kill_children()
             faulthandler.cancel_dump_traceback_later()
-            self._own.clear_caches()  # what these two let go of may close its files, or print
+            self._user_globals.clear_caches()  # What these two let go of may close its files, or print.
             script_classes.put_back()
             return setting or children or self._tainted or self._threads_left()
-        except BaseException as error:  # it may have broken anything, and its signal handlers may still raise
+        except BaseException as error:  # The task may have broken anything, and its signal handlers may still raise.
             return _broken_by(error)
 
-    def restore(self, took_s: float) -> str:
-        """Cleans up the rest, for the next task. Returns the same."""
+    def restore(self) -> str | None:
+        """Cleans up the rest once the task is answered, as far as the next task of the same job needs it."""
         try:
-            self._tasks += 1
-            was_short = took_s < _SHORT_S and self._tasks % _SHORT_IN_A_ROW > 0
-            setting = "" if was_short else self._settings.put_back(thorough=True)
             self._environment.put_back()
             self._generators.renew()
-            if not was_short and _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
-                return "the number of open files"
-            return setting or self._module_state(was_short)
+            change = None if self._skipped_checks else self._files_leaked() or self._check_libraries_if_due()
+            if change or not self._libraries.of_users:
+                return change
+            return self._user_globals.changed()
         except BaseException as error:
             return _broken_by(error)
 
-    def _module_state(self, was_short: bool = False) -> str:
-        libraries = self._libraries
-        patched = "" if was_short and libraries.public_ones_are_untouched() else libraries.patched()
-        return patched or (self._own.changed() if libraries.own else "")
+    def end_job(self) -> str | None:
+        """Makes up for the checks that were skipped, so that no job sees what another one has changed."""
+        self._tasks_of_job = 0
+        if not (self._skipped_checks or self._user_globals.skipped_large):
+            return None
+        try:
+            return (
+                self._settings.put_back()
+                or self._files_leaked()
+                or self._libraries.patched()
+                or self._user_globals.changed(complete=True)
+            )
+        except BaseException as error:
+            return _broken_by(error)
 
-    def _kill_children(self) -> str:
+    @contextmanager
+    def changing_settings(self) -> Iterator[None]:
+        """Takes the settings that the block changes between two tasks as clean."""
+        before = self._settings.read()
+        yield
+        self._settings.accept_since(before)
+
+    def _is_in_run_of_short_tasks(self, took_s: float) -> bool:
+        if took_s > _SHORT_S or self._settings.were_put_back:
+            return False
+        return self._tasks_of_job > _ALWAYS_CHECKED_TASKS and self._tasks_of_job % _SHORT_IN_A_ROW != 0
+
+    def _files_leaked(self) -> str | None:
+        if _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:
+            return "the number of open files"
+        return None
+
+    def _check_libraries_if_due(self) -> str | None:
+        if self._tasks_of_job <= _ALWAYS_CHECKED_TASKS:
+            return self._libraries.patched()
+        if self._budget.has_time():
+            with self._budget.spending():
+                return self._libraries.patched()
+        self._skipped_checks = True
+        return None
+
+    def _kill_children(self) -> str | None:
         if _children() == self._children:
-            return ""
+            return None
         process_tree.kill_descendants()
-        # A library that has a pipe to one of them would use it again.
-        return "the child processes" if self._children or _has_pipes() else ""
+        # A module that started one of them, or that has a pipe to one, would try to use it again.
+        if self._children or _count_pipes() > self._pipes:
+            return "the child processes"
+        return None
 
-    def _threads_left(self) -> str:
+    def _threads_left(self) -> str | None:
         if _thread._count() != self._threads:
             until_s = time.monotonic() + _THREADS_END_S
             while _thread._count() > self._threads:
@@ -100,64 +155,55 @@ class Baseline:
                     return "the number of threads"
                 time.sleep(0.0005)
             self._threads = _thread._count()
-        return ""
-
-    def _watch_imports(self) -> None:
-        """Puts `_importing` around each outermost import. No public hook tells when an import has ended."""
-        machinery = vars(sys.modules["_frozen_importlib"])
-        find_and_load, main_thread = machinery["_find_and_load"], _thread.get_ident()
-
-        def watched(name: str, *rest: Any) -> Any:
-            # What another thread imports cannot be told from what the task does meanwhile: it counts as a change.
-            if name in sys.modules or self._tainted or _thread.get_ident() != main_thread:
-                return find_and_load(name, *rest)
-            machinery["_find_and_load"] = find_and_load
-            try:
-                with self._importing():
-                    return find_and_load(name, *rest)
-            finally:
-                machinery["_find_and_load"] = watched
-
-        # Tracebacks and warnings leave out the frames of this file name.
-        watched.__code__ = watched.__code__.replace(co_filename=find_and_load.__code__.co_filename)
-        machinery["_find_and_load"] = watched
+        return None
 
     @contextmanager
-    def _importing(self) -> Iterator[None]:
-        """Has what happens in the block join the baseline, but not what the task has done before."""
-        settings: list[Any] = []
-        with self._or_tainted():
-            self._tainted = self._module_state()
-            settings = self._settings.read()
-        threads, children = _thread._count(), _children()
-        set_by_task, self._environment.changed = self._environment.changed, {}
+    def _importing(self, name: str) -> Iterator[None]:
+        """Lets what the import of a module does join the baseline, but not what the task has done before."""
+        before = None
+        with self._tainted_on_error():
+            # Afterwards all modules are taken as clean, so the task's own changes must be found now.
+            self._tainted = (
+                self._tainted or self._libraries.patched(importing=name) or self._user_globals.changed(complete=True)
+            )
+            before = _BeforeImport(self._settings.read(), current_entries(), _thread._count(), _children())
+        failed_module: str | None = name
         try:
-            with variables_read() as read:
+            with variables_used() as used:
                 yield
+            failed_module = None
         finally:
-            self._environment.changed = set_by_task
-            self._threads += _thread._count() - threads
-            self._children |= _children() - children
-            with self._or_tainted():
-                self._accept_import(settings, read)
-                self._on_import()
+            if before is not None:
+                with self._tainted_on_error():
+                    self._accept_import(before, used, failed_module)
+                    self._on_import()
 
-    def _accept_import(self, settings: list[Any], read: set[str]) -> None:
-        inputs = read & set(map(os.fsdecode, self._environment.changed))  # what the import took from this task
-        own = self._libraries.accept()
-        if own:
-            inputs |= read & OF_A_TASK | {"sys.path"} & self._settings.differences(settings).keys()
-            self.unshareable += own if inputs else []
-        if own or self._own.changed():
-            self._own = ObjectSnapshot(self._libraries.own)
-            self._libraries.accept()  # pickling may have imported more
-        mixed = self._settings.accept_since(settings)
+    def _accept_import(self, before: _BeforeImport, variables: set[str], failed_module: str | None) -> None:
+        user_modules = self._libraries.accept(without=failed_module)
+
+        # A module that read the state of this task at import would leak it into the next task.
+        task_inputs = variables.intersection(self._environment.set_by_task(before.variables))
+        task_inputs |= variables & PER_TASK_VARIABLES
+        if user_modules and "sys.path" in self._settings.differences(before.settings):
+            task_inputs.add("sys.path")
+        if task_inputs:
+            self.unshareable.extend(user_modules)
+            self._tainted = self._tainted or f"a module that has read {min(task_inputs)}"
+        if self._tainted:
+            return  # This worker runs no further task.
+
+        if user_modules or self._user_globals.changed(complete=True):
+            self._user_globals = ObjectSnapshot(self._libraries.of_users)
+            self._libraries.accept(without=failed_module)  # The snapshot pickles objects, which may import more.
+        self._threads += _thread._count() - before.threads
+        self._children |= _children() - before.children
+        self._environment.accept_since(before.variables)
         self._generators.find()
-        self._tainted = self._tainted or mixed or (f"a module that has read {min(inputs)}" if inputs else "")
+        self._tainted = self._settings.accept_since(before.settings)
 
     @contextmanager
-    def _or_tainted(self) -> Iterator[None]:
-        """No import of a task fails because the worker could not look at the process."""
+    def _tainted_on_error(self) -> Iterator[None]:
+        """No import of a task must fail because the worker could not inspect the process."""
         try:
             yield
         except Exception as error:
@@ -170,16 +216,15 @@ def _broken_by(error: BaseException) -> str:
 
 def _children() -> set[int]:
     try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # much cheaper than reading /proc
     except ChildProcessError:
         return set()
     return set(process_tree.children(os.getpid()))
 
 
-def _has_pipes() -> bool:
-    """Returns whether a pipe or a socket is open, besides the one to the agent."""
-    targets = [os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")]
-    return sum("/pipe:[" in target or "/socket:[" in target for target in targets) > 1
+def _count_pipes() -> int:
+    """Returns how many pipes and sockets this process has open."""
+    return sum(target.startswith(("pipe:", "socket:")) for target in set(open_files()))
 
 
 def _free_descriptor() -> int:

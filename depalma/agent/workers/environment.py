@@ -2,88 +2,131 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from os import environ, putenv, unsetenv
-
-from depalma.agent.monitor.process_tree import OWNER
+from itertools import takewhile
+from os import environ, environb, unsetenv  # by name, because a task may patch the module
 
 #: Variables that differ between the tasks of one worker.
-OF_A_TASK = frozenset({
+PER_TASK_VARIABLES = frozenset({
     "DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_FENCE", "DEPALMA_SCRATCH", "DEPALMA_CPUS",
-    "DEPALMA_PARENT", "DEPALMA_ALTERNATIVE", "DEPALMA_GPUS", "DEPALMA_GPU_SHARE", "DEPALMA_GANG_RANK",
-    "DEPALMA_GANG_SIZE", "DEPALMA_GANG_HOSTS", "CUDA_VISIBLE_DEVICES", "DEPALMA_JOB_USER", "DEPALMA_AGENT_SOCKET",
+    "DEPALMA_PARENT", "DEPALMA_ALTERNATIVE", "DEPALMA_GANG_RANK", "DEPALMA_GANG_SIZE", "DEPALMA_GANG_HOSTS",
+    "DEPALMA_JOB_USER", "DEPALMA_AGENT_SOCKET",
 })  # fmt: skip
+#: These differ only between tasks with GPUs, each of which has a process of its own.
+GPU_VARIABLES = frozenset({"DEPALMA_GPUS", "DEPALMA_GPU_SHARE", "CUDA_VISIBLE_DEVICES"})
+
+#: See environ(7). Child processes inherit this list, and `os.putenv` changes it without `os.environ` knowing.
+_C_ENVIRON = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
+
+#: Entries of the form `NAME=VALUE`, by name.
+Entries = dict[bytes, bytes]
 
 
 class Environment:
     """The variables of this process. There is one such object."""
 
     def __init__(self) -> None:
-        self._data: dict[bytes, bytes] = vars(environ)["_data"]
-        self._inherited = dict(self._data)
-        #: what anybody else has set, with the value before; None = there was none
-        self.changed: dict[bytes, bytes | None] = {}
-        # `os.environ` goes through these two, so a task that sets nothing costs nothing.
-        vars(os).update(putenv=self._putenv, unsetenv=self._unsetenv)
-        if hasattr(os, "_clearenv"):  # but for `clear`, from Python 3.15 on
-            vars(os).update(_clearenv=self._clearenv)
-
-    def _putenv(self, name: str | bytes, value: str | bytes, /) -> None:
-        putenv(name, value)
-        self._note(os.fsencode(name))
-
-    def _unsetenv(self, name: str | bytes, /) -> None:
-        unsetenv(name)
-        self._note(os.fsencode(name))
-
-    def _clearenv(self) -> None:
-        for name in self._data:
-            self._unsetenv(name)
-
-    def _note(self, name: bytes) -> None:
-        self.changed.setdefault(name, self._data.get(name))
+        self._inherited = dict(environb)
+        self._clean = current_entries()
 
     def set(self, name: bytes, value: bytes | None) -> None:
-        """Sets a variable for good, or removes it. Errors: ValueError, OSError."""
+        """Sets a variable for all later tasks, or removes it. Errors: ValueError, OSError."""
         if value is None:
             unsetenv(name)
-            self._data.pop(name, None)
+            environb.pop(name, None)
+            self._clean.pop(name, None)
         else:
-            putenv(name, value)
-            self._data[name] = value
+            environb[name] = value
+            self._clean[name] = name + b"=" + value
 
     def replace(self, old: Mapping[str, str], new: Mapping[str, str]) -> None:
         """Sets variables in the place of those that were set before. Errors: ValueError, OSError."""
-        if old.keys() != new.keys():
-            for gone in map(os.fsencode, old.keys() - new.keys()):
-                self.set(gone, self._inherited.get(gone))
+        for gone in map(os.fsencode, old.keys() - new.keys()):
+            self.set(gone, self._inherited.get(gone))
         for name, value in new.items():
             if old.get(name) != value:
                 self.set(os.fsencode(name), os.fsencode(value))
 
+    def set_by_task(self, entries: Entries) -> list[str]:
+        """Returns the names in which these entries differ from the clean ones."""
+        return [os.fsdecode(name) for name in _differing(entries, self._clean)]
+
+    def accept_since(self, before: Entries) -> None:
+        """Takes what has changed since `before` as clean."""
+        now = current_entries()
+        for name in _differing(now, before):
+            self.set(name, _value(now, name))
+
     def put_back(self) -> None:
-        """Undoes what anybody else has set."""
-        while self.changed:
-            self.set(*self.changed.popitem())
+        """Undoes what a task has set."""
+        if _entry_list() == list(self._clean.values()):
+            return
+        for name in _differing(current_entries(), self._clean):
+            self.set(name, _value(self._clean, name))
+        self._clean = current_entries()  # The order may have changed, and the comparison above depends on it.
+
+
+def _entry_list() -> list[bytes]:
+    if not _C_ENVIRON:  # `clearenv` leaves a null pointer.
+        return []
+    return list(takewhile(bool, _C_ENVIRON))  # type: ignore[arg-type]
+
+
+def current_entries() -> Entries:
+    """Returns the variables that a child process would get now."""
+    return {entry.partition(b"=")[0]: entry for entry in _entry_list()}
+
+
+def _differing(one: Entries, other: Entries) -> set[bytes]:
+    return {name for name, _ in one.items() ^ other.items()}
+
+
+def _value(entries: Entries, name: bytes) -> bytes | None:
+    return entries[name].partition(b"=")[2] if name in entries else None
+
+
+class _ObservedEnviron(type(environ)):  # type: ignore[misc]
+    """The class of `os.environ` while a module is imported. ADR 0040 says why nothing milder will do."""
+
+    used: set[str]
+    listed: dict[str, str]
+
+    def __iter__(self) -> Iterator[str]:
+        for name in super().__iter__():
+            self.listed[name] = name
+            yield name
+
+    def __getitem__(self, name: str) -> object:
+        # A name that came from iterating belongs to a copy of all variables, as for a child process.
+        if self.listed.get(name) is not name:
+            self.used.add(name)
+        return super().__getitem__(name)
+
+    def __setitem__(self, name: str, value: str) -> None:
+        self.used.add(name)
+        super().__setitem__(name, value)
 
 
 @contextmanager
-def variables_read() -> Iterator[set[str]]:
-    """Collects the names that are looked up in `os.environ`; none if all are, which is to copy them."""
-    names: set[str] = set()
-    fields = vars(environ)
-    encode = fields["encodekey"]
-
-    def noting(name: str) -> object:
-        names.add(name)
-        return encode(name)
-
-    fields["encodekey"] = noting
+def variables_used() -> Iterator[set[str]]:
+    """Collects the names that the block looks up or sets in `os.environ`."""
+    _ObservedEnviron.used, _ObservedEnviron.listed = set(), {}
+    plain_class = type(environ)
+    environ.__class__ = _ObservedEnviron
     try:
-        yield names
+        yield _ObservedEnviron.used
     finally:
-        fields["encodekey"] = encode
-        if OWNER in names:
-            names.clear()
+        environ.__class__ = plain_class
+
+
+def add_python_path(python_path: str, *, relative: bool) -> None:
+    """Puts either the relative or the absolute entries of a job's PYTHONPATH into `sys.path`, behind the code tree."""
+    entries = [entry for entry in python_path.split(os.pathsep) if entry and os.path.isabs(entry) != relative]
+    directories = [os.path.abspath(entry) for entry in entries]
+    sys.path[1:] = [*directories, *(entry for entry in sys.path[1:] if entry not in directories)]
+    for directory in directories:
+        sys.path_importer_cache.pop(directory, None)  # An earlier task may have had other files there.

@@ -19,11 +19,12 @@ if (package_root := os.path.abspath(f"{__file__}/../../../..")) not in sys.path:
     sys.path.append(package_root)
 
 from depalma.agent.monitor import process_tree
+from depalma.agent.workers.environment import add_python_path
+from depalma.agent.workers.forks import after_fork
 from depalma.agent.workers.library_globals import LibraryGlobals
+from depalma.agent.workers.messages import MESSAGE_BYTES
 from depalma.agent.workers.preloading import Preloader
-from depalma.agent.workers.worker import Worker, after_fork, prepare
-
-_MESSAGE_BYTES = 262_144
+from depalma.agent.workers.worker import Worker, prepare
 
 
 class ForkServer:
@@ -41,7 +42,7 @@ class ForkServer:
         """Runs until the agent closes the socket, or until forking is not safe any more."""
         self._say("ready")
         while True:
-            data, ancillary, _, _ = self.sock.recvmsg(_MESSAGE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC)
+            data, ancillary, _, _ = self.sock.recvmsg(MESSAGE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC)
             if not data:
                 return
             message = marshal.loads(data)
@@ -49,6 +50,7 @@ class ForkServer:
                 began_s = time.process_time()
                 _, names, environment, unforkable = message
                 os.environ.update(environment)
+                add_python_path(dict(environment).get("PYTHONPATH", ""), relative=False)
                 if package := self._preloader.load(names, unforkable):
                     self._say("unforkable", package)
                     return
@@ -96,11 +98,6 @@ class ForkServer:
             if not os.read(told, 1):
                 return
             os.close(told)
-            for target, name in ((1, "out"), (2, "err")):
-                flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
-                spool = os.open(f"{self.root}/spool/w{number}.{name}", flags, 0o644)
-                os.dup2(spool, target)
-                os.close(spool)
             monitor = os.environ[process_tree.MARKER].partition(":")[0]
             os.environ[process_tree.MARKER] = f"{monitor}:{key}"
             after_fork()

@@ -15,7 +15,7 @@ import signal
 import struct
 import sys
 from collections.abc import Callable, Collection
-from typing import Any, NamedTuple
+from typing import Any
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.cgroups import ControlGroups
@@ -28,23 +28,14 @@ from depalma.agent.monitor.task_limits import (
     rlimits,
     watched,
 )
+from depalma.agent.workers.forks import after_fork, new_modules, newest_module
+from depalma.agent.workers.messages import Outcome
 from depalma.agent.workers.preloading import Preloader
-from depalma.agent.workers.worker import after_fork, new_modules, newest_module
 
 _HEAD = struct.Struct("<Q")
 _RECORD_BYTES = 64 * 1024 * 1024
 #: More modules than that are not imported ahead: no library has so many, but a program that makes modules may.
 _LEARN = 5000
-
-
-class ProcessOutcome(NamedTuple):
-    """The record that a process returned, or how it ended without one."""
-
-    record: tuple[Any, ...] | None
-    error: str = ""
-    exit_code: int | None = None
-    signal: int | None = None
-    code: str = ""
 
 
 class IsolatedTasks:
@@ -64,8 +55,8 @@ class IsolatedTasks:
         return self._preloader.load([name for name, _ in found], unforkable)
 
     def run(
-        self, work: Callable[[], tuple[Any, ...]], numbers: tuple[Any, ...], scratch: str, outputs: tuple[str, ...]
-    ) -> ProcessOutcome:
+        self, work: Callable[[], Outcome], numbers: tuple[Any, ...], scratch: str, outputs: tuple[str, ...]
+    ) -> Outcome:
         """Returns what `work` returned in a process of its own, or how that ended."""
         limits = TaskLimits(*numbers)
         self._count += 1
@@ -74,8 +65,11 @@ class IsolatedTasks:
         reading, writing = os.pipe()
         sys.stdout.flush()
         sys.stderr.flush()
+        # If the worker died of SIGTERM at once, the monitor would kill the task before its grace time is over.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
         pid = os.fork()
         if pid == 0:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             os.close(reading)
             _become(work, limits, watch, writing)
         os.close(writing)
@@ -85,8 +79,9 @@ class IsolatedTasks:
             os.close(reading)
             process_tree.kill_descendants()
             self._groups.discard(watch.group)
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
-    def _attend(self, pid: int, reading: int, watch: LimitWatch) -> ProcessOutcome:
+    def _attend(self, pid: int, reading: int, watch: LimitWatch) -> Outcome:
         handle = process_tree.open_pidfd(pid)
         os.set_blocking(reading, False)
         data = bytearray()
@@ -115,20 +110,25 @@ class IsolatedTasks:
         over = over or watch.at_end(status, usage.ru_maxrss * 1024)
         return self._outcome(status, data, over)
 
-    def _outcome(self, status: int, data: bytearray, over: LimitExceeded | None) -> ProcessOutcome:
+    def _outcome(self, status: int, data: bytearray, over: LimitExceeded | None) -> Outcome:
         code = os.waitstatus_to_exitcode(status)
-        exit_code, number = (None, -code) if code < 0 else (code, None)
         record = _decoded(data)
         if record is not None and code == 0:
-            self.learnt = record[1][:_LEARN]
-            return ProcessOutcome(record[0])
+            outcome, modules = record
+            self.learnt = modules[:_LEARN]
+            return Outcome(*outcome)
+        if code < 0:
+            died = Outcome(
+                error=f"the task's process died: signal {-code} ({signal.Signals(-code).name})", signal=-code
+            )
+        else:
+            died = Outcome(error=f"the task's process died: exit code {code}", exit_code=code)
         if over is not None:
-            return ProcessOutcome(None, over.words, exit_code, number, over.code)
-        how = f"signal {-code} ({signal.Signals(-code).name})" if code < 0 else f"exit code {code}"
-        return ProcessOutcome(None, f"the task's process died: {how}", exit_code, number)
+            return died._replace(error=over.words, error_code=over.code)
+        return died
 
 
-def _become(work: Callable[[], tuple[Any, ...]], limits: TaskLimits, watch: LimitWatch, writing: int) -> None:
+def _become(work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, writing: int) -> None:
     """Runs the task in the forked process; never returns."""
     code = 1
     try:
@@ -141,13 +141,13 @@ def _become(work: Callable[[], tuple[Any, ...]], limits: TaskLimits, watch: Limi
             resource.setrlimit(number, pair)
         newest = newest_module()
         pid, streams = os.getpid(), (sys.stdout, sys.stderr)
-        record = work()
+        outcome = work()
         for stream in (sys.stdout, sys.stderr, *streams):
             with contextlib.suppress(OSError, ValueError, AttributeError):  # the task has closed or replaced it
                 stream.flush()
         if os.getpid() != pid:
             os._exit(0)  # the function forked, and its child came back here
-        data = marshal.dumps((record, new_modules(newest)))
+        data = marshal.dumps((tuple(outcome), new_modules(newest)))
         os.write(writing, _HEAD.pack(len(data)))
         while data:
             data = data[os.write(writing, data) :]

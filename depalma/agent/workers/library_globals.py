@@ -5,14 +5,13 @@ What a library does to its own globals (a cache, a lazy start) is its business: 
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import sys
 import types
 from functools import cache
 from typing import Any
-
-from depalma.agent.workers.dict_changes import dict_changes
 
 Namespace = dict[str, Any]
 
@@ -24,7 +23,7 @@ _LazyImport: Any = getattr(types, "LazyImportType", None)
 _UNWATCHED = ("depalma.", "importlib._bootstrap.", "_frozen_importlib.")
 
 
-def is_own(namespace: Namespace) -> bool:
+def is_user_module(namespace: Namespace) -> bool:
     """Returns whether these are the globals of a user's module, and not of something installed."""
     file = namespace.get("__file__")
     if not isinstance(file, str) or f"{namespace.get('__name__')}.".startswith(("depalma.", "__main__.")):
@@ -33,66 +32,91 @@ def is_own(namespace: Namespace) -> bool:
 
 
 def changed_names(namespace: dict[Any, Any], copy: dict[Any, Any]) -> list[Any]:
-    """Returns the names that were added, removed or bound anew, but for notes that the interpreter keeps there."""
+    """Returns the names that were added, removed or bound anew, except by the interpreter itself."""
     names = (namespace.keys() | copy.keys()) - {"__warningregistry__", "__slotnames__", "__annotations__"}
     rebound = [name for name in names if namespace.get(name, _MISSING) is not copy.get(name, _MISSING)]
-    return [name for name in rebound if not _is_imported_by(copy.get(name), namespace.get(name, _MISSING))]
+    return [name for name in rebound if not _is_bound_by_import(namespace, name, copy.get(name))]
 
 
-def _is_imported_by(before: Any, now: object) -> bool:
-    """Returns whether a name is bound anew only because its lazy import was carried out."""
-    return type(before) is _LazyImport and before.resolve() is now
+def _is_bound_by_import(namespace: dict[Any, Any], name: Any, before: Any) -> bool:
+    """Returns whether a name has changed only because a submodule or a lazy import was loaded."""
+    now = namespace.get(name, _MISSING)
+    if type(before) is _LazyImport:
+        return before.resolve() is now
+    is_package = "__path__" in namespace and "__name__" in namespace
+    return is_package and now is not None and now is sys.modules.get(f"{namespace['__name__']}.{name}")
+
+
+def _are_equal(one: object, other: object) -> bool:
+    """Compares containers. That is quick, since only values that were replaced are asked whether they are equal."""
+    try:
+        return one == other
+    except Exception:  # An array refuses to answer, for example.
+        return False
 
 
 class LibraryGlobals:
     """Copies of the globals of all installed modules. A fork server makes them once for all its workers."""
 
     def __init__(self) -> None:
-        self.own: list[Namespace] = []  #: the globals of all other modules
-        self._namespaces: list[Namespace] = [sys.modules]
-        self._copies: list[Namespace] = [{}]
-        self._changes = dict_changes()
-        self._changes.add(sys.modules, urgent=True)
+        self.of_users: list[Namespace] = []  #: the globals of all other modules
+        self._modules: Namespace = {}  #: a copy of `sys.modules`
+        self._namespaces: list[Namespace] = []
+        self._copies: list[Namespace] = []
+        self._values: list[object] = []  #: those of all copies, in one list
 
-    def public_ones_are_untouched(self) -> bool:
-        """Returns whether the modules that users import themselves are as at the last call."""
-        return not self._changes.any_urgent_changed()
+    def accept(self, without: str | None = None) -> list[str]:
+        """Takes everything as it is now as clean, and returns the names of the user's modules that are new.
 
-    def accept(self) -> list[str]:
-        """Takes everything as it is now as clean. Returns the names of the user's own modules that are new."""
-        touched = self._changes.take()
-        own = []
-        for name in changed_names(sys.modules, self._copies[0]) if 0 in touched else ():
-            module = sys.modules.get(name)
+        `without` is a module whose import has failed, and which is about to be removed from `sys.modules`.
+        """
+        for position in self._changed_positions():
+            self._copies[position] = self._namespaces[position].copy()
+        known, self._modules = self._modules, sys.modules.copy()
+        if without is not None:
+            self._modules.pop(without, None)
+        user_modules = []
+        for name in changed_names(self._modules, known):
+            module = self._modules.get(name)
             # A module of another class may load itself when it is looked at.
             if type(module) is not types.ModuleType or f"{name}.".startswith(_UNWATCHED):
                 continue
             namespace = vars(module)
-            if is_own(namespace):
-                own.append(name)
-                self.own.append(namespace)
-                continue
-            self._namespaces.append(namespace)
-            self._copies.append(namespace.copy())
-            # As `json` and `numpy.linalg`: a fifth of scikit-learn's modules.
-            is_public = name == "__main__" or (name.count(".") < 2 and "._" not in f".{name}")
-            self._changes.add(namespace, urgent=is_public)
-        for at in touched:
-            self._copies[at] = self._namespaces[at].copy()
-        self._changes.take()
-        return own
+            if is_user_module(namespace):
+                user_modules.append(name)
+                self.of_users.append(namespace)
+            else:
+                self._namespaces.append(namespace)
+                self._copies.append(namespace.copy())
+        self._values = gc.get_referents(*self._namespaces)
+        return user_modules
 
-    def patched(self) -> str:
-        """Returns a name that was changed from outside its module since the last look; empty if there is none."""
-        for at in self._changes.take():
-            namespace, copy = self._namespaces[at], self._copies[at]
-            self._copies[at] = namespace.copy()
-            for name in changed_names(namespace, copy):
-                if at == 0:
+    def patched(self, importing: str | None = None) -> str | None:
+        """Returns a name that was changed from outside its module since the last call, if there is one.
+
+        `importing` is a module that is about to run, and is already in `sys.modules`.
+        """
+        if not _are_equal(sys.modules, self._modules):
+            for name in changed_names(sys.modules, self._modules):
+                if name != importing or name in self._modules:
                     return f"sys.modules[{name!r}]"
+        for position in self._changed_positions():
+            namespace, copy = self._namespaces[position], self._copies[position]
+            self._copies[position] = namespace.copy()
+            for name in changed_names(namespace, copy):
                 if not _is_own_doing(namespace, name, copy.get(name, _MISSING)):
                     return f"{namespace.get('__name__')}.{name}"
-        return ""
+        return None
+
+    def _changed_positions(self) -> list[int]:
+        """Returns where a namespace differs from its copy. The caller renews those copies."""
+        # Mostly nothing has changed, and one flat list shows that four times as fast as the dicts do.
+        values = gc.get_referents(*self._namespaces)
+        if _are_equal(values, self._values):
+            return []
+        self._values = values
+        pairs = enumerate(zip(self._namespaces, self._copies, strict=True))
+        return [position for position, (namespace, copy) in pairs if not _are_equal(namespace, copy)]
 
 
 def _is_own_doing(namespace: Namespace, name: str, before: object) -> bool:

@@ -23,14 +23,15 @@ from operator import call
 from types import CellType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
-from depalma.agent.workers.library_globals import changed_names, is_own
+from depalma.agent.workers.library_globals import changed_names, is_user_module
+from depalma.agent.workers.time_budget import TimeBudget
 
 #: Items that are compared after each task, at some 10 ns each.
 _ALWAYS_ITEMS = 20_000
 #: Further ones that are compared as long as there is time for it. Of containers beyond that only the length is.
 _MOST_ITEMS = 2_000_000
-#: That time: so many seconds of the processor at once, and in the long run this part of the clock's.
-_CREDIT_S, _CREDIT_SHARE = 0.25, 0.05
+#: The `TimeBudget` for those.
+_BURST_S, _SHARE = 0.25, 0.05
 #: An object that holds others counts for more among these: to note it takes microseconds, and a copy.
 _ITEMS_A_HOLDER = 16
 _BYTES_AN_ITEM = 64
@@ -52,25 +53,27 @@ class ObjectSnapshot:
         self._small = _Contents(roots, seen, _ALWAYS_ITEMS, 0)
         large = [seen.pop(id(each)) for each in self._small.left_out]
         self._large = _Contents(large, seen, _MOST_ITEMS, _ITEMS_A_HOLDER) if large else None
-        self._clock = clock
-        self._credit_s, self._credited_at = _CREDIT_S, clock()
+        self._budget = TimeBudget(_BURST_S, _SHARE, clock)
+        self.skipped_large = False  #: the last comparison had no time for the large values
 
     def clear_caches(self) -> None:
         """Empties the caches of `functools.cache` and `lru_cache`."""
         for each in self._small.caches:
             each.cache_clear()
 
-    def changed(self) -> str:
-        """Returns in words something that has changed; empty if nothing has."""
-        if (change := self._small.changed()) or self._large is None:
+    def changed(self, *, complete: bool = False) -> str | None:
+        """Returns in words something that has changed, if anything has. `complete` ignores the time budget."""
+        change = self._small.changed()
+        if change or self._large is None:
             return change
-        before, self._credited_at = self._credited_at, self._clock()
-        self._credit_s = min(_CREDIT_S, self._credit_s + (self._credited_at - before) * _CREDIT_SHARE)
-        if self._credit_s > 0:
-            began_s = time.thread_time()
-            change = self._large.changed()
-            self._credit_s -= time.thread_time() - began_s
-        return change
+        self.skipped_large = False
+        if complete:
+            return self._large.changed()
+        if self._budget.has_time():
+            with self._budget.spending():
+                return self._large.changed()
+        self.skipped_large = True
+        return None
 
 
 class _Contents:
@@ -108,7 +111,8 @@ class _Contents:
 
     def _visit_object(self, value: Any, kind: type) -> Iterable[object]:
         if kind is _CACHED:
-            self.caches += [value] if _is_users(value) else []
+            if _is_users(value):
+                self.caches.append(value)
         elif kind is ContextVar:
             self._readers.append(partial(value.get, None))
         elif kind is count:
@@ -160,20 +164,20 @@ class _Contents:
     def _read(self) -> list[object]:
         return [*gc.get_referents(*self._holders), *map(call, self._readers)]
 
-    def changed(self) -> str:
-        """Returns in words something that has changed; empty if nothing has."""
+    def changed(self) -> str | None:
+        """Returns in words something that has changed, if anything has."""
         try:
             if self._contents != self._read():
                 return "the contents of a global"
             if self._dicts == self._copies:
-                return ""
+                return None
         except Exception:  # only a value that was replaced is asked whether it is equal, and an array raises then
             return "the value of a global"
         for now, copy in zip(self._dicts, self._copies, strict=True):
             if names := changed_names(now, copy):
                 return f"{copy['__name__']}.{names[0]}" if "__spec__" in copy else "the contents of a global"
         self._copies = [each.copy() for each in self._dicts]
-        return ""
+        return None
 
 
 def _is_mapped(array: object) -> bool:
@@ -223,4 +227,4 @@ def _is_users(value: Any) -> bool:
     name = getattr(value, "__module__", None)
     if not isinstance(name, str) or isinstance(value, EnumType):
         return False
-    return name == "__main__" or is_own(getattr(sys.modules.get(name), "__dict__", {}))
+    return name == "__main__" or is_user_module(getattr(sys.modules.get(name), "__dict__", {}))

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-import _thread
 import importlib
 import os
 import sys
+from collections import Counter
 from collections.abc import Collection, Iterable
 from types import ModuleType
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers.environment import OF_A_TASK, variables_read
-from depalma.agent.workers.library_globals import is_own
+from depalma.agent.workers.environment import GPU_VARIABLES, PER_TASK_VARIABLES, variables_used
+from depalma.agent.workers.forks import open_files, would_lose_threads
+from depalma.agent.workers.library_globals import is_user_module
 from depalma.agent.workers.random_state import note_numpy_generators, randomness_used
+
+#: Any number of processes can read these through one descriptor.
+_SHAREABLE_FILES = frozenset({"/dev/urandom", "/dev/random"})
 
 
 class _LeftOut(BaseException):
@@ -36,7 +40,9 @@ class Preloader:
         try:
             for name in names:
                 package = name.partition(".")[0]
-                if name not in sys.modules and not {name, package} & self._failed and not self._import(name, package):
+                if name in sys.modules or name in self._failed or package in self._failed:
+                    continue
+                if not self._import(name, package):
                     return package
             return ""
         finally:
@@ -49,19 +55,29 @@ class Preloader:
 
     def _import(self, name: str, package: str) -> bool:
         """Returns whether this process may still fork."""
-        descriptors, modules = os.listdir("/proc/self/fd"), len(sys.modules)
-        with randomness_used() as rng, variables_read() as variables:
+        files_before, modules_before = Counter(open_files()), len(sys.modules)
+        with randomness_used() as randomness, variables_used() as variables:
             try:
                 importlib.import_module(name)
-            except BaseException:  # user code; the task that needs it will import it, and see why it fails
+            except BaseException:  # The task that needs the module will import it, and see why that fails.
                 self._failed.add(name)
-        # A fork copies neither threads nor children, and locks that threads hold would stay locked.
-        if _thread._count() or process_tree.children(os.getpid()):
+
+        if process_tree.children(os.getpid()) or would_lose_threads():
             return False
-        if package not in sys.modules:  # if parts of it are left, the next import would not bind them to it
+        # All forks would share the position in a file, a connection, or the context of a GPU (/dev/nvidia0, /dev/kfd).
+        opened = Counter(open_files()) - files_before
+        if opened.keys() - _SHAREABLE_FILES:
+            return False
+        if package not in sys.modules:
+            # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)
-        if not is_own(getattr(sys.modules.get(name), "__dict__", {})):
-            for module in list(sys.modules.values())[modules:] if rng else ():
-                note_numpy_generators(vars(module).values() if type(module) is ModuleType else ())
-            return True  # libraries reckon with forks
-        return not (rng or variables & OF_A_TASK or os.listdir("/proc/self/fd") != descriptors)
+        if variables & (PER_TASK_VARIABLES | GPU_VARIABLES):
+            return False
+        if not randomness:
+            return True
+        if is_user_module(getattr(sys.modules.get(name), "__dict__", {})):
+            return False  # Every task would get the same numbers.
+        for module in list(sys.modules.values())[modules_before:]:
+            if type(module) is ModuleType:
+                note_numpy_generators(vars(module).values())
+        return True

@@ -1,7 +1,6 @@
 """Settings of a process that a task may change: how each is read, and how it is put back.
 
-Those of the interpreter are read after every task, mostly by built-in functions. To ask the kernel for its own costs
-as much as a short task, so after such a task that is done only if it has called a function that sets one.
+They are read after each task, so the readers are built-in functions wherever that is possible.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ import sys
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial, wraps
+from functools import partial
 from operator import attrgetter, call
 from typing import Any, NamedTuple
 
@@ -23,33 +22,7 @@ _SIGNALS = sorted(_signal.valid_signals())
 _TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 _LIMITS = ("AS", "CORE", "CPU", "DATA", "FSIZE", "NOFILE", "NPROC", "STACK")
 _STREAMS = ("stdin", "stdout", "stderr")
-#: The functions that change what `_of_the_kernel` reads, by the built-in module and the one that takes them from there.
-_SETTERS = {
-    ("posix", "os"): ("umask", "nice", "setpriority", "sched_setaffinity"),
-    ("_signal", "signal"): ("signal", "alarm", "setitimer", "pthread_sigmask"),
-    ("resource", "resource"): ("setrlimit", "prlimit"),
-}
-_setters_called: set[str] = set()
-
-
-def watch_setters() -> None:
-    """Has calls of the `_SETTERS` noted. Call this before any code of users is imported."""
-    for modules, names in _SETTERS.items():
-        for name in names:
-            setter = getattr(sys.modules[modules[0]], name)
-            noting = _noting(setter)
-            for module in modules:
-                if getattr(sys.modules[module], name) is setter:
-                    setattr(sys.modules[module], name, noting)
-
-
-def _noting(setter: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(setter)
-    def noting(*arguments: Any, **named: Any) -> Any:
-        _setters_called.add(setter.__name__)
-        return setter(*arguments, **named)
-
-    return noting
+_MONITORING_TOOLS = range(6)
 
 
 class Setting(NamedTuple):
@@ -68,8 +41,9 @@ class ProcessSettings:
         self._readers: list[Callable[[], Any]] = []
         self._clean: list[Any] = []
         self._not_imported = dict(_OF_LIBRARIES)
+        self.were_put_back = False  #: some task has changed one
         self._add(list(_of_the_kernel()))
-        self._cheap = slice(len(self._settings), None)
+        self._without_kernel = slice(len(self._settings), None)
         self._add(list(_of_the_interpreter()))
         self._add_libraries()
 
@@ -87,43 +61,42 @@ class ProcessSettings:
         """Returns the values of all settings."""
         return list(map(call, self._readers))
 
-    def differences(self, values: list[Any]) -> dict[str, int]:
-        """Returns name and position of the values that are not clean."""
-        return {self._settings[at].name: at for at, value in enumerate(values) if value != self._clean[at]}
+    def differences(self, values: list[Any]) -> list[str]:
+        """Returns the names of the settings whose values are not the clean ones."""
+        return [self._settings[at].name for at, value in enumerate(values) if value != self._clean[at]]
 
-    def accept_since(self, before: list[Any]) -> str:
-        """Takes what has changed since `before` as clean. Returns a setting that was not clean then, if any."""
-        mixed = ""
-        for at, value in enumerate(self.read()):
-            if value != before[at]:
-                if before[at] != self._clean[at]:
-                    mixed = self._settings[at].name
-                else:
-                    self._clean[at] = value
-        self._add_libraries()
-        return mixed
+    def accept_since(self, before: list[Any]) -> str | None:
+        """Takes what has changed since `before` as clean.
 
-    def put_back(self, *, thorough: bool) -> str:
-        """Returns the name of a setting that cannot be put back; empty if all are clean now.
-
-        `thorough`: the kernel's are read even if no function was called that sets one.
+        Returns a setting that a task had already changed by then, if there is one: its clean value is unknown now.
         """
-        if (
-            not thorough
-            and not _setters_called
-            and [*map(call, self._readers[self._cheap])] == self._clean[self._cheap]
-        ):
-            return ""
+        changed_twice = None
+        for at, (earlier, value) in enumerate(zip(before, self.read(), strict=False)):
+            if value == earlier:
+                continue
+            if earlier == self._clean[at]:
+                self._clean[at] = value
+            else:
+                changed_twice = self._settings[at].name
+        self._add_libraries()
+        return changed_twice
+
+    def interpreter_is_clean(self) -> bool:
+        """Checks all settings but those of the kernel, which take three times as long to read."""
+        return list(map(call, self._readers[self._without_kernel])) == self._clean[self._without_kernel]
+
+    def put_back(self) -> str | None:
+        """Returns the name of a setting that cannot be put back, or None if all are clean now."""
         values = self.read()
-        _setters_called.clear()
         if values == self._clean:
-            return ""
+            return None
+        self.were_put_back = True
         for setting, value, clean in zip(self._settings, values, self._clean, strict=True):
             if value != clean and setting.write is not None:
-                with suppress(OSError, ValueError):  # it is read again below
+                with suppress(OSError, ValueError):  # It is read again below.
                     setting.write(clean)
-        del values, value  # a stream that the task has made closes the one below it when it is freed
-        return next(iter(self.differences(self.read())), "")
+        del values, value  # A stream that the task has made closes the one below it when it is freed.
+        return next(iter(self.differences(self.read())), None)
 
 
 def _of_the_kernel() -> Iterator[Setting]:
@@ -154,6 +127,8 @@ def _of_the_interpreter() -> Iterator[Setting]:
     yield Setting("the limit of digits", sys.get_int_max_str_digits, sys.set_int_max_str_digits)
     yield Setting("the trace function", sys.gettrace, sys.settrace)
     yield Setting("the profile function", sys.getprofile, sys.setprofile)
+    if sys.version_info >= (3, 12):  # cProfile, coverage and debuggers register here
+        yield Setting("the tools of sys.monitoring", lambda: list(map(sys.monitoring.get_tool, _MONITORING_TOOLS)))
     yield Setting("garbage collection", gc.isenabled, lambda on: gc.enable() if on else gc.disable())
     yield Setting("thresholds of garbage collection", gc.get_threshold, lambda clean: gc.set_threshold(*clean))
     yield Setting("the filters of warnings", lambda: warnings.filters[:], _set_filters)
@@ -238,6 +213,8 @@ _OF_LIBRARIES: dict[str, Callable[[Any], tuple[Any, ...]]] = {
     "tempfile": lambda tempfile: _attribute(tempfile, "tempdir"),
     "multiprocessing.context": lambda context: _attribute(context._default_context, "_actual_context"),
     "asyncio.events": lambda events: _attribute(events, "_event_loop_policy"),
+    "tracemalloc": lambda tracemalloc: (tracemalloc.is_tracing, lambda _: tracemalloc.stop()),
+    "threading": lambda threading: (lambda: (threading.gettrace(), threading.getprofile()),),
     "logging": _logging,
     "decimal": _decimal,
     "numpy": _numpy,

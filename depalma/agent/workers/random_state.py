@@ -7,6 +7,7 @@ import pickle
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from types import FrameType
 from typing import Any
 
 #: Modules with a global generator: its class, and the function that returns its state.
@@ -30,7 +31,7 @@ def note_numpy_generators(values: Iterable[Any]) -> None:
     kind = getattr(sys.modules.get("numpy.random"), "Generator", None)
     for bits in [value.bit_generator for value in values if type(value) is kind]:
         entropy = getattr(getattr(bits, "_seed_seq", None), "entropy", None)
-        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; users' seeds are short
+        if isinstance(entropy, int) and entropy.bit_length() > 64:  # NumPy draws 128 bits; users's seeds are short
             _unseeded_of_numpy[id(bits)] = bits
 
 
@@ -62,30 +63,34 @@ class GlobalGenerators:
 
 @contextmanager
 def randomness_used() -> Iterator[set[str]]:
-    """Collects the sources of chance that the block uses, and notes its generators for `reseed_after_fork`."""
+    """Collects the sources of randomness that the block uses, and notes its generators for `reseed_after_fork`.
+
+    It watches as a profiler does, which slows the block down.
+    """
     import random
 
     used: set[str] = set()
-    urandom, seed, states = os.urandom, random.Random.seed, _global_states()
+    states = _global_states()
+    urandom, seed_code = os.urandom, random.Random.seed.__code__
 
-    def noting_urandom(size: int, /) -> bytes:
-        used.add("urandom")
-        return urandom(size)
+    def observe(frame: FrameType, event: str, called: object) -> None:
+        if called is urandom:
+            used.add("urandom")
+        elif event == "call" and frame.f_code is seed_code:
+            generator, seed = frame.f_locals["self"], frame.f_locals["a"]
+            if seed is None:
+                used.add("Random")
+                _unseeded[id(generator)] = generator
+            else:
+                _unseeded.pop(id(generator), None)
 
-    def noting_seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-        _unseeded.pop(id(self), None)
-        if a is None:
-            used.add("Random")
-            _unseeded[id(self)] = self
-        seed(self, a, version)
-
-    vars(os)["urandom"] = vars(random)["_urandom"] = noting_urandom
-    random.Random.seed = noting_seed  # type: ignore[method-assign]
+    profiler = sys.getprofile()
+    sys.setprofile(observe)
     try:
         yield used
     finally:
-        vars(os)["urandom"] = vars(random)["_urandom"] = urandom
-        random.Random.seed = seed  # type: ignore[method-assign]
+        if sys.getprofile() is observe:
+            sys.setprofile(profiler)
         used.update(name for name, _ in states.items() - _global_states().items())
 
 

@@ -13,15 +13,16 @@ from typing import Any
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.core.worker_key import WorkerKey, is_isolated
 from depalma.agent.monitor.task_limits import TaskLimits
-from depalma.agent.workers.worker import WorkerTask
+from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
+from depalma.agent.workers.output_pipes import SUFFIXES
+from depalma.agent.workers.output_reader import OutputReader
 from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.output_tail import OutputTail
 from depalma.model.working_directory import DirectoryReport
 
 _BUFFER_BYTES = 1024 * 1024
-_MESSAGE_BYTES = 262_144
 #: Where answers are read to: `recv` may map and unmap so much for each.
-_ANSWER = memoryview(bytearray(_MESSAGE_BYTES))
+_ANSWER = memoryview(bytearray(MESSAGE_BYTES))
 #: Jobs that a worker surely remembers; others are sent again.
 _JOBS = 32
 #: Larger arguments go through a file: several messages must fit the buffer of the socket.
@@ -49,6 +50,10 @@ class WorkerHandle:
         self.key = 0  #: the monitor's name for it
         self.jobs: dict[int, None] = {}  #: the last few jobs that it was told about
         self.sent: dict[AttemptRef, None] = {}  #: sent and not answered, oldest first
+        self.spool_stem = ""  #: the path of its spool files without their ending; set before the process starts
+        self._output_readers: list[OutputReader] = []
+        self._last_job = 0  #: of its last answer
+        self._declined: list[AttemptRef] = []  #: what it has read and will not start
         self.near, self.far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.near.setblocking(False)
         for end in (self.near, self.far):
@@ -77,11 +82,11 @@ class WorkerHandle:
         return True
 
     def recall(self) -> tuple[AttemptRef, ...]:
-        """Takes back every message that the worker has not read. Returns the attempts in them, in order."""
-        refs: list[AttemptRef] = []
+        """Takes back every attempt that the worker has declined or not read, and returns them in order."""
+        refs, self._declined = self._declined, []
         with contextlib.suppress(BlockingIOError):
-            while True:
-                fields, job = marshal.loads(self.far.recv(_MESSAGE_BYTES, socket.MSG_DONTWAIT))
+            while data := self.far.recv(MESSAGE_BYTES, socket.MSG_DONTWAIT):
+                fields, job = marshal.loads(data)
                 task = WorkerTask(*fields)
                 if job is not None:
                     self.jobs.pop(task.job_key, None)
@@ -93,50 +98,96 @@ class WorkerHandle:
         """Yields the reports that have come; None says that the worker is ready. Errors: BadWorkerMessage."""
         while True:
             try:
-                data = _ANSWER[: self.near.recv_into(_ANSWER)]
+                if not self.ready:
+                    self._receive_ready()
+                    yield None
+                report = self._take(marshal.loads(_ANSWER[: self.near.recv_into(_ANSWER)]))
             except BlockingIOError:
                 return
-            try:
-                record = marshal.loads(data)
-                if not record:
-                    self.ready = True
-                    yield None
-                    continue
-                if record[0] == "learnt":
-                    self._imports.append((record[1], record[2]))
-                    self.imported.update(record[1], record[2])
-                    continue
-                if record[0] == "unforkable":
-                    self.unforkable.update(map(str, record[1]))
-                    continue
-                if record[0] == "tainted":
-                    self.tainted = int(record[1]), str(record[2])
-                    continue
-                report = self._report(record)
-                del self.sent[report.job, report.task, report.attempt]  # it must not answer for the tasks of others
-            except (ValueError, EOFError, TypeError, LookupError) as error:
+            except (OSError, ValueError, EOFError, TypeError, LookupError) as error:
                 raise BadWorkerMessage(str(error)) from error
-            yield report
+            if report is not None:
+                yield report
+
+    def _receive_ready(self) -> None:
+        """Reads the first message, which brings the pipes of the worker's stdout and stderr."""
+        _, pipes, _, _ = socket.recv_fds(self.near, MESSAGE_BYTES, len(SUFFIXES))
+        try:
+            for pipe, suffix in zip(pipes, SUFFIXES.values(), strict=True):
+                self._output_readers.append(OutputReader(pipe, f"{self.spool_stem}.{suffix}"))
+        finally:
+            for pipe in pipes:
+                os.close(pipe)
+        self.ready = True
+
+    def _take(self, message: Any) -> Report | None:
+        """Handles one message, and returns the report if it is one."""
+        match message:
+            case ("ended", ref, outcome, *details):
+                report = self._report(ref, Outcome(*outcome), *details)
+                del self.sent[ref]  # This fails if it answers for the task of another worker.
+                self._last_job = report.job
+                if self.stopped and not self.sent:
+                    # The task has handled SIGTERM. The worker ends when it reads the end of the stream, instead of
+                    # keeping its slot for the rest of the grace time.
+                    self.near.shutdown(socket.SHUT_WR)
+                return report
+            case ("learnt", libraries, of_code_tree):
+                self._imports.append((libraries, of_code_tree))
+                self.imported.update(libraries, of_code_tree)
+            case ("unforkable", packages):
+                self.unforkable.update(map(str, packages))
+            case ("tainted", str(change)):
+                self.tainted = self._last_job, change
+            case ("declined",) if self.sent:
+                oldest = next(iter(self.sent))
+                del self.sent[oldest]
+                self._declined.append(oldest)
+            case _:
+                raise ValueError("a message of an unknown kind")
+        return None
 
     def take_imports(self) -> list[tuple[list[str], list[str]]]:
         """Returns the modules that it had to import since the last call: of libraries, and of its code tree."""
         taken, self._imports = self._imports, []
         return taken
 
-    def _report(self, record: tuple[Any, ...]) -> Report:
-        job, task, attempt, inline, digest, size, error, status, number, code, usage, begin, end, wrote, left = record
-        if digest and len(bytes.fromhex(digest)) != 32:  # it becomes the name of a file
+    def _report(
+        self,
+        ref: AttemptRef,
+        outcome: Outcome,
+        usage: tuple[float, int] | None,
+        started_at: float,
+        finished_at: float,
+        wrote: bool,
+        left_files: bool,
+    ) -> Report:
+        if outcome.digest and len(bytes.fromhex(outcome.digest)) != 32:  # It becomes the name of a file.
             raise ValueError("that is no SHA-256")
-        result = Payload(inline=inline or b"", digest=digest, size_bytes=size) if inline is not None or digest else None
-        outcome = "failed" if error else "succeeded"
+        result = None
+        if outcome.inline is not None or outcome.digest:
+            result = Payload(inline=outcome.inline or b"", digest=outcome.digest, size_bytes=outcome.size_bytes)
         return Report(
-            job, task, attempt, outcome, status if error else 0, number, error, result, begin, end,
-            self.worker_key.code_index, self.code_digest, code, None, OutputTail() if wrote else None, usage,
-            DirectoryReport(is_due=True) if left else None,
-        )  # fmt: skip
+            *ref,
+            outcome="failed" if outcome.error else "succeeded",
+            exit_code=outcome.exit_code if outcome.error else 0,
+            signal=outcome.signal,
+            error=outcome.error,
+            result=result,
+            started_at=started_at,
+            finished_at=finished_at,
+            code_index=self.worker_key.code_index,
+            code_digest=self.code_digest,
+            error_code=outcome.error_code,
+            tail=OutputTail() if wrote else None,
+            usage=usage,
+            folder=DirectoryReport(is_due=True) if left_files else None,
+        )
 
     def close(self) -> None:
-        """Closes both ends."""
+        """Saves the last output of the worker, and closes both ends of its socket."""
+        while self._output_readers:
+            self._output_readers.pop().close()
         self.near.close()
         self.far.close()
 

@@ -12,7 +12,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -141,18 +140,13 @@ def test_directories_that_a_task_has_locked_are_moved_and_removed(tmp_path: Path
 
 @contextlib.contextmanager
 def worker(tmp_path: Path) -> Iterator[Worker]:
-    """One that prints into its spool, as this process does meanwhile."""
+    """A worker in this process, which gets its stdout and stderr back afterwards."""
     for name in ("spool", "scratch", "trash", "output", "blobs/out"):
         (tmp_path / name).mkdir(parents=True)
     near, far = socket.socketpair()
-    made = Worker(far, str(tmp_path), "1", 10_000, 10_000, LibraryGlobals())
     kept = [os.dup(1), os.dup(2)]
     try:
-        for number, name in ((1, "out"), (2, "err")):
-            fd = os.open(f"{made.spool}.{name}", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-            os.dup2(fd, number)
-            os.close(fd)
-        yield made
+        yield Worker(far, str(tmp_path), "1", 10_000, 10_000, LibraryGlobals())
     finally:
         for number, fd in ((1, kept[0]), (2, kept[1])):
             os.dup2(fd, number)
@@ -162,34 +156,17 @@ def worker(tmp_path: Path) -> Iterator[Worker]:
         os.environ.pop("DEPALMA_SCRATCH", None)
 
 
-def task(index: int) -> Any:
-    return SimpleNamespace(job=7, task=index, attempt=1, keep_scratch="")
-
-
-def test_output_that_cannot_be_kept_is_not_the_next_tasks(tmp_path: Path) -> None:
-    with worker(tmp_path) as one:
-        (tmp_path / "output/7").write_text("in the way, as a full disk would be")
-        os.write(1, b"of the first")
-        assert one._keep_output(task(0)) is False
-        (tmp_path / "output/7").unlink()
-        os.write(1, b"of the second")
-
-        assert one._keep_output(task(1)) is True
-
-    assert (tmp_path / "output/7/1.1.out").read_bytes() == b"of the second"
-
-
 def test_a_function_may_do_away_with_its_scratch_directory(tmp_path: Path) -> None:
     """It has returned: that is what counts, and the next one gets a directory again."""
     with worker(tmp_path) as one:
         shutil.rmtree(one.scratch)
 
-        assert one._keep_output(task(0)) is False
+        one._renew_scratch("")
 
         assert os.listdir(one.scratch) == []
         os.rmdir(one.scratch)
         Path(one.scratch).write_text("a file")
-        one._keep_output(task(1))
+        one._renew_scratch("")
         assert os.listdir(one.scratch) == []
 
 
@@ -204,7 +181,7 @@ def test_a_result_for_which_there_is_no_room_takes_none(tmp_path: Path) -> None:
 def test_a_function_may_lock_its_scratch_directory(tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
     program = (
-        "import os, socket, types\n"
+        "import os, socket\n"
         "from pathlib import Path\n"
         "from depalma.agent.workers.library_globals import LibraryGlobals\n"
         "from depalma.agent.workers.worker import Worker\n"
@@ -213,7 +190,7 @@ def test_a_function_may_lock_its_scratch_directory(tmp_path: Path) -> None:
         "worker = Worker(socket.socketpair()[0], '.', '1', 1000, 1000, LibraryGlobals())\n"
         "Path(worker.scratch, 'result').write_text('value')\n"
         "os.chmod(worker.scratch, 0o500)\n"
-        "worker._keep_output(types.SimpleNamespace(job=7, task=0, attempt=1, keep_scratch='kept'))\n"
+        "worker._renew_scratch('kept')\n"
         "assert Path('kept/result').read_text() == 'value'\n"
         "assert os.listdir(worker.scratch) == []\n"
     )

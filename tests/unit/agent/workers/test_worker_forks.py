@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.workers.worker import new_modules, newest_module
+from depalma.agent.workers.forks import new_modules, newest_module
 
 #: Many objects and modules, then a fork that does what is asked and says how many pages it has written to.
 FORKED = """
 import gc, os, resource, sys, types
-from depalma.agent.workers.worker import after_fork, new_modules, newest_module
+from depalma.agent.workers.forks import after_fork, new_modules, newest_module
 
 def faults():
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt

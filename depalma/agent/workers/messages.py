@@ -1,0 +1,36 @@
+"""What an agent and its worker say to each other. `marshal` carries each of these as a plain tuple."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+MESSAGE_BYTES = 262_144
+
+
+class WorkerTask(NamedTuple):
+    """A task, as the agent sends it."""
+
+    job: int
+    task: int
+    attempt: int
+    fence: int
+    argument: bytes | None
+    path: str  #: the file with the argument, if it is large
+    item: int  #: its place in that file; -1 = all of it
+    inputs: str  #: a directory that becomes the scratch directory
+    keep_scratch: str  #: where the scratch directory goes at the end; empty = to the trash
+    gpus: str  #: as CUDA_VISIBLE_DEVICES names them
+    variables: dict[str, str]
+    job_key: int  #: of the `WorkerJob`
+
+
+class Outcome(NamedTuple):
+    """How a task has ended."""
+
+    inline: bytes | None = None  #: the pickle of its value or exception, if that is small
+    digest: str = ""  #: the name of the file with the pickle otherwise
+    size_bytes: int = 0
+    error: str = ""  #: empty if it succeeded
+    exit_code: int | None = None  #: this and the rest: of an isolated task whose process died
+    signal: int | None = None
+    error_code: str = ""

@@ -1,0 +1,61 @@
+"""The agent's end of a worker's stdout or stderr. See `output_pipes.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+import resource
+import stat
+
+from depalma.agent.workers.output_pipes import copy_to_spool, reopen
+
+#: After a small piece of output the pipe may fill for this long, so that not every `print` wakes the agent.
+_SMALL_BYTES, _PAUSE_S = 4096, 0.005
+
+
+class OutputReader:
+    """Copies from a pipe to a spool file until it is closed. Errors: OSError, ValueError."""
+
+    def __init__(self, pipe: int, spool: str) -> None:
+        if not stat.S_ISFIFO(os.fstat(pipe).st_mode):
+            raise ValueError("its output is no pipe")
+        self._pipe = reopen(pipe)
+        _keep_descriptors_available(self._pipe)
+        self._spool = spool
+        self._loop = asyncio.get_running_loop()
+        self._pause: asyncio.TimerHandle | None = None
+        self._listen()
+
+    def _listen(self) -> None:
+        self._loop.add_reader(self._pipe, self._readable)
+
+    def _readable(self) -> None:
+        if self._copy_unless_locked() < _SMALL_BYTES:
+            self._loop.remove_reader(self._pipe)
+            self._pause = self._loop.call_later(_PAUSE_S, self._listen)
+
+    def _copy_unless_locked(self) -> int:
+        try:
+            fcntl.flock(self._pipe, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return 0  # The worker is copying. The agent never waits for it, since it may be suspended.
+        try:
+            return copy_to_spool(self._pipe, self._spool)
+        finally:
+            fcntl.flock(self._pipe, fcntl.LOCK_UN)
+
+    def close(self) -> None:
+        """Copies what the worker wrote just before it died."""
+        if self._pause is not None:
+            self._pause.cancel()
+        self._loop.remove_reader(self._pipe)
+        copy_to_spool(self._pipe, self._spool)
+        os.close(self._pipe)
+
+
+def _keep_descriptors_available(newest: int) -> None:
+    """Each worker costs the agent four descriptors, and the usual soft limit of 1024 is too low for a large host."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if newest > soft // 2:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))
