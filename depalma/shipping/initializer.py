@@ -7,13 +7,12 @@ initializer has set, both pickles have an *anchor*, an empty function that leads
 from __future__ import annotations
 
 import os
-import pickle
 import sys
 from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any
 
-from depalma.shipping import coroutines
+from depalma.shipping import coroutines, script
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
@@ -34,7 +33,7 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     """Calls a function in a worker. `setup`: the pickle of anchor, initializer and its arguments."""
     global _kept
     if _kept is None:
-        _kept = _initialize(*pickle.loads(setup))
+        _kept = _initialize(*script.load(setup, "initializer"))
     if _folder:
         os.chdir(_folder)
     namespace = anchor.__globals__

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
-from depalma.shipping import loading, script_classes
+from depalma.shipping import loading, script, script_classes
 
 Function = Callable[..., Any]
 #: Says whether globals or closure of a function have changed since it was loaded.
 HasChanged = Callable[[], object]
 
+
+class _Loaded(NamedTuple):
+    function: Function
+    script: script.Script | None
+    has_changed: HasChanged | None
+
+
 _MOST, _MOST_LARGE = 256, 2
-_small: dict[object, tuple[Function, HasChanged | None]] = {}
-_large: dict[object, tuple[Function, HasChanged | None]] = {}
+_small: dict[object, _Loaded] = {}
+_large: dict[object, _Loaded] = {}
 #: Set by a worker that cleans up after its tasks.
 watch: Callable[[Function], HasChanged] | None = None
 
@@ -24,16 +30,16 @@ def load(source: bytes | str) -> Function:
     if isinstance(source, str):
         with open(source, "rb") as file:
             source = file.read()
-    function: Function = pickle.loads(source)
+    function: Function = script.load_function(source)
     return function
 
 
 def function_of(source: bytes | str, job: object) -> Function:
     """Does the same for the tasks of a job, which share the function as long as none of them changes it."""
     key = source, job
-    function, has_changed = _small.get(key) or _large.get(key) or (None, None)
-    if function is not None and not (has_changed and has_changed()):
-        return function
+    known = _small.get(key) or _large.get(key)
+    if known is not None and not (known.has_changed and known.has_changed()) and script.resume(known.script):
+        return known.function
     kept, most = (_large, _MOST_LARGE) if isinstance(source, str) or loading.is_large(source) else (_small, _MOST)
     if key not in kept and len(kept) >= most:
         del kept[next(iter(kept))]
@@ -43,7 +49,8 @@ def function_of(source: bytes | str, job: object) -> Function:
     finally:
         loading.writable = None
     script_classes.note()
-    kept[key] = loaded, _or_written(watch(loaded), arrays) if watch is not None else None
+    has_changed = _or_written(watch(loaded), arrays) if watch is not None else None
+    kept[key] = _Loaded(loaded, script.current(), has_changed)
     return loaded
 
 

@@ -33,6 +33,11 @@ def enter(root: str, user_code: tuple[str, ...], *, of_user: bool) -> None:
         _entered = user_code
 
 
+def root_directory() -> str:
+    """Returns the directory that was given to `enter`."""
+    return _root
+
+
 def is_shipped(module: str) -> bool:
     """Returns whether a module belongs to the user code of this worker's tasks."""
     return module.partition(".")[0] in _shipped

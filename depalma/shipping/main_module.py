@@ -1,0 +1,81 @@
+"""The module `__main__` of a worker, and of the processes that a task starts: it shows the task's script.
+
+`pickle`, `multiprocessing` and `typing.get_type_hints` find the functions and classes of a script there, by name.
+"""
+
+from __future__ import annotations
+
+import operator
+import sys
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+from typing import Any
+
+from depalma.shipping import loading, script
+from depalma.shipping.rebuilding import Applied
+
+#: The program that the process was started with still runs, so its module has to stay alive.
+_replaced: list[ModuleType] = []
+
+
+def install() -> None:
+    """Replaces `__main__`, once for the life of the process."""
+    _replaced.append(sys.modules["__main__"])
+    sys.modules["__main__"] = sys.modules["__mp_main__"] = _ScriptModule("__main__")
+
+
+class _ScriptModule(ModuleType):
+    """A module whose attributes are the globals of the running task's script."""
+
+    @property
+    def __dict__(self) -> dict[str, Any]:  # type: ignore[override]
+        return script.current_or_new().globals
+
+    @property
+    def __spec__(self) -> ModuleSpec:  # type: ignore[override]
+        return ModuleSpec(_NameForChildren("__main__"), None)
+
+    def __getattr__(self, name: str) -> Any:
+        current = script.current()
+        # The file is not on this host. Libraries are prepared for a main module without one, as a notebook has.
+        if current is not None and name != "__file__":
+            for names in (current.globals, current.other_names):
+                if name in names:
+                    return names[name]
+        raise AttributeError(f"module '__main__' has no attribute {name!r}")
+
+    def __setattr__(self, name: str, value: object) -> None:
+        vars(self)[name] = value
+
+    def __delattr__(self, name: str) -> None:
+        if name not in vars(self):
+            raise AttributeError(name)
+        del vars(self)[name]
+
+
+class _NameForChildren(str):
+    """The name of the main module. The process that unpickles it gets the task's script.
+
+    The first thing that `multiprocessing` sends to a child of `spawn` or `forkserver` has the name of the main module,
+    for the child to import. The script cannot be imported here, so its pickles go with the name instead. The child ends
+    up with the plain name `__main__`, for which it imports nothing.
+    """
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        current = script.current()
+        if current is None or not current.pickles:
+            return str, ("__main__",)
+        # The child needs the search path first, to find Depalma and the user's modules.
+        set_path = Applied(setattr, Applied(__import__, "sys"), "path", sys.path)
+        load_script = Applied(_load_in_child, loading.root_directory(), current.pickles)
+        return operator.getitem, ([set_path, load_script, "__main__"], -1)
+
+
+def _load_in_child(root: str, pickles: dict[bytes, script.Role]) -> None:
+    if script.current() is not None:
+        return  # the task itself has copied the name
+    install()
+    loading.enter(root, (), of_user=False)
+    script.begin_task(lambda: None, keeps_state=False)
+    for data, role in pickles.items():
+        script.load(data, role)

@@ -1,0 +1,280 @@
+"""Steps that replace those of cloudpickle when a function or class that was sent by value is unpickled.
+
+cloudpickle rebuilds a definition in two steps: it *makes* an empty one, which other objects can refer to, and later
+*fills* it. `by_value.py` wraps these in `step(...)`. A process that has this module runs the function of that name
+below. Any other, such as a worker or client of an older release, runs cloudpickle's own step, here called `default`.
+
+In a task, definitions join its `script.Script`. Anywhere else, as in a result, those that the process has already stand
+for their copies and are left unchanged.
+
+Stored jobs and results depend on the name of this module, on `choose`, and on the names and parameters in `_STEPS`.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import pickle
+import sys
+import typing
+import weakref
+from collections.abc import Callable, Iterable, MutableMapping
+from functools import partial
+from types import FunctionType
+from typing import Any
+
+from depalma.shipping import class_building, loaded_functions, script, script_classes
+from depalma.shipping.script import KeptClass, Load, running_load
+
+Default = Callable[..., Any]
+#: The name of a file, the number of the first line, and the text from there on.
+Source = tuple[str, int, str]
+
+
+class Applied:
+    """Is unpickled as `function(*arguments)`."""
+
+    def __init__(self, function: Callable[..., Any], *arguments: object) -> None:
+        self._reduced = function, arguments
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduced
+
+    def __call__(self, *arguments: object) -> Any:
+        """Calls what it stands for. Pickle wants a callable wherever the value is going to be called."""
+        return pickle.loads(pickle.dumps(self))(*arguments)
+
+
+def if_loaded(function: Callable[[Any, Any], Any]) -> Applied:
+    """Returns what is unpickled as `function(details, default)` by a process that has imported it.
+
+    Any other gets `typing.cast`, which returns its second argument: the default.
+    """
+    modules = Applied(getattr, Applied(__import__, "sys"), "modules")
+    module = Applied(dict.get, modules, function.__module__)
+    return Applied(getattr, module, function.__name__, typing.cast)
+
+
+def step(name: str, default: Default, *details: object) -> Applied:
+    """Returns what is unpickled as the step of this name, with `default` and `details` as its first arguments."""
+    return Applied(_CHOOSE, (name, *details), default)
+
+
+def choose(request: tuple[Any, ...], default: Default) -> Default:
+    """Returns the step that a pickle asks for; the default for one of a later release."""
+    name, *details = request
+    return partial(_STEPS[name], default, *details) if name in _STEPS else default
+
+
+_CHOOSE = if_loaded(choose)
+_unfilled_outside_tasks = weakref.WeakValueDictionary[int, object]()
+
+
+def _unfilled() -> MutableMapping[int, object]:
+    """Returns the definitions that were made and not filled yet, by `id`. No others may be changed."""
+    load = running_load.get()
+    return _unfilled_outside_tasks if load is None else load.unfilled
+
+
+# ---------------------------------------------------------------- pickles within a call
+
+
+def _job_function(default: Default) -> object:
+    load = running_load.get()
+    return default() if load is None else load.task.job_function()
+
+
+def _shared_function(default: Default, data: bytes) -> object:
+    if running_load.get() is None:
+        return default(data)
+    return loaded_functions.function_of(data, os.environ.get("DEPALMA_JOB_ID"))
+
+
+def _stored_value(default: Default, data: bytes) -> object:
+    return default(data) if running_load.get() is None else script.load(data, "stored")
+
+
+# ---------------------------------------------------------------- functions, and other objects that have a name
+
+
+def _globals(default: Default, attributes: dict[str, Any]) -> object:
+    """Returns the globals for the functions of the script. `attributes` are `__name__` and its like."""
+    load = running_load.get()
+    if load is None or load.role != "call":
+        return attributes
+    shared = load.script_to_extend().globals
+    for name, value in attributes.items():
+        shared.setdefault(name, value)
+    return shared
+
+
+def _make_named(default: Default, name: str, *arguments: object) -> object:
+    """Returns the object that plain pickle would refer to as `__main__.name`."""
+    made = default(*arguments)
+    load = running_load.get()
+    if load is None or load.role == "call":
+        names = vars(sys.modules["__main__"]) if load is None else load.script_to_extend().globals
+        known = names.get(name)
+        if type(known) is type(made) and getattr(known, "__code__", None) == getattr(made, "__code__", None):
+            return known
+    if load is not None:
+        _define(load, name, made)
+    if type(made).__weakrefoffset__:  # the others are made whole
+        _unfilled()[id(made)] = made
+    return made
+
+
+def _define(load: Load, name: str, value: object) -> None:
+    current = load.script_to_extend()
+    names = current.globals if load.role == "call" else current.other_names
+    if name not in names:
+        names[name] = value
+        current.pickles[load.data] = load.role
+
+
+def _fill_named(default: Default, target: object, state: object) -> None:
+    if _unfilled().pop(id(target), None) is not None:
+        default(target, state)
+
+
+def _set_attributes(default: Default, target: object, attributes: dict[str, Any]) -> None:
+    for name, value in attributes.items():
+        object.__setattr__(target, name, value)
+
+
+def _fill_function(default: Default, source: Source | None, function: FunctionType, state: tuple[Any, Any]) -> None:
+    load = running_load.get()
+    if load is not None:
+        if source is not None:
+            _add_source(load, function, *source)
+        _, fields = state
+        _drop_duplicates(load, function.__globals__, fields)
+    default(function, state)
+
+
+def _drop_duplicates(load: Load, present: dict[str, Any], fields: dict[str, Any]) -> None:
+    """Changes the fields of a function so that it uses the globals that are present, and not its copies of them."""
+    sent = fields["__globals__"]
+    for name in [name for name in sent if name in present]:
+        duplicate = sent.pop(name)
+        if duplicate is not present[name] and _has_identity(duplicate):
+            load.duplicates[id(duplicate)] = duplicate, present[name]
+    # In `def get(default=MISSING): if default is MISSING: ...` the two must stay the same object.
+    if load.duplicates and fields["__defaults__"]:
+        fields["__defaults__"] = tuple(_original(load, value) for value in fields["__defaults__"])
+    if load.duplicates and fields["__kwdefaults__"]:
+        fields["__kwdefaults__"] = {name: _original(load, value) for name, value in fields["__kwdefaults__"].items()}
+
+
+def _has_identity(value: object) -> bool:
+    """Returns whether two references to the value are meant as one object. Equal numbers share one by chance."""
+    kind = type(value)
+    return kind in (object, list, dict, set) or (kind.__module__ == "__main__" and not issubclass(kind, enum.Enum))
+
+
+def _original(load: Load, value: object) -> object:
+    _, original = load.duplicates.get(id(value), (None, value))
+    return original
+
+
+def _add_source(load: Load, function: FunctionType, file: str, first_line: int, text: str) -> None:
+    if function.__globals__.get("__name__") != "__main__" and os.path.exists(file):
+        return  # the host may import this module, and then needs all of its lines
+    lines = load.script_to_extend().sources.setdefault(file, [])
+    sent = [f"{line}\n" for line in text.removesuffix("\n").split("\n")]
+    start = first_line - 1
+    lines.extend(["\n"] * (start - len(lines)))
+    lines[start : start + len(sent)] = sent
+
+
+# ---------------------------------------------------------------- classes
+
+
+def _make_class(default: Default, class_id: str, is_named: bool, outline: tuple[Any, ...], *_: object) -> type:
+    load = running_load.get()
+    if load is None:
+        cls = script_classes.tracked(class_id)
+        if cls is None:
+            cls = class_building.make(class_building.Outline(*outline))
+            _unfilled()[id(cls)] = cls
+            script_classes.track(class_id, cls)
+        return cls
+    cls = _class_of_task(load, class_id, class_building.Outline(*outline))
+    if is_named:
+        _define(load, cls.__qualname__, cls)
+    return cls
+
+
+def _class_of_task(load: Load, class_id: str, outline: class_building.Outline) -> type:
+    current = load.script_to_extend()
+    if class_id in current.classes:
+        cls = current.classes[class_id]
+        # While an initializer runs, the methods that it calls have to see the globals that it sets.
+        if load.role == "initializer" or (load.role == "call" and class_id in current.provisional):
+            current.provisional.discard(class_id)
+            load.unfilled[id(cls)] = cls
+        return cls
+    kept = script.kept_classes.get(class_id)
+    cls = class_building.make(outline) if kept is None else kept.cls
+    current.classes[class_id] = load.unfilled[id(cls)] = cls
+    script_classes.track(class_id, cls)
+    if load.role == "stored":
+        current.provisional.add(class_id)
+    return cls
+
+
+def _add_members(default: Default, members: list[tuple[Any, ...]], cls: Any) -> None:
+    if id(cls) in _unfilled() and not cls.__members__:
+        class_building.add_members(cls, [class_building.Member(*member) for member in members])
+
+
+def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
+    """Sets attributes before the class is filled, because instances within its other attributes need them."""
+    if id(cls) in _unfilled():
+        missing = {name: value for name, value in attributes.items() if name not in vars(cls)}
+        class_building.set_attributes(cls, missing)
+
+
+def _fill_class(
+    default: Default, class_id: str, _done: Iterable[object], fields: tuple[Any, ...], cls: type, _state: object
+) -> None:
+    if id(cls) not in _unfilled():
+        return
+    body = class_building.Body(*fields)
+    load = running_load.get()
+    if load is None:
+        class_building.fill(cls, body)
+    else:
+        body.attributes.update({name: _original(load, value) for name, value in body.attributes.items()})
+        _fill_class_of_task(load, class_id, cls, body)
+    _unfilled().pop(id(cls), None)
+
+
+def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_building.Body) -> None:
+    current = load.script_to_extend()
+    assigned_by_tasks = {}
+    if class_id in script.kept_classes:
+        sent = script.kept_classes[class_id].sent
+        assigned_by_tasks = {name: value for name, value in vars(cls).items() if sent.get(name, value) is not value}
+    class_building.fill(cls, body)
+    if body.reducer is not None:
+        current.reducers[cls] = body.reducer
+    if load.task.keeps_state:
+        script.kept_classes[class_id] = KeptClass(cls, dict(vars(cls)), current)
+        class_building.set_attributes(cls, assigned_by_tasks)
+
+
+_STEPS: dict[str, Callable[..., Any]] = {
+    "job_function": _job_function,
+    "shared_function": _shared_function,
+    "stored_value": _stored_value,
+    "globals": _globals,
+    "make_named": _make_named,
+    "fill_named": _fill_named,
+    "set_attributes": _set_attributes,
+    "fill_function": _fill_function,
+    "make_class": _make_class,
+    "add_members": _add_members,
+    "set_early": _set_early,
+    "fill_class": _fill_class,
+}
