@@ -143,7 +143,7 @@ def agent_loss(cluster: LocalCluster, client: Client, scale: float) -> None:
 
 def lose_agent(cluster: LocalCluster, client: Client) -> float:
     """Returns how long a task did not run after its agent was killed, in seconds."""
-    job = client.command(["sleep", "600"], name="sleep")
+    job = client.command(["sleep", "600"], name="sleep", survive_s=0)
     first = wait_for(lambda: job.tasks()[0], lambda task: task.state == "running")
     killed = time.time()
     cluster.kill(first.host)

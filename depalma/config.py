@@ -16,7 +16,7 @@ from depalma.errors import ConfigError
 from depalma.files import whole_files, yaml_files
 from depalma.model import MasterAddress, mail, saved_text
 from depalma.model.hosts import host_and_port
-from depalma.model.lease import LeaseTimes, lease_times
+from depalma.model.lease import LeaseTimes, SurvivalRule, lease_times
 from depalma.model.names import with_normalised_names
 from depalma.model.owner_policy import BadOwnerPolicy, OwnerPolicy, check
 from depalma.security.certificates import CA_FILE, CA_WANTS_TLS, member_file
@@ -69,6 +69,8 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     lease_s: float = 10.0  #: an agent without contact to a leader for this long kills its tasks and stops
     lease_margin: float = 0.25  #: a leader requeues a host's tasks after lease_s * (1 + lease_margin)
+    survive_share: float = 0.25  #: a task may go on without a leader for this share of the time that it has run
+    survive_max_s: float = 1800.0  #: and for at most this long, unless its job says otherwise
     heartbeat_s: float = 0.0  #: interval of agents' heartbeats; 0 = a tenth of lease_s
     election_s: tuple[float, float] = (0.3, 0.6)
     history_days: float = 30.0  #: finished jobs are kept this long
@@ -113,6 +115,11 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     def lease_times(self) -> LeaseTimes:
         """Returns all times that depend on the lease."""
         return lease_times(self.lease_s, self.lease_margin, self.heartbeat_s)
+
+    @property
+    def survival(self) -> SurvivalRule:
+        """Returns the rule for the leases of single attempts."""
+        return SurvivalRule(self.survive_share, self.survive_max_s)
 
 
 class ClusterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -289,6 +296,8 @@ def _address_problem(host: str, ssh: str, *, required: bool) -> str:
 
 #: The allowed ranges of settings that do not depend on others.
 LIMITS: dict[str, tuple[float, float]] = {
+    "survive_share": (0, 100),
+    "survive_max_s": (0, 30 * 86_400),
     "history_days": (0, 100_000),
     "history_jobs": (0, 10**9),
     "open_job_idle_s": (60, 1e9),

@@ -4,7 +4,9 @@ What it guarantees:
 - Every process of a task is its descendant (it is a subreaper), whatever that process does to hide.
 - It holds the deadline of the lease itself (CLOCK_BOOTTIME, so that sleep counts). When that passes, everything is
   killed, whether the agent is alive, stopped, swapped out or dead.
-- When the agent dies, everything is killed, and the masters are told that nothing of it lives any more.
+  Only tasks with a longer lease of their own go on, each until its own deadline.
+- When the agent dies, commands that it has asked to keep wait for the next agent, within their deadlines. Everything
+  else is killed, and the masters are told so.
 
 It is one small process with one thread, and imports the standard library only. `agent/monitor_link.py` starts it by
 file name; `agent/monitor/messages.py` lists what agent and monitor tell each other. Each user's sandbox has
@@ -14,6 +16,7 @@ one more, below this one, which starts her processes (`agent/sandboxes/monitor_r
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import select
 import signal
@@ -23,7 +26,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 if __name__ == "__main__":  # started isolated (-I -S): the package is found beside this file
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -32,10 +35,12 @@ from depalma.agent.monitor import namespaces, process_tree, sandbox
 from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
-from depalma.agent.monitor.fork_exec import SpawnError
+from depalma.agent.monitor.deadlines import Confirmation, Deadlines
+from depalma.agent.monitor.fork_exec import ChildMessages, SpawnError
 from depalma.agent.monitor.messages import (
     EXEC_REFUSED,
     EXEC_TASK_ENDED,
+    LEASE_OVER,
     SENT_TERMINAL,
     STUCK,
     ExecRequest,
@@ -44,6 +49,7 @@ from depalma.agent.monitor.messages import (
 )
 from depalma.agent.monitor.output_pipes import OutputCopier
 from depalma.agent.monitor.process_suspender import ProcessSuspender
+from depalma.agent.monitor.sandbox_links import SandboxLink
 from depalma.agent.monitor.spawner import (
     FORK_SERVER,
     HELPER,
@@ -52,9 +58,11 @@ from depalma.agent.monitor.spawner import (
     SlotDirectories,
     SpawnedProcess,
     Spawner,
+    fork_helper,
     marker,
 )
 from depalma.agent.monitor.spool_labels import SpoolLabels
+from depalma.agent.monitor.takeover import Dismissed, TakeoverSocket
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.monitor.unkillable import UnkillableProcesses
 
@@ -62,6 +70,8 @@ _LOOK_S = 0.2
 #: A little longer than between two pings of the agent, which wake this process anyway.
 _CALM_S = 1.1
 _KILL_AGAIN_S = 0.05
+#: How soon a new agent is noticed.
+_AGENT_LOOK_S = 0.1
 #: /proc may show too few children while some of them end: it is read again, whether there is a reason or not.
 _SWEEP_S = 1.0
 #: How long ends are collected that nobody waits for: with 2 ms, a command of 1 ms costs all processes half as much
@@ -81,6 +91,8 @@ _LITTLE_OUTPUT_BYTES, _OUTPUT_REST_S = 16_384, 0.005
 #: How long the output of a task that was killed may take to reach a file on a server.
 _RELAY_ENDS_S = 1.0
 _PR_SET_DUMPABLE = 4
+_LEASE_OVER = LimitExceeded(LEASE_OVER, "the host's lease is over")
+_AGENT_DIED = "agent died"
 
 
 class ExecRefused(Exception):
@@ -105,7 +117,17 @@ class Monitor:
         self.unkillable = UnkillableProcesses()
         self.output = OutputCopier()
         self._children = process_tree.OwnChildren()
-        self.lease_until = 0.0  #: 0 = nothing may run
+        self.deadlines = Deadlines()
+        self.due_s = 0.0  #: the first deadline that is not known to have been kept; 0 = there is none
+        self.kept: dict[
+            int, tuple[Any, ...]
+        ] = {}  #: by key, commands for the next agent: attempt, and the agent's notes
+        self.sandbox_links: dict[int, SandboxLink] = {}  #: by the key of the sandbox
+        self.outside: MonitorChannel | None = None  #: in a sandbox: the other end of such a link
+        self.has_agent = True
+        self._kept_exits: dict[int, ProcessExit] = {}  #: the agent may die before it has recorded them
+        self._watchdog_fd = -1
+        self._confirmed = Confirmation()
         self.by_pid: dict[int, SpawnedProcess] = {}
         self.by_key: dict[int, SpawnedProcess] = {}
         self.unattributed: dict[int, set[int]] = {}  #: orphans without a marker, and the keys they may belong to
@@ -131,6 +153,10 @@ class Monitor:
             "resume": self._resume,
             "lower": self.suspender.lower,
             "lease": self._lease,
+            "watchdog": self._watchdog,
+            "link": self._link,
+            "keep": self._keep,
+            "release": self._release,
             "environment": self._environment,
             "identity": self.identity.update,
             "kill_all": self._kill_all,
@@ -171,6 +197,8 @@ class Monitor:
         self._tell_now = False
 
     def _tell_exit(self, ended: ProcessExit) -> None:
+        if ended.key in self.kept:
+            self._kept_exits[ended.key] = ended
         if not self._exits:
             self._exits_since_s = time.monotonic()
         self._exits.append(tuple(ended))
@@ -184,9 +212,9 @@ class Monitor:
         if any(process.limit_watch is not None for process in self.by_key.values()):
             return LOOK_S
         now = boottime()
-        if self.lease_until:
+        if self.due_s:
             look_s = _LOOK_S if self.unattributed else _CALM_S
-            return min(look_s, self.suspender.wait_s(now), max(0.0, self.lease_until - now))
+            return min(look_s, self.suspender.wait_s(now), max(_COALESCE_S, self.due_s - now))
         return _LOOK_S if self.unattributed else 5.0
 
     def tick(self) -> None:
@@ -196,7 +224,7 @@ class Monitor:
         if self._lifelines_due:
             self._lifelines_due = False
             for process in self.by_key.values():
-                process.extend_lifeline(self.lease_until)
+                process.extend_lifeline(self.deadlines.last_s)
         for process in list(self.by_key.values()):
             if process.kill_at is not None and now >= process.kill_at:
                 process.signal(signal.SIGKILL)
@@ -243,14 +271,15 @@ class Monitor:
         process = SpawnedProcess(request.key, request.slot, (out, err))
         try:
             if not self._may_start:
-                raise SpawnError("the host's lease is over", 126)
+                process.cause = _LEASE_OVER
+                raise SpawnError(_LEASE_OVER.words, 126)
             if request.refusal:
                 raise SpawnError(request.refusal, 126)
             if request.slot == SANDBOX:
                 request.variables[sandbox.METHOD.encode()] = self.sandbox_method.encode()
             if request.person and request.slot >= 0:
                 self.spool_labels.write(request.slot, out or err)
-            self.spawner.spawn(process, request, fd, self.lease_until)
+            self.spawner.spawn(process, request, fd, self.deadlines.last_s)
         except SpawnError as error:
             process.cut_lifeline()
             self._discard_group(process)
@@ -259,26 +288,29 @@ class Monitor:
                 process.relay.cut_lifeline()
             self.slot_directories.finish(process)  # its inputs may be there already
             now = time.time()
-            end = ProcessExit(request.key, error.exit_code << 8, now, now, str(error))
+            end = ProcessExit(
+                request.key, error.exit_code << 8, now, now, str(error), LEASE_OVER if process.cause else ""
+            )
             self._tell_exit(end._replace(left_files=process.left_files, in_submit_dir=process.in_submit_dir))
             return
         finally:
             if fd >= 0:
                 os.close(fd)
-        self._look_after(process)
+        self.look_after(process)
         if request.slot >= 0:
             self.running[request.slot] = request.key
 
     @property
     def _may_start(self) -> bool:
-        return boottime() < self.lease_until and not self.stopping
+        return boottime() < self.deadlines.until_s and not self.stopping
 
-    def _look_after(self, process: SpawnedProcess) -> None:
+    def look_after(self, process: SpawnedProcess) -> None:
+        """Begins to watch a process that has just been started."""
         self.by_pid[process.pid] = self.by_key[process.key] = process
         self.suspender.look_soon()
         self.output.add(process.pipes)
         if process.relay is not None:
-            self._look_after(process.relay)
+            self.look_after(process.relay)
 
     def _start_next(self, slot: int) -> None:
         """Starts the next command of a slot that is free now."""
@@ -307,7 +339,8 @@ class Monitor:
             return
         worker.pid = pid
         self._forget_orphan(pid)
-        self._look_after(worker)
+        self.look_after(worker)
+        self.due_s = self.deadlines.until_s  # it may have passed already
 
     def _forget_orphan(self, pid: int) -> None:
         self.unattributed.pop(pid, None)
@@ -336,7 +369,7 @@ class Monitor:
             self._tell_exit(ProcessExit(request.key, error.exit_code << 8, now, now, str(error)))
         else:
             task.exec_processes = [other for other in task.exec_processes if other.key in self.by_key] + [process]
-            self._look_after(process)
+            self.look_after(process)
         finally:
             for fd in fds:
                 os.close(fd)
@@ -387,9 +420,36 @@ class Monitor:
         for slot in self.queues.keys() - self.running.keys():
             self._start_next(slot)
 
-    def _lease(self, until_s: float) -> None:
-        self.lease_until = until_s  # `tick` sees whether it is over: a newer one may be behind this one
+    def _lease(self, *fields: Any) -> None:
+        self.deadlines = Deadlines(*fields)  # `tick` sees whether they have passed: newer ones may be behind these
+        self.due_s = self.deadlines.until_s
         self._lifelines_due = True
+
+    def _watchdog(self, output_limit_bytes: int) -> None:
+        """Takes the file in which an agent's watchdog looks for confirmations, and that agent's limit of output."""
+        if self._watchdog_fd >= 0:
+            os.close(self._watchdog_fd)
+        self._watchdog_fd = self.channel.received_fds.popleft()
+        self._confirmed.write(self._watchdog_fd)
+        self.slot_directories.output_limit_bytes = output_limit_bytes
+
+    def _link(self, key: int | None) -> None:
+        """Takes the channel to the monitor in a sandbox; without a key, that to the monitor outside."""
+        fd = self.channel.received_fds.popleft()
+        if key is None:
+            self.outside = MonitorChannel(socket.socket(fileno=fd))
+        elif key in self.by_key:
+            self.sandbox_links[key] = SandboxLink(fd)
+        else:
+            os.close(fd)
+
+    def _keep(self, key: int, notes: tuple[Any, ...]) -> None:
+        if key in self.by_key:
+            self.kept[key] = notes
+
+    def _release(self, attempt: tuple[int, int, int]) -> None:
+        for key in [key for key in self._kept_exits if self.kept[key][0] == attempt]:
+            del self.kept[key], self._kept_exits[key]
 
     def _environment(self, number: int, variables: dict[bytes, bytes] | None) -> None:
         if variables is None:
@@ -398,7 +458,7 @@ class Monitor:
             self.spawner.environments[number] = variables
 
     def _kill_all(self, number: int) -> None:
-        self.lease_until = 0.0
+        self._lease()
         self.kill_everything()
         self.channel.queue(("all_dead", number))
 
@@ -422,7 +482,7 @@ class Monitor:
             process_tree.send_tree(os.getpid(), signal.SIGTERM, without=sandboxes)  # they get this message too
             process_tree.send_tree(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
             end = boottime() + grace_s
-            while self.by_key and boottime() < min(end, self.lease_until):
+            while self.by_key and boottime() < min(end, self.due_s):
                 time.sleep(0.01)
                 self.output.copy()
                 self.reap()
@@ -525,7 +585,8 @@ class Monitor:
         tasks = {key for key, process in self.by_key.items() if process.slot not in NO_TASKS}
         candidates = self.unattributed.setdefault(pid, tasks)
         candidates &= self.by_key.keys()
-        if not candidates or mark.startswith(marker(0)[:-1]):
+        may_have_expired = any(self.by_key[key].cause == _LEASE_OVER for key in candidates)
+        if not candidates or may_have_expired or mark.startswith(marker(0)[:-1]):
             process_tree.send_tree(pid, signal.SIGKILL)
             process_tree.send(pid, os.getpid(), signal.SIGKILL)
 
@@ -533,6 +594,10 @@ class Monitor:
         del self.by_key[process.key]
         if process.slot == HELPER:
             return
+        if process.key in self.sandbox_links:
+            self.sandbox_links.pop(process.key).close()
+            if process.status and not self.has_agent:
+                self.stopping = _AGENT_DIED  # the process around it was killed: nobody vouches that its tasks are dead
         self.suspender.forget(process.key)
         lost_output = self._finish_output(process)
         # Both are called in any case: its inputs may be there although it did not start.
@@ -566,15 +631,56 @@ class Monitor:
         if process.limit_watch is not None:
             self.groups.discard(process.limit_watch.group)
 
+    # ------------------------------------------------------------ deadlines
+
     def _expire_if_due(self) -> None:
-        if not 0 < self.lease_until <= boottime():
+        now = boottime()
+        if not 0 < self.due_s <= now:
             return
-        late_s, count = boottime() - self.lease_until, len(self.by_key)
-        self.lease_until = 0.0
+        if now < self.deadlines.last_s:
+            self._expire_some(now)
+            return
+        late_s, count = now - self.deadlines.last_s, len(self.by_key)
+        self._lease()
         self.channel.queue(("expired", late_s))
-        if count or self.unattributed:
+        if count or self.unattributed or self.kept:
             self.kill_everything()
             say(f"lease over ({late_s:.2f} s ago): killed {count} process trees")
+
+    def _expire_some(self, now: float) -> None:
+        """Kills the processes whose deadline has passed, and confirms that once the sandboxes have done so too."""
+        deadlines = self.deadlines
+        tasks = [process for process in self.by_key.values() if process.slot not in NO_TASKS]
+        self._kill_at_once([task for task in tasks if deadlines.of(task.key) <= now])
+        due_s = min((until_s for until_s in deadlines.by_key.values() if until_s > now), default=deadlines.last_s)
+        for key, link in self.sandbox_links.items():
+            link.read()
+            if link.is_late(deadlines, now):
+                self.by_key[key].cause = _LEASE_OVER
+                self._kill(key, 0.0)
+            if self.by_key[key].kill_at is None:
+                due_s = min(due_s, link.due_s(deadlines))
+        self.due_s = due_s
+        self._confirmed = Confirmation(deadlines.issued_s, due_s)
+        if self._watchdog_fd >= 0:
+            self._confirmed.write(self._watchdog_fd)
+        if self.outside is not None:
+            self.outside.queue(("confirmed", tuple(self._confirmed)))
+            self.outside.flush()
+
+    def _kill_at_once(self, processes: list[SpawnedProcess]) -> None:
+        """Kills processes that may not live any longer, and every orphan that may be theirs."""
+        for process in processes:
+            process.cause = process.cause or _LEASE_OVER
+            if process.leaf is not None:
+                process.leaf.kill()
+            if process.limit_watch is not None:
+                process.limit_watch.group.kill()
+            if process.relay is not None:
+                process.relay.end(0.0, polite=False)
+        self.sweep()
+        for process in processes:
+            process.end(0.0, polite=False)
 
     def kill_everything(self) -> None:
         """Kills every descendant and returns when none is left; what they wrote is kept."""
@@ -596,6 +702,54 @@ class Monitor:
         for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):
             known.clear()
         self.suspender.forget()
+        self.kept.clear()
+        self._kept_exits.clear()
+        while self.sandbox_links:
+            self.sandbox_links.popitem()[1].close()
+
+    # ------------------------------------------------------------ between two agents
+
+    def detach(self) -> None:
+        """Kills what cannot go on without the agent, which is gone."""
+        self.has_agent = False
+        self.channel.close()
+        self.queues.clear()
+        self.spawner.environments.clear()
+        self._kill_at_once(self._not_kept())
+
+    def _not_kept(self) -> list[SpawnedProcess]:
+        spared = self.kept.keys() | self.sandbox_links.keys()
+        return [process for process in self.by_key.values() if process.key not in spared and process.slot != HELPER]
+
+    def is_settled(self, *, impatient: bool) -> bool:
+        """Returns whether only kept commands are left. `impatient`: sandboxes that have not said so are killed."""
+        settled = not self._not_kept()
+        for key, link in self.sandbox_links.items():
+            link.read()
+            if link.kept is None:
+                settled = False
+                if impatient:
+                    self._kill(key, 0.0)
+        return settled
+
+    def all_kept(self) -> dict[int, tuple[Any, ...]]:
+        """Returns the kept commands, with those in sandboxes."""
+        kept = dict(self.kept)
+        for link in self.sandbox_links.values():
+            kept.update(link.kept or {})
+        return kept
+
+    def attach(self, sock: socket.socket, lock_fd: int = -1) -> None:
+        """Goes on with a new agent. The monitor that has the lock tells it what it inherits (agent/inheritance.py)."""
+        self.has_agent = True
+        channel = self.channel = MonitorChannel(sock)
+        if lock_fd >= 0:
+            channel.queue(("inherit", os.getpid(), tuple(self.deadlines), self.identity["notes"]), os.dup(lock_fd))
+            channel.queue(("kept", 0, self.kept))
+            for key, link in self.sandbox_links.items():
+                channel.queue(("kept", key, link.kept), link.connect_agent())
+        self._exits = [tuple(ended) for ended in self._kept_exits.values()]
+        self._tell_now = True
 
 
 def _limits_for_exec(task: SpawnedProcess, *, isolated: bool) -> Callable[[list[bytes]], list[bytes]] | None:
@@ -624,60 +778,131 @@ def say(text: str) -> None:
             os.write(2, line.encode(errors="surrogateescape"))  # a directory may have any bytes as its name
 
 
-def serve(monitor: Monitor, wakeup: socket.socket) -> str:
-    """Runs until the agent is gone. Returns why it is."""
-    channel = monitor.channel
-    poller = select.poll()
-    poller.register(wakeup, select.POLLIN)
-    poller.register(channel.sock, select.POLLIN)
-    alarm = Alarm()
-    poller.register(alarm.fd, select.POLLIN)
-    poller.register(monitor.output, select.POLLIN)
-    pending = waits = output_rests = False
-    while not monitor.stopping:
-        if pending != waits:
-            poller.modify(channel.sock, select.POLLIN | (select.POLLOUT if pending else 0))
-            waits = pending
-        alarm.set(monitor.lease_until)
-        ready = {fd for fd, _ in poller.poll(1000 * (_OUTPUT_REST_S if output_rests else monitor.wait_s()))}
-        if output_rests or monitor.output.fileno() in ready:
-            output_rests = 0 < monitor.output.copy() < _LITTLE_OUTPUT_BYTES
-            poller.modify(monitor.output, 0 if output_rests else select.POLLIN)
-        if alarm.fd in ready:
-            alarm.silence()
+class EventLoop:
+    """Waits for whatever concerns a monitor, and has it handled."""
+
+    def __init__(self, monitor: Monitor) -> None:
+        self._monitor = monitor
+        self._alarm = Alarm()
+        self._wakeup, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._output_rests = False
+        self._poller = select.poll()
+        for fd in (self._wakeup, self._alarm.fd, monitor.output.fileno()):
+            self._poller.register(fd, select.POLLIN)
+        signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        signal.set_wakeup_fd(waker, warn_on_full_buffer=False)
+
+    def _turn(self, most_s: float = math.inf) -> None:
+        """Waits once, and handles what has happened. Errors: EOFError when the agent is gone."""
+        monitor = self._monitor
+        self._alarm.set(monitor.due_s)
+        wait_s = _OUTPUT_REST_S if self._output_rests else min(most_s, monitor.wait_s())
+        ready = {fd for fd, _ in self._poller.poll(1000 * wait_s)}
+        if self._output_rests or monitor.output.fileno() in ready:
+            self._output_rests = 0 < monitor.output.copy() < _LITTLE_OUTPUT_BYTES
+            self._poller.modify(monitor.output, 0 if self._output_rests else select.POLLIN)
+        if self._alarm.fd in ready:
+            self._alarm.silence()
+        if monitor.channel.sock.fileno() in ready:
+            monitor.handle_all(monitor.channel.receive())
+        if self._wakeup in ready:
+            os.read(self._wakeup, 4096)
+            monitor.reap()
+        monitor.tick()
+
+    def serve(self) -> None:
+        """Runs until the agent is gone, or has asked for an orderly end."""
+        monitor, channel = self._monitor, self._monitor.channel
+        channel.queue(("ready", {**monitor.groups.facts(), "people": monitor.sandbox_method}))
+        self._poller.register(channel.sock, select.POLLIN)
+        waits_for_room = False
+        with contextlib.suppress(EOFError):
+            while True:
+                # Not a failed write but the end of its messages counts: the agent's last ones matter to the next agent.
+                with contextlib.suppress(ConnectionError):
+                    monitor.flush()
+                    if channel.flush() == waits_for_room:
+                        waits_for_room = not waits_for_room
+                        self._poller.modify(channel.sock, select.POLLIN | (select.POLLOUT if waits_for_room else 0))
+                if monitor.stopping:
+                    break
+                self._turn()
+        self._poller.unregister(channel.sock)
+
+    def settle(self) -> bool:
+        """Kills all but the kept commands of an agent that is gone. Returns whether any are left."""
+        monitor = self._monitor
+        if monitor.stopping or not (monitor.kept or monitor.sandbox_links):
+            return False
+        monitor.detach()
+        patient_until_s = boottime() + _SANDBOX_ENDS_S
+        while not monitor.is_settled(impatient=boottime() > patient_until_s):
+            self._turn(_COALESCE_S)
+        return self._is_worth_waiting()
+
+    def _is_worth_waiting(self) -> bool:
+        monitor, now = self._monitor, boottime()
+        return not monitor.stopping and any(monitor.deadlines.of(key) > now for key in monitor.all_kept())
+
+    def await_agent(self, root: str, lock_fd: int) -> bool:
+        """Waits for the next agent while a kept command is within its deadline. Returns whether one has come."""
+        monitor = self._monitor
+        attempts = [notes[0] for notes in monitor.all_kept().values()]
         try:
-            if channel.sock.fileno() in ready:
-                monitor.handle_all(channel.receive())
-            if wakeup.fileno() in ready:
-                wakeup.recv(4096)
-                monitor.reap()
-            monitor.tick()
-            monitor.flush()
-            pending = not channel.flush()
-        except (EOFError, BrokenPipeError, ConnectionResetError):
-            return "agent died"
-    return monitor.stopping
+            with contextlib.closing(TakeoverSocket(root, lock_fd)) as listener:
+                say(f"the agent is gone; {len(attempts)} commands wait for the next one")
+                monitor.look_after(fork_helper(partial(_tell_survivors, monitor.identity, attempts), []))
+                while self._is_worth_waiting():
+                    if sock := listener.accept():
+                        monitor.attach(sock, lock_fd)
+                        return True
+                    self._turn(_AGENT_LOOK_S)
+        except Dismissed:
+            say("no agent will take the commands over")
+        except OSError as error:
+            say(f"the commands cannot wait for the next agent: {error}")
+        return False
+
+    def await_agent_in_sandbox(self) -> bool:
+        """Does the same in a sandbox, where the monitor outside decides how long to wait."""
+        monitor, outside = self._monitor, self._monitor.outside
+        assert outside is not None
+        outside.queue(("kept", monitor.kept))
+        while not outside.receive():
+            self._turn(_AGENT_LOOK_S if outside.flush() else _OUTPUT_REST_S)
+        monitor.attach(socket.socket(fileno=outside.received_fds.popleft()))
+        return True
 
 
-def _supervise(monitor: Monitor) -> str:
-    """Runs until the agent is gone and all processes are dead. Returns why it is gone."""
+def _tell_survivors(identity: dict[str, Any], attempts: list[Any], _: ChildMessages, __: list[int]) -> NoReturn:
+    """Tells the masters that all other attempts are dead. That takes seconds if none answers, so a helper does it."""
+    from depalma.agent.monitor.death_notice import tell_gone
+
+    tell_gone(identity, "its agent has ended; commands wait for the next one", attempts)
+    os._exit(0)
+
+
+def _supervise(monitor: Monitor, await_agent: Callable[[EventLoop], bool]) -> str:
+    """Runs until the last agent is gone and all processes are dead. Returns why it is gone."""
+
+    def stop_waiting(*_: object) -> None:
+        if not monitor.has_agent:
+            monitor.stopping = "stopped"
+
     process_tree.become_subreaper()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)  # it ends when the agent does, and not before
-    wakeup, waker = socket.socketpair()
-    wakeup.setblocking(False)
-    waker.setblocking(False)
-    signal.signal(signal.SIGCHLD, lambda number, frame: None)
-    signal.set_wakeup_fd(waker.fileno(), warn_on_full_buffer=False)
-    monitor.channel.queue(("ready", {**monitor.groups.facts(), "people": monitor.sandbox_method}))
-    with contextlib.suppress(OSError):  # `serve` sees that the agent is gone
-        monitor.flush()
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)  # it does not end before its agent
+    signal.signal(signal.SIGTERM, stop_waiting)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    loop = EventLoop(monitor)
     try:
-        return serve(monitor, wakeup)
+        loop.serve()
+        while loop.settle() and await_agent(loop):
+            loop.serve()
+        return monitor.stopping or _AGENT_DIED
     finally:  # also when this code is wrong: nothing may outlive its monitor
         monitor.kill_everything()
         monitor.groups.close()
-        signal.set_wakeup_fd(-1)
 
 
 def _main_in_sandbox(limit_bytes: int) -> None:
@@ -688,7 +913,7 @@ def _main_in_sandbox(limit_bytes: int) -> None:
     groups = ControlGroups.borrowed(os.environ.pop(GROUPS, ""))
     monitor = Monitor(channel, os.environ.pop(sandbox.DIRECTORY), limit_bytes, groups)
     monitor.spawner.defaults = dict(os.environb)
-    _supervise(monitor)
+    _supervise(monitor, EventLoop.await_agent_in_sandbox)
 
 
 def main() -> None:
@@ -702,7 +927,7 @@ def main() -> None:
     monitor = Monitor(MonitorChannel(socket.socket(fileno=channel_fd)), root, limit_bytes, ControlGroups())
     monitor.sandbox_method = sandbox.best_method()
     with process_tree.branded(root):  # not longer: the next agent must let this process tell the masters
-        why = _supervise(monitor)
+        why = _supervise(monitor, lambda loop: loop.await_agent(root, lock_fd))
     os.close(lock_fd)  # nothing of this agent lives: a new one may start
     if monitor.identity:
         from depalma.agent.monitor.death_notice import tell_gone

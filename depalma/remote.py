@@ -2,7 +2,7 @@
 
 Exit codes: 0 told to stop · 2 usage or configuration · 3 the cluster refuses this agent, or its host was removed (do
 not restart) · 4 cut off from all leaders for a whole lease, everything was killed · 5 another agent uses the directory
-· 1 a fault of our own.
+· 6 told by SIGUSR1 to leave its commands to the next agent (start it again) · 1 a fault of our own.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ async def _run(agent: Agent) -> int:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, agent.stop)
+    loop.add_signal_handler(signal.SIGUSR1, agent.hand_over)
     return await agent.run()
 
 

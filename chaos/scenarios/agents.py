@@ -41,7 +41,7 @@ class HidingTasks:
         self.smallest_gap_s = 0.0  #: between two attempts of a task; known at the end
         argv = hiding_tasks.command(self.log, self.flag)
         with trial.cluster.client() as client:
-            submit(trial, client, "hiding", argv, array=tasks)
+            submit(trial, client, "hiding", argv, array=tasks, survive_s=0)
         wait_until(self.running, lambda seen: seen == tasks, within_s=15, what="all tasks running")
 
     def running(self) -> int:

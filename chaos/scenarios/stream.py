@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
 import time
 from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
 
 from chaos import task_log
+from chaos.network import processes_in
 from chaos.scenarios.agents import SETTINGS, SURVIVE_S, TIMES
 from chaos.scenarios.registry import scenario
 from chaos.task_stream import TaskStream
@@ -193,11 +192,11 @@ class AgentNemesis:
         return go_on
 
     def _monitor(self, host: str) -> int:
-        """Returns the process id of the host's monitor, 0 if there is none at the moment."""
-        for pid in process_tree.children(self._cluster.pid(host)):
-            with contextlib.suppress(OSError):
-                if b"monitor.py" in Path(f"/proc/{pid}/cmdline").read_bytes():
-                    return pid
+        """Returns the process id of the host's monitor, 0 if there is none. One that was taken over is no child."""
+        for pid in processes_in([self._trial.network.path(host)]):
+            is_monitor = b"monitor.py" in process_tree.read(f"/proc/{pid}/cmdline")
+            if is_monitor and not process_tree.name(pid).startswith("depalma-"):  # or it is a fork of the monitor
+                return pid
         return 0
 
     def _signal_monitor(self, host: str, pid: int, number: int) -> None:

@@ -23,9 +23,9 @@ from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
-from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
 from depalma.agent.exec_sessions import ExecSessions
-from depalma.agent.files.agent_directory import ReportJournal, empty_directory, lock_directory
+from depalma.agent.files.agent_directory import ReportJournal, empty_directory
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.disk_space import Ballast, write_problem
 from depalma.agent.files.output_tails import OutputTails
@@ -33,6 +33,7 @@ from depalma.agent.files.report_store import ReportKeeper
 from depalma.agent.files.retention import OutputRetention
 from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.files.task_data import TaskData
+from depalma.agent.host import owner_activity
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
 from depalma.agent.host.gpu_load import GpuMeter
@@ -41,6 +42,7 @@ from depalma.agent.host.host_facts import describe_limits, facts, python_version
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
+from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
 from depalma.agent.monitor import process_tree
@@ -58,16 +60,25 @@ from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.model import AttemptRef
 from depalma.model.isolation import Isolation
-from depalma.model.protocol import MastersChanged, Question, Refused, Started, ToAgent, ToExecSession, Welcome
+from depalma.model.protocol import (
+    AskLeases,
+    MastersChanged,
+    Question,
+    Refused,
+    Started,
+    ToAgent,
+    ToExecSession,
+    Welcome,
+)
 from depalma.monitor import boottime
 from depalma.security.trust import Trust
 
 log = logging.getLogger(__name__)
 
-EXIT_FAULT, EXIT_REFUSED, EXIT_CUT_OFF = 1, 3, 4
+EXIT_FAULT, EXIT_REFUSED, EXIT_CUT_OFF, EXIT_HANDED_OVER = 1, 3, 4, 6
 _UPKEEP_S = 0.95  # a calm agent ticks once a second
 _MONITOR_SILENT_PINGS = 10  # one a second
-_STOP_GRACE_S = 2.0
+_HAND_OVER_S = 6.0
 _LOCK_WAIT_S = 15.0
 _MONITOR_START_S = 10.0
 _TELL_IDLE_S = 1.0
@@ -103,6 +114,7 @@ class Agent:
         self._uploads: dict[AttemptRef, asyncio.Task[Any]] = {}
         self._exit = asyncio.Event()
         self._exit_code = 0
+        self._told_to_stop = False
         self._all_dead = asyncio.Event()  #: nothing of the last incarnation lives
         self._monitor_ready = asyncio.Event()
         self._unanswered_pings = 0
@@ -134,11 +146,13 @@ class Agent:
         return self._exit_code
 
     async def _claim_directory(self) -> None:
-        """Locks the agent's directory, and kills the processes that an earlier agent has left running."""
+        """Locks the agent's directory, and takes over or kills what an earlier agent has left running."""
         self._reserve = Ballast(self._root)
         if write_problem(self._root):
             self._reserve.release()  # the disk may be full, and the start needs some room
-        self._lock = await asyncio.to_thread(lock_directory, self._root, _LOCK_WAIT_S)
+        self._lock, self._inheritance = await asyncio.to_thread(claim_directory, self._root, _LOCK_WAIT_S)
+        if self._inheritance is not None:
+            return
         killed = await asyncio.to_thread(process_tree.kill_strays, str(self._root))
         if killed:
             log.warning("killed %d processes that an earlier agent left behind", killed)
@@ -158,6 +172,7 @@ class Agent:
             settings.output_limit_bytes,
             settings.max_blob_bytes,
             users_only=settings.run_as == "person",
+            inheritance=self._inheritance,
         )
         self._output_retention = OutputRetention(
             self._runner.output, settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
@@ -205,7 +220,7 @@ class Agent:
         """Makes the parts that fetch code and inputs for tasks, and upload their results."""
         max_blob_bytes = self._settings.max_blob_bytes
         self._blobs = BlobTransfer(self._root, self._http, self._finder.ordered, max_blob_bytes, self._trust)
-        self._staging = StagingDirectory(self._root, max_blob_bytes)
+        self._staging = StagingDirectory(self._root, max_blob_bytes, in_use=self._inheritance is not None)
         self._code_reconciler = self._make_code_reconciler()
         tails = OutputTails(self._runner.output, self._blobs)
         self._task_data = TaskData(
@@ -223,7 +238,10 @@ class Agent:
     async def _start_local_parts(self) -> None:
         """Starts the monitor, and finds out what the agent must know before it first connects to the leader."""
         self._adopt_old_reports()
-        self._start_monitor()
+        if self._inheritance is None:
+            self._start_monitor()
+        else:
+            self._take_over(self._inheritance)
         self._meter.start()
         await self._learn_limits()
         await self._health.start(self._spawn)
@@ -280,10 +298,33 @@ class Agent:
     def stop(self) -> None:
         """Stops in order (SIGTERM): what has not started goes back to the leader, what runs is ended, and nothing is
         left."""
-        if not self._core.stopping:
+        if not self._told_to_stop:
+            self._told_to_stop = True
             log.info("told to stop")
             self.deliver(ev.Stopping())
             self._spawn(self._exit_when_reported())
+
+    def hand_over(self) -> None:
+        """Ends for a restart (SIGUSR1): commands go on and wait for the next agent, all else runs elsewhere."""
+        if not self._core.stopping:
+            log.info("told to hand its commands over")
+            self.deliver(ev.Stopping(hands_over=True))
+            self._spawn(self._exit_when_handed_over())
+
+    async def _exit_when_handed_over(self) -> None:
+        await self._monitor_ready.wait()
+        core = self._core
+        farewell = self._session.send_heartbeat() if core.connected else 0
+        patient_until_s = boottime() + _HAND_OVER_S
+        while not self._told_to_stop and not self._exit.is_set():
+            awaits_leader = core.connected and (core.is_unanswered(farewell) or core.pending)
+            is_ready = core.is_ready_to_hand_over and not awaits_leader
+            # An upload is waited for however long it takes: the next agent could not finish it.
+            if not core.uploading and (is_ready or boottime() > patient_until_s):
+                self._link.close()  # now, so that the next command that ends is left to the next agent
+                self._exit_code = EXIT_HANDED_OVER
+                self._exit.set()
+            await asyncio.sleep(0.02)
 
     async def _exit_when_reported(self) -> None:
         """Ends the agent when the leader gives it no more work and knows all reports, or after a second."""
@@ -295,23 +336,29 @@ class Agent:
             await asyncio.sleep(0.02)
         self._exit.set()
 
-    async def _end(self) -> None:
+    async def _end_monitor(self) -> None:
         """Has the monitor end everything and tell the masters, and waits for that as long as it is worth it."""
         orderly = self._exit_code == 0
         if orderly:
             self._link.send(("identity", {"patience_s": self._patience_s()}))
-        self._meter.stop()
-        self._host_commands.forget_all()  # what is killed from now on has not failed
-        if orderly:
             self.deliver(ev.Ending())
         else:
             self._link.kill_tree()  # the monitor may be stopped, and the lease over
-        self._link.send(("stop", "stopped" if orderly else "the agent left", _STOP_GRACE_S if orderly else 0.0))
+        self._link.send(("stop", "stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))
         self._link.flush()
         if not await asyncio.to_thread(self._link.wait, 15.0):
             log.warning("the monitor (process %d) still tries to reach a master", self._link.pid)
             self._link.kill_tree()  # or it is stopped
         self._link.end()
+
+    async def _end(self) -> None:
+        self._meter.stop()
+        self._host_commands.forget_all()  # what is killed from now on has not failed
+        has_kept = any(attempt.kept is not None for attempt in self._core.attempts.values())
+        if self._exit_code == EXIT_HANDED_OVER or (self._exit_code == EXIT_FAULT and has_kept):
+            self._link.close()  # monitor and watchdog go on as after a crash
+        else:
+            await self._end_monitor()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -338,6 +385,18 @@ class Agent:
         self._unanswered_pings = 0
         for message in self._owner_watch.monitor_messages():
             self._link.send(message)
+        self._tell_identity()
+
+    def _take_over(self, inheritance: Inheritance) -> None:
+        log.info("taking over %d commands from an earlier agent", len(inheritance.commands))
+        self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
+        owner_activity.inherited_monitors.add(inheritance.monitor_pid)
+        self._owner_watch.welcomed(inheritance.notes.welcome)
+        # Not by `deliver`: the runner has to know the attempts before it can carry out an action on them.
+        actions = self._core.handle(inheritance.event(), boottime())
+        self._runner.take_over(inheritance, self._core.attempts)
+        for action in actions:
+            self._actions[type(action)](action)
         self._tell_identity()
 
     async def _learn_limits(self) -> None:
@@ -418,7 +477,10 @@ class Agent:
             ev.KeepReports: self._keep_reports,
             ev.SendReports: lambda a: self._session.report(a.reports),
             ev.ReportStarted: self._report_started,
-            ev.RenewLease: lambda a: self._link.renew(a.until_s),
+            ev.RenewLease: lambda a: self._runner.renew(a.until_s, a.longer),
+            ev.RequestLeases: lambda a: self._session.send(AskLeases(a.leases)),
+            ev.Keep: lambda a: self._runner.keep(a.command),
+            ev.Release: lambda a: self._link.send(("release", a.attempt)),
             ev.ApplyCode: lambda a: self._spawn(self._code_reconciler.apply(a.entries, again=a.again)),
             ev.ResetCode: lambda a: self._reset_code(),
             ev.Reconnect: self._reconnect,
@@ -507,9 +569,8 @@ class Agent:
         if self._exit.is_set():
             return
         log.error("the monitor is dead: its processes are killed, a new one is started")
-        reaped: set[int] = set()
-        process_tree.kill_descendants(reaped)
-        self._link.reaped(reaped)
+        self._link.kill_orphans()
+        owner_activity.inherited_monitors.clear()
         self._start_monitor()
         self._host_commands.forget_all()
         self.deliver(ev.LeaseLost("the monitor died"))
@@ -561,6 +622,8 @@ class Agent:
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
+                notes = AgentNotes(self._runner.socket_name, frame)
+                self._link.send(("identity", {"notes": msgspec.msgpack.encode(notes)}))
                 self._tell_identity()
 
     # ------------------------------------------------------------ time

@@ -9,12 +9,16 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 import depalma.monitor
+from depalma.agent.files.agent_directory import sign_lock
+from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.channel import Message, MonitorChannel
+from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.watchdog_link import WatchdogLink
 from depalma.monitor import boottime
 
@@ -29,14 +33,19 @@ class MonitorConnection:
     """The channel to a monitor, in the event loop. `on_end` is called when the other end is gone."""
 
     def __init__(
-        self, sock: socket.socket | None, on_messages: Callable[[list[Message]], None], on_end: Callable[[], None]
+        self, channel: MonitorChannel | None, on_messages: Callable[[list[Message]], None], on_end: Callable[[], None]
     ) -> None:
         self._on_messages = on_messages
         self._on_end = on_end
-        self._channel = MonitorChannel(sock) if sock is not None else None
+        self._channel = channel
         self._waits_for_room = False
-        if sock is not None:
-            asyncio.get_running_loop().add_reader(sock, self._read)
+        if channel is not None:
+            asyncio.get_running_loop().add_reader(channel.sock, self._read)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether messages can still be sent."""
+        return self._channel is not None
 
     def send(self, message: Message, *fds: int) -> None:
         """Queues a message. Descriptors are closed here in any case."""
@@ -100,6 +109,8 @@ class MonitorLink:
         self._on_death = on_death
         self._process: subprocess.Popen[bytes] | None = None
         self._watchdog: WatchdogLink | None = None
+        self._root = ""
+        self._monitor = (0, 0)  #: its process id and start time. An inherited one is no child, and has no `_process`
         self._connection = MonitorConnection(None, self._received, self._died)
 
     def start(self, root: Path, lock_fd: int, output_limit_bytes: int) -> None:
@@ -125,23 +136,44 @@ class MonitorLink:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
             far.close()
-        self._watchdog.monitor = _identity(self._process.pid)
-        self._connection = MonitorConnection(near, self._received, self._died)
+        self._connect(self._process.pid, MonitorChannel(near), output_limit_bytes)
+
+    def take_over(self, root: Path, lock_fd: int, output_limit_bytes: int, inheritance: Inheritance) -> None:
+        """Goes on with the monitor of an earlier agent. That agent's watchdog is relieved once there is a new one."""
+        self._root = str(root)
+        self._watchdog = WatchdogLink(root)
+        self._connect(inheritance.monitor_pid, inheritance.channel, output_limit_bytes)
+        self._tell_watchdog(inheritance.deadlines)
+        sign_lock(lock_fd)
+        asyncio.get_running_loop().call_soon(self._received, inheritance.unhandled)
+
+    def _connect(self, pid: int, channel: MonitorChannel, output_limit_bytes: int) -> None:
+        assert self._watchdog is not None
+        self._monitor = self._watchdog.monitor = _identity(pid)
+        self._connection = MonitorConnection(channel, self._received, self._died)
+        self._connection.send(("watchdog", output_limit_bytes), os.dup(self._watchdog.confirmations))
 
     @property
     def pid(self) -> int:
         """Returns the monitor's process id, 0 if there is none."""
-        return self._process.pid if self._process is not None else 0
+        return self._monitor[0]
 
     def send(self, message: Message, *fds: int) -> None:
         """Queues a message; `flush` sends it. Descriptors are closed here in any case."""
         self._connection.send(message, *fds)
 
-    def renew(self, until_s: float) -> None:
-        """Tells until when tasks may live (CLOCK_BOOTTIME). The watchdog acts a little later than the monitor."""
-        if self._watchdog is not None:
-            self._watchdog.hold(until_s + min(_WATCHDOG_S, _WATCHDOG_SHARE * (until_s - boottime())))
-        self.send(("lease", until_s))
+    def renew(self, until_s: float, longest_s: float = 0.0, by_key: dict[int, float] | None = None) -> None:
+        """Tells until when tasks may live; see `Deadlines`."""
+        if self._connection.is_open:  # or the watchdog would wait for the monitor to confirm what that never got
+            deadlines = Deadlines(until_s, longest_s, by_key or {}, boottime())
+            self._tell_watchdog(deadlines)
+            self.send(("lease", *deadlines))
+
+    def _tell_watchdog(self, deadlines: Deadlines) -> None:
+        """The watchdog acts a little later than the monitor."""
+        assert self._watchdog is not None
+        last_s = deadlines.last_s + min(_WATCHDOG_S, _WATCHDOG_SHARE * (deadlines.last_s - boottime()))
+        self._watchdog.hold(last_s, deadlines.until_s if deadlines.longest_s else 0.0, deadlines.issued_s)
 
     def flush(self) -> None:
         """Sends what is queued; what does not fit follows when there is room."""
@@ -157,7 +189,7 @@ class MonitorLink:
         self._on_death()
 
     def close(self) -> None:
-        """Closes the channel; the monitor then kills everything, tells the masters and ends."""
+        """Closes the channel; the monitor then does what it does when its agent dies."""
         self._connection.close()
 
     def end(self) -> None:
@@ -169,7 +201,7 @@ class MonitorLink:
     def wait(self, timeout_s: float) -> bool:
         """Waits for the monitor to end (blocks). Returns whether it has, and then nothing that it started lives."""
         if self._process is None:
-            return True
+            return self._wait_for_inherited(timeout_s)
         try:
             if self._process.wait(timeout_s) != 0:
                 process_tree.kill_descendants()  # it was killed: its orphans are children of this process now
@@ -177,24 +209,44 @@ class MonitorLink:
             return False
         return True
 
+    def _wait_for_inherited(self, timeout_s: float) -> bool:
+        end_s = time.monotonic() + timeout_s
+        while self._lives():
+            if time.monotonic() >= end_s:
+                return False
+            time.sleep(0.01)
+        self._kill_inherited_orphans()
+        return True
+
+    def _lives(self) -> bool:
+        found = process_tree.stat(self.pid)
+        return found is not None and found.start == self._monitor[1] and found.state != "Z"
+
+    def _kill_inherited_orphans(self) -> None:
+        """The orphans of an inherited monitor do not become children of this process: they are found by their marks."""
+        if self._process is None and self._root:
+            process_tree.kill_strays(self._root)
+
     def kill_tree(self) -> None:
         """Kills everything that the monitor has started, without its help: it may be stopped."""
         for _ in range(3):
-            if not self.pid or not process_tree.send_tree(self.pid, signal.SIGKILL):
+            if not self._lives() or not process_tree.send_tree(self.pid, signal.SIGKILL):
                 return
 
     def kill(self) -> None:
         """Kills the monitor: it does not answer."""
-        if self._process is not None:
-            self._process.kill()
+        process_tree.send_same(*self._monitor, signal.SIGKILL)
 
-    def reaped(self, pids: set[int]) -> None:
-        """Notes that another part of the agent has reaped the process."""
-        if self._process is not None and self._process.pid in pids:
+    def kill_orphans(self) -> None:
+        """Kills what a monitor that has died has left (blocks)."""
+        self._kill_inherited_orphans()
+        reaped: set[int] = set()
+        process_tree.kill_descendants(reaped)
+        if self._process is not None and self._process.pid in reaped:
             self._process.returncode = -9
 
 
 def _identity(pid: int) -> tuple[int, int]:
-    """Returns the id of a child and when it started, which tells it from a later one with the same id."""
+    """Returns the id of a process and when it started, which tells it from a later one with the same id."""
     now = process_tree.stat(pid)
     return (pid, now.start) if now is not None else (0, 0)

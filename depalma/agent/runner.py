@@ -11,7 +11,7 @@ import signal
 import sys
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +20,7 @@ import msgspec
 from depalma.agent.core.events import (
     AnyEvent,
     AttemptsEnded,
+    KeptCommand,
     LocalAttempt,
     LocalJob,
     Recalled,
@@ -32,6 +33,7 @@ from depalma.agent.files.agent_directory import OutputFiles, cut, empty_director
 from depalma.agent.files.scratch_meter import Folders, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
 from depalma.agent.host.host_facts import printable
+from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
@@ -98,6 +100,7 @@ class Runner:
         result_limit_bytes: int,
         *,
         users_only: bool = False,
+        inheritance: Inheritance | None = None,
     ) -> None:
         self.root = root
         self.host = host
@@ -107,7 +110,8 @@ class Runner:
         self.output_limit_bytes = output_limit_bytes
         self.result_limit_bytes = result_limit_bytes
         self.output = OutputFiles(root)
-        self.directories = TaskDirectories(root, users_only=users_only)
+        at_work = {each.command.template.person for each in inheritance.commands} if inheritance else ()
+        self.directories = TaskDirectories(root, users_only=users_only, at_work=at_work)
         self.scratch_meter = ScratchMeter(self._scratch_directories)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
         self.commands: dict[AttemptRef, RunningCommand] = {}
@@ -126,8 +130,11 @@ class Runner:
         for name in ("blobs/out", "blobs/cache", "code/trees/0"):
             (root / name).mkdir(mode=0o700, parents=True, exist_ok=True)
         empty_directory(root / "blobs/out")
-        for name in ("spool", "scratch", "trash"):
-            empty_directory(root / name)
+        if inheritance is None:
+            for name in ("spool", "scratch", "trash"):
+                empty_directory(root / name)
+        else:
+            self.socket_name = inheritance.notes.socket_name
 
     def _new_key(self, owner: AttemptRef | WorkerHandle | ForkServerClient) -> int:
         key = self._next_key
@@ -210,6 +217,31 @@ class Runner:
                 key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin, person=user
             )
             self.link.send(("spawn", *request))
+
+    def keep(self, command: KeptCommand) -> None:
+        """Has the monitor keep a command for the next agent."""
+        running = self.commands.get(command.ref)
+        if running is not None:
+            self.link.send(("keep", running.key, (command.ref, running.job_slot, msgspec.msgpack.encode(command))))
+
+    def take_over(self, inheritance: Inheritance, attempts: Mapping[AttemptRef, LocalAttempt]) -> None:
+        """Takes the commands of an earlier agent, as far as the core has made `attempts` of them."""
+        for key, _, job_slot, command in inheritance.commands:
+            self._next_key = max(self._next_key, key + 1)
+            attempt = attempts.get(command.ref)
+            if attempt is not None:
+                self._by_key[key] = attempt.ref
+                self.commands[attempt.ref] = RunningCommand(key, attempt, command.slot, job_slot)
+                self.queues.setdefault(command.slot, CommandQueue(attempt.executor)).refs[attempt.ref] = None
+
+    def renew(self, until_s: float, longer: Mapping[AttemptRef, float]) -> None:
+        """Tells the monitor the end of the host's lease, and of the longer ones, each for its process."""
+        by_key = {self.commands[ref].key: longer[ref] for ref in longer if ref in self.commands}
+        for handle in self.workers.values():
+            running = next(iter(handle.sent), None)
+            if running is not None and running in longer:
+                by_key[handle.key] = longer[running]
+        self.link.renew(until_s, max(longer.values(), default=0.0), by_key)
 
     def _job_slot(self, job: LocalJob, slot: int) -> int:
         """Returns the lowest number that the job has in no other slot; within one, commands run in turn."""

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import depalma
 from depalma.agent.monitor import watchdog
+from depalma.agent.monitor.fork_exec import memory_file
+from depalma.model.lease import CONFIRM_WITHIN_S
 
 log = logging.getLogger(__name__)
 
@@ -24,12 +26,14 @@ class WatchdogLink:
     def __init__(self, root: Path) -> None:
         self._root = root
         self.monitor = (0, 0)  #: its process id, and when it started
+        self.confirmations = memory_file(b"confirmations")  #: the monitor writes there, and the watchdog reads
         self._process: subprocess.Popen[bytes] | None = None
         self._logged_missing = False  #: it could not be started, and that was logged
 
-    def hold(self, until_s: float) -> None:
+    def hold(self, until_s: float, lease_until_s: float = 0.0, issued_s: float = 0.0) -> None:
         """Tells until when tasks may live (CLOCK_BOOTTIME), 0 if there are none. To be called before any task starts.
 
+        If they may outlive the host's lease, the other two are of the `Deadlines` that the monitor has to confirm.
         As long as no watchdog can be started, agent and monitor hold the lease alone.
         """
         problem: OSError | None = None
@@ -37,7 +41,7 @@ class WatchdogLink:
             try:
                 if self._process is None or self._process.poll() is not None:
                     self._start()
-                self._tell(until_s)
+                self._tell(until_s, lease_until_s, issued_s)
                 self._logged_missing = False
                 return
             except OSError as error:
@@ -79,7 +83,7 @@ class WatchdogLink:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                pass_fds=(source,),
+                pass_fds=(source, self.confirmations),
                 start_new_session=True,
                 env={},
                 cwd="/",
@@ -88,16 +92,17 @@ class WatchdogLink:
         finally:
             os.close(source)
         where = {"package": str(Path(depalma.__file__).parent.parent), "root": str(self._root), "agent": os.getpid()}
+        where |= {"confirmations": self.confirmations, "patience_s": CONFIRM_WITHIN_S}
         stdin = self._process.stdin
         assert stdin is not None
         os.set_blocking(stdin.fileno(), False)
         os.write(stdin.fileno(), json.dumps(where).encode() + b"\n")
 
-    def _tell(self, until_s: float) -> None:
+    def _tell(self, until_s: float, lease_until_s: float = 0.0, issued_s: float = 0.0) -> None:
         """Errors: BrokenPipeError, BlockingIOError."""
         assert self._process is not None
         assert self._process.stdin is not None
-        os.write(self._process.stdin.fileno(), watchdog.MESSAGE.pack(until_s, *self.monitor))
+        os.write(self._process.stdin.fileno(), watchdog.MESSAGE.pack(until_s, *self.monitor, lease_until_s, issued_s))
 
     def _end(self) -> None:
         assert self._process is not None

@@ -333,6 +333,7 @@ class AgentGone(Struct, frozen=True, forbid_unknown_fields=True):
     incarnation: str
     reason: str = ""
     reports: tuple[bytes, ...] = ()  #: of attempts that had ended: packed arrays of reports, as the agent keeps them
+    surviving: tuple[tuple[int, int, int], ...] = ()  #: attempts that are not dead: they wait for the next agent
 
 
 class BlobStored(Struct, frozen=True):

@@ -138,6 +138,7 @@ class BlobUpkeep:
         self.referenced = ReferencedBlobs(state, blobs)
         self._newest = newest
         self._grace_s = grace_s
+        self._outage_s = 0.0
         self._unreferenced: dict[str, float] = {}  #: digest → since when nothing has referenced it
         self._known_missing: set[str] = set()  #: referenced, and no peer has them; logged once
 
@@ -190,10 +191,19 @@ class BlobUpkeep:
             log.info("%d missing blobs were fetched from other masters", fetched)
         return fetched
 
+    def _longest_outage_s(self) -> float:
+        """Returns how much later a silent host may report a result that it has uploaded.
+
+        The last round counts too: a host that is back needs a moment for its reports.
+        """
+        silent = [host for host in self._state().hosts.values() if host.state == "suspect"]
+        before_s, self._outage_s = self._outage_s, 2 * max((host.longest_lease_s for host in silent), default=0.0)
+        return max(before_s, self._outage_s)
+
     async def _collect(self, unreferenced: set[str], begin_s: float) -> int:
         """Deletes blobs that were unreferenced and unused for a whole grace period before this round."""
         self._unreferenced = {digest: self._unreferenced.get(digest, begin_s) for digest in unreferenced}
-        used, before_s = self._blobs.used_s, begin_s - self._grace_s
+        used, before_s = self._blobs.used_s, begin_s - self._grace_s - self._longest_outage_s()
         for digest in [digest for digest, at in used.items() if at < before_s]:
             del used[digest]
         if begin_s < self._blobs.held_until_s:

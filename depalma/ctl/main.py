@@ -69,7 +69,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "load": ("commands.load:load", "Show the load of hosts, now or over the last hour"),
         "host": (
             "commands.host_changes:host",
-            "Hosts: ls, show, add, remove, drain, undrain, set, pause, unpause",
+            "Hosts: ls, show, add, remove, drain, undrain, lost, set, pause, unpause",
         ),
         "group": ("commands.host_changes:group", "Groups of hosts: ls, set, add, remove"),
         "order": ("commands.order:order", "Order of jobs: limits, quotas, shares of users, ageing"),

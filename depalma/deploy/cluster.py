@@ -22,7 +22,7 @@ from depalma.deploy.messages import Action
 from depalma.deploy.plan import Machine
 from depalma.deploy.ssh import HostFailed, SshResult
 from depalma.deploy.unlisted import Unlisted
-from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents
+from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing_over
 from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
@@ -239,7 +239,7 @@ class Deployment:
                 unlisted.retire(client)
                 self._add_hosts(client)
         starts = [agent for agent in due if not self._waits(agent)] + unlisted.stopped_by_down()
-        self._start(starts)
+        self._start(handing_over(starts, unlisted.hosts or ()))
         awaited = [agent for agent in starts if fleet.report(*agent).did in ("started", "restarted")]
         outdated = self._those([*fleet.placed("agent"), *unlisted.agents()], "upgrade")
         outdated = [agent for agent in outdated if not fleet.problem(*agent)]

@@ -17,12 +17,17 @@ POLL_S = 0.2
 
 
 def emptied(
-    client: Client, names: Collection[str], limit_s: float, tell: Callable[[str], None]
+    client: Client,
+    names: Collection[str],
+    limit_s: float,
+    tell: Callable[[str], None],
+    handing_over: Collection[str] = (),
 ) -> Generator[dict[str, int], None, None]:
     """Yields each host once, in batches, with the number of its tasks: 0, unless `limit_s` has passed since its drain.
 
     A host gets no tasks until the next batch is asked for or the generator is closed. At most a third of the cluster is
-    drained at a time, the least busy hosts first. Errors: those of the client.
+    drained at a time, the least busy hosts first. On hosts that are `handing_over`, commands that outlive their agent
+    are not counted. Errors: those of the client.
     """
     waiting = set(names)
     deadlines: dict[str, float] = {}
@@ -30,6 +35,8 @@ def emptied(
         while waiting or deadlines:
             hosts = {host.name: host for host in client.hosts()}
             tasks = {name: hosts[name].running if name in hosts else 0 for name in names}
+            for name in hosts.keys() & handing_over:
+                tasks[name] -= hosts[name].outliving
             if batch := {n: tasks[n] for n, at in deadlines.items() if not tasks[n] or time.monotonic() >= at}:
                 yield batch
                 undrain(client, (host for host in client.hosts() if host.name in batch))

@@ -35,13 +35,13 @@ from depalma.deploy.messages import (
     encode,
 )
 from depalma.errors import ConfigError
-from depalma.local.processes import ProcessIdentity, alive, descendants, identify, send
+from depalma.local.processes import ProcessIdentity, alive, descendants, dismiss_monitors, identify, send
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 from depalma.service import autostart, control, installation, status
 from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory, write
 from depalma.service.directory import clusters_directory as clusters_directory
-from depalma.service.supervisor import describe
+from depalma.service.supervisor import LONGEST_PAUSE_S, describe
 
 MASTER_START_S, AGENT_START_S = 30.0, 1.0
 FORCED_S = 5.0
@@ -85,6 +85,7 @@ class RecordedDaemon:
         who = self.identity
         about = {"role": self.role, "id": self.id, "running": who is not None, "pid": who.pid if who else 0}
         about["autostart"] = next((way for way, is_set_up in self._ways().items() if is_set_up), "")
+        about["supervised"] = bool(self._service.supervisor_pid())
         return msgspec.convert({**about, **fields}, DaemonReport)
 
     def _ways(self) -> dict[str, bool]:
@@ -145,6 +146,7 @@ class RecordedDaemon:
         """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone."""
         with self.locked():
             differs = self._differs(spec)
+            former_data = self._data_directory(spec) if spec.hand_over else None
             if spec.files:
                 self.write(spec.files)
             if self.identity and self.record and differs != "restart":
@@ -157,6 +159,9 @@ class RecordedDaemon:
                 installation.remove_plain_unit(self.id, self._config(spec))
             # Before the old process ends, which stays if the disk is full.
             definition = installation.install(self._service, self._definition(spec))
+            if spec.hand_over and self._service.supervisor_pid() and self._data_directory(spec) == former_data:
+                problem = self._hand_over(spec, patience_s)
+                return self.report(did="" if problem else "restarted", problem=problem, note=self._note())
             forced = self._end(patience_s) if restarted or self._service.supervisor_pid() else False
             control.start(self._service, definition)
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
@@ -165,6 +170,25 @@ class RecordedDaemon:
             did = "" if problem else "restarted" if restarted else "started"
             note = f"the previous process had to be killed after {patience_s:g} s" if forced else ""
             return self.report(did=did, problem=problem, note=self._note(note))
+
+    def _hand_over(self, spec: DaemonSpec, patience_s: float) -> str:
+        """Has the supervisor replace the agent; returns why that failed, or nothing.
+
+        The service is not stopped, not even after a failure: that would end the commands that wait in it.
+        """
+
+        def has_started() -> bool:
+            record = self._read()
+            return record is not None and record.fingerprint == spec.fingerprint
+
+        former = self.identity
+        if former is not None:
+            send(former, signal.SIGUSR1)
+            if not control.wait(lambda: not alive(former), patience_s):
+                return f"has not handed its commands over after {patience_s:g} s; it may still be uploading results"
+        control.wait(has_started, LONGEST_PAUSE_S)
+        self._service.ending_file.unlink(missing_ok=True)
+        return self._await_start(spec, "")
 
     def _config(self, spec: DaemonSpec) -> Path:
         return Path(spec.config) if spec.config else self.folder / "cluster.yaml"
@@ -214,8 +238,9 @@ class RecordedDaemon:
                 return "" if spec.role == "agent" else f"does not serve at {spec.url}/{page} after {limit_s:g} s"
             time.sleep(0.05)
         problem = status.how_it_ended(self._service, ending)
-        self._end(FORCED_S)
-        self._service.note_ending(Ending(ending.code, final=True))
+        if not spec.hand_over:
+            self._end(FORCED_S)
+            self._service.note_ending(Ending(ending.code, final=True))
         return problem
 
     def _answers(self, url: str, page: str) -> bool:
@@ -255,6 +280,7 @@ class RecordedDaemon:
         family = descendants([who]) if who else set()
         forced = control.stop(self._service, patience_s)
         # When an agent is gone, its monitor kills the tasks itself and reports that to the masters.
+        dismiss_monitors(self._survivors())
         _wait_for(family | self._survivors(), 0 if forced else FORCED_S)
         deadline = time.monotonic() + FORCED_S
         while (left := {one for one in family | self._survivors() if alive(one)}) and time.monotonic() < deadline:

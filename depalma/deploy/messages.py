@@ -29,6 +29,7 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     python: str = ""  #: the interpreter of the release to run; empty: the remote helper's own
     config: str = ""  #: its cluster file, if that is not in its directory: it joined with an invitation
     autostart: bool = False  #: start it when the machine boots
+    hand_over: bool = False  #: an agent that is restarted leaves its commands to the next one
 
     @property
     def name(self) -> str:
@@ -66,6 +67,7 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
     autostart: str = ""  #: what starts it at boot: systemd, cron, or nothing
     other_release: bool = False  #: `python` is not of the release that answers
     machine_id: str = ""  #: the same under every name by which ssh reaches this account on this machine
+    supervised: bool = False  #: a supervisor starts it again when it has ended
 
     @property
     def name(self) -> str:

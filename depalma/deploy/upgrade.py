@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -12,6 +12,7 @@ from depalma.client.client import Client
 from depalma.deploy import draining
 from depalma.deploy.fleet import Fleet, Placed
 from depalma.deploy.messages import DaemonReport, DaemonSpec, digest
+from depalma.model import HostView
 
 #: If the release fails on so many agents before it works on one, it is at fault, not their hosts.
 CANARIES = 2
@@ -51,14 +52,16 @@ class Upgrade:
             raise self._failure()
 
     def agents(self, client: Client, outdated: Sequence[Placed]) -> None:
-        """Restarts each agent when its tasks have ended. Errors: ReleaseFailed, those of the client."""
+        """Restarts each agent when that ends no task. Errors: ReleaseFailed, those of the client."""
         fleet = self._fleet
         by_name = {agent.daemon.id: agent for agent in outdated}
         connected = {host.name for host in client.hosts() if draining.is_connected(host)}
         self._proven = any(
             agent.daemon.id in connected and not fleet.report(*agent).other_release for agent in fleet.placed("agent")
         )
-        with contextlib.closing(draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell)) as batches:
+        supervised = [name for name, agent in by_name.items() if fleet.report(*agent).supervised]
+        batches = draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell, supervised)
+        with contextlib.closing(batches):
             for batch in batches:
                 ready = [by_name[name] for name, tasks in batch.items() if may_stop(fleet, by_name[name], tasks)]
                 while ready:
@@ -92,6 +95,7 @@ class Upgrade:
         fleet = self._fleet
         fleet.tell(f"upgrading {', '.join(agent.daemon.id for agent in agents)}")
         self._before |= {agent.daemon.name: fleet.report(*agent) for agent in agents}
+        agents = handing_over(agents, client.hosts())
         fleet.send("start", agents)
         await_agents(fleet, client, agents)
         for agent in agents:
@@ -135,6 +139,12 @@ def as_before(daemon: DaemonSpec, before: DaemonReport) -> DaemonSpec:
         files=files,
         files_digest=digest(files),
     )
+
+
+def handing_over(agents: Sequence[Placed], hosts: Iterable[HostView]) -> list[Placed]:
+    """Returns the agents, of which those with commands that can outlive them are to hand these over."""
+    busy = {host.name for host in hosts if host.outliving}
+    return [Placed(machine, replace(daemon, hand_over=daemon.id in busy)) for machine, daemon in agents]
 
 
 def may_stop(fleet: Fleet, agent: Placed, tasks: int) -> bool:

@@ -15,7 +15,7 @@ from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.context import LeaderContext
 from depalma.leader.leases import Leases
 from depalma.leader.renamed_hosts import former_names, hand_over
-from depalma.model import protocol
+from depalma.model import HostFacts, protocol
 from depalma.model.protocol import Hello, Refused
 from depalma.state.commands import HostRecovered, HostUp
 from depalma.state.hosts import Host
@@ -79,6 +79,8 @@ class Admission:
         self._refuse_another(hello, host)
         if self._leases.is_given_up(name, hello.incarnation):
             raise NotAdmitted(Refused(f"host {name} was silent for longer than its lease", restart_incarnation=True))
+        if self._leases.is_losing_attempts(host):
+            raise NotAdmitted(Refused(f"tasks of host {name} whose lease is over are being moved"))
         # Before anything is awaited: the lease that its welcome begins runs from this hello.
         self._leases.heard(name, self._context.clock())
         self._recording[name] = hello.incarnation
@@ -109,7 +111,7 @@ class Admission:
             heard = connected and self._leases.silent_s(host.name, now) < self._leases.suspect_after_s
             may_run = heard or host.incarnation not in hello.over
         # The other agent may run its tasks until its lease ends, by its own clock.
-        left_s = self._leases.left_s(host.name, host.facts, now)
+        left_s = self._leases.left_s(host.name, host.facts, now, host.longest_lease_s)
         if may_run and left_s >= 0:
             if connected:
                 self._clones[host.name] = hello.facts.address, now
@@ -132,17 +134,32 @@ class Admission:
     async def _record(self, hello: Hello, host: Host) -> None:
         """Errors: Rejected, NotLeader, OutcomeUnknown."""
         context = self._context
-        # The lease is recorded, since the cluster file of the leader that ends it may say otherwise.
         anew = host.incarnation != hello.incarnation or host.state in ("lost", "down") or host.facts is None
-        lease_s = context.config.settings.lease_s if anew or host.facts is None else host.facts.lease_s
-        known, said = host.identity, hello.facts.identity
-        changed_at = known.key_changed_at if known.key_hash in ("", said.key_hash) else context.wall()
-        facts = replace(hello.facts, lease_s=lease_s, identity=replace(said, key_changed_at=changed_at))
+        facts = self._facts_to_record(hello, host, anew=anew)
         if anew or host.facts != facts:  # the same agent may have another address, for example
-            up = HostUp(hello.host, hello.incarnation, facts, context.wall(), hello.code_index, hello.unreported)
+            kept = hello.unreported + hello.running if anew else ()  # a new agent runs only what it has taken over
+            up = HostUp(hello.host, hello.incarnation, facts, context.wall(), hello.code_index, kept)
             await context.execute(up)
         elif host.is_silent:
-            await context.execute(HostRecovered(hello.host, hello.incarnation, context.wall()))
+            try:
+                await context.execute(HostRecovered(hello.host, hello.incarnation, context.wall()))
+            except Rejected as refusal:
+                # A late heartbeat of its last connection may have come first, which must not cost its tasks.
+                if refusal.code != "wrong_state":
+                    raise
         else:
             # A welcome begins a lease, so the master must be sure that it leads, as for heartbeats.
             await context.barrier()
+
+    def _facts_to_record(self, hello: Hello, host: Host, *, anew: bool) -> HostFacts:
+        """Returns the agent's facts with its lease: the cluster file of the leader that ends it may say otherwise."""
+        lease_s, has_long_leases = self._context.config.settings.lease_s, False
+        if host.facts is not None and (hello.running or not anew):
+            # Commands that a new agent has taken over may still go by the lease of the last one.
+            lease_s = max(lease_s, host.facts.lease_s) if anew else host.facts.lease_s
+        if host.facts is not None and (host.attempts or hello.running or not anew):
+            has_long_leases = host.facts.has_long_leases
+        known, said = host.identity, hello.facts.identity
+        changed_at = known.key_changed_at if known.key_hash in ("", said.key_hash) else self._context.wall()
+        identity = replace(said, key_changed_at=changed_at)
+        return replace(hello.facts, lease_s=lease_s, has_long_leases=has_long_leases, identity=identity)

@@ -29,8 +29,10 @@ from depalma.leader.report_batches import in_parts
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages, frames_of
 from depalma.model import AttemptRef, Load, Report, protocol
+from depalma.model.features import LEVEL_0_4
 from depalma.model.lease import RENEWALS
 from depalma.model.protocol import (
+    AskLeases,
     CodeAcknowledged,
     CodeLog,
     CodeProblem,
@@ -42,6 +44,7 @@ from depalma.model.protocol import (
     HeartbeatAnswer,
     Hello,
     Installed,
+    LeasesGranted,
     LoadHistoryAnswer,
     MastersChanged,
     Output,
@@ -52,18 +55,24 @@ from depalma.model.protocol import (
     Started,
     Welcome,
 )
+from depalma.model.views import Outage
 from depalma.security.joining import is_signed
 from depalma.state.commands import (
     AckCode,
+    AnyCommand,
+    ExtendLeases,
     FailCode,
     FinishOutcome,
     FinishTasks,
     HostLost,
     HostRecovered,
+    HostSuspect,
+    LoseAttempts,
     NoteOwner,
     StartTasks,
 )
 from depalma.state.handlers.code import MAX_TEXT
+from depalma.state.jobs import Attempt
 from depalma.state.queue.gangs import rest_of_gangs
 
 log = logging.getLogger(__name__)
@@ -122,16 +131,56 @@ class AgentSessions:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""
         return self._leases.last_seen_s(host, self._context.clock())
 
-    async def gone(self, host: str, incarnation: str, reason: str, reports: tuple[Report, ...] = ()) -> None:
-        """Records that an agent died and its monitor killed its tasks, so that they move without waiting for a
-        lease.
+    def outage_of(self, task: str, attempt: Attempt) -> Outage | None:
+        """Returns when a live attempt moves, if its host is silent."""
+        context = self._context
+        host = context.state.hosts[attempt.host]
+        if not (host.state == "suspect" and context.leading):
+            return None
+        now = context.clock()
+        silent_s = self._leases.silent_s(host.name, now)
+        if not host.is_silent and silent_s < self._leases.suspect_after_s:
+            return None  # it is only unhealthy
+        left_s = self._leases.left_s(host.name, host.facts, now, attempt.lease_s)
+        return Outage(task, host.name, round(context.wall() - silent_s), round(context.wall() + left_s))
 
-        `reports`: attempts that ended before, and that the agent had not reported.
+    def give_up(self, host: str, incarnation: str) -> bool:
+        """Refuses further leases to an agent that is said to be off. Returns False instead if it is still heard."""
+        if host in self.by_host and self._leases.silent_s(host, self._context.clock()) < self._leases.suspect_after_s:
+            return False
+        self._leases.give_up(host, incarnation)
+        if host in self.by_host:
+            self.dismiss(self.by_host[host], Refused(f"host {host} was declared lost", restart_incarnation=True))
+        return True
+
+    async def gone(
+        self,
+        host: str,
+        incarnation: str,
+        reason: str,
+        reports: tuple[Report, ...] = (),
+        surviving: frozenset[AttemptRef] = frozenset(),
+    ) -> None:
+        """Records that an agent died and its monitor killed its tasks, so that they move without waiting for a lease.
+
+        `reports`: attempts that ended before, and that the agent had not reported. `surviving`: commands that wait for
+        the next agent instead.
         """
+        context = self._context
+        # A report of a command that runs is an old one: the attempt was given back once, and assigned there again.
+        reports = tuple(each for each in reports if (each.job, each.task, each.attempt) not in surviving)
         try:
             for part in in_parts(reports):
-                await self._context.execute(FinishTasks(host, incarnation, part, self._context.wall()))
-            await self._context.execute(HostLost(host, incarnation, reason, self._context.wall()))
+                await context.execute(FinishTasks(host, incarnation, part, context.wall()))
+            if not surviving:
+                await context.execute(HostLost(host, incarnation, reason, context.wall()))
+            elif host in context.state.hosts and context.state.feature_level >= LEVEL_0_4:
+                known = context.state.hosts[host]
+                if known.state == "up":
+                    await context.execute(HostSuspect(host, incarnation, reason, context.wall()))
+                dead = tuple(ref for ref in known.attempts if ref not in surviving)
+                if dead:
+                    await context.execute(LoseAttempts(host, incarnation, dead, "its agent died", context.wall()))
         except Rejected as refusal:
             log.info("host %s, incarnation %s is gone already: %s", host, incarnation, refusal)
 
@@ -204,6 +253,7 @@ class AgentSessions:
                 session.slots_told,
                 takes_problems=True,
                 feature_level=self._context.state.feature_level,
+                survival=settings.survival if self._context.state.feature_level >= LEVEL_0_4 else None,
                 owner_policy=session.policy_told,
                 pause=host.pause,
                 owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
@@ -294,6 +344,8 @@ class AgentSessions:
             case Started():
                 command = StartTasks(session.host, session.incarnation, frame.tasks, self._context.wall())
                 self._spawn(self._propose(session, command))
+            case AskLeases() if self._context.state.feature_level >= LEVEL_0_4:
+                self._spawn(self._extend_leases(session, frame))
             case CodeAcknowledged():
                 self._code_acknowledged(session, frame)
             case CodeProblem():
@@ -330,6 +382,15 @@ class AgentSessions:
                 session.forget_kills(over)
                 # Nothing waits for the confirmation of a success; a task that was returned may come again at once.
                 session.confirm(over, at_once=bool(outcome.stale) or not _all_succeeded(part))
+
+    async def _extend_leases(self, session: AgentSession, frame: AskLeases) -> None:
+        """Grants leases once they are in the log, from where every later leader knows them."""
+        command = ExtendLeases(session.host, session.incarnation, frame.leases, self._context.wall())
+        await self._propose(session, command)
+        host = self._context.state.hosts.get(session.host)
+        if host is not None and host.incarnation == session.incarnation:
+            live = [ref for ref, _ in frame.leases if ref in host.attempts]
+            session.send(LeasesGranted(tuple((ref, host.attempts[ref].lease_s) for ref in live)))
 
     def _heartbeat(self, session: AgentSession, frame: Heartbeat) -> None:
         self._leases.heard(session.host, self._context.clock())
@@ -405,9 +466,7 @@ class AgentSessions:
         command = FailCode(session.host, session.incarnation, frame.index, reason, wall, frame.exit_code, output)
         await self._propose(session, command)
 
-    async def _propose(
-        self, session: AgentSession, command: FinishTasks | StartTasks | AckCode | FailCode | HostRecovered | NoteOwner
-    ) -> object:
+    async def _propose(self, session: AgentSession, command: AnyCommand) -> object:
         """Proposes a command for an agent's report; if it fails, the agent has to reconnect and report again."""
         try:
             return (await self._context.execute(command)).value

@@ -37,6 +37,7 @@ from depalma.state.commands import (
     HostLost,
     HostSuspect,
     LagCode,
+    LoseAttempts,
     SetOwner,
     SubmitJob,
 )
@@ -184,21 +185,26 @@ class LeaderServices:
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
             self._host_reconciler.reconcile_all()
 
-    def _silent_hosts(self) -> list[HostLost | HostSuspect]:
+    def _silent_hosts(self) -> list[HostLost | HostSuspect | LoseAttempts]:
         now, wall = self._context.clock(), self._context.wall()
-        hosts = self._context.state.hosts
-        overdue = self._leases.overdue(hosts, now)
-        counted = [name for name in overdue if hosts[name].state in ("up", "suspect", "draining", "lagging")]
-        over = set(self._leases.over({name: hosts[name].facts for name in counted}, now))
-        found: list[HostLost | HostSuspect] = []
-        for name in sorted(over):
-            reason = f"silent for {self._leases.silent_s(name, now):.1f} s, longer than lease and margin"
-            self._leases.give_up(name, hosts[name].incarnation)
-            found.append(HostLost(name, hosts[name].incarnation, reason, wall))
-        for name in self._leases.suspects(set(counted) - over, now):
-            if hosts[name].state == "up":
-                reason = f"silent for {self._leases.silent_s(name, now):.1f} s"
-                found.append(HostSuspect(name, hosts[name].incarnation, reason, wall))
+        hosts, leases = self._context.state.hosts, self._leases
+        counted = [name for name in leases.overdue(hosts, now) if hosts[name].state in ("up", "suspect")]
+        over = set(leases.over({name: hosts[name].facts for name in counted}, now))
+        suspects = set(leases.suspects(counted, now))
+        found: list[HostLost | HostSuspect | LoseAttempts] = []
+        for name in sorted(over | suspects):
+            host = hosts[name]
+            silence = f"silent for {leases.silent_s(name, now):.1f} s"
+            too_long = f"{silence}, longer than lease and margin"
+            if name in over and leases.left_s(name, host.facts, now, host.longest_lease_s) < 0:
+                leases.give_up(name, host.incarnation)
+                found.append(HostLost(name, host.incarnation, too_long, wall))
+                continue
+            if host.state == "up":
+                found.append(HostSuspect(name, host.incarnation, silence, wall))
+            expired = leases.give_up_attempts(host, now) if name in over else ()
+            if expired:
+                found.append(LoseAttempts(name, host.incarnation, expired, too_long, wall))
         return found
 
     async def _watch_code(self) -> None:

@@ -3,15 +3,16 @@
 At most one live attempt of a task depends on this order: an agent kills its tasks `lease_s` after it *sent* the last
 answered heartbeat, while the leader waits `lease_s * (1 + lease_margin)` after it *received* that heartbeat. A new
 leader counts from the start of its leadership. The old leader's last answer was earlier, since heartbeats are answered
-only after a read barrier (agent_sessions.py).
+only after a read barrier (agent_sessions.py). The same holds for an attempt with a longer lease of its own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from depalma.model import HostFacts
-from depalma.model.lease import LeaseTimes
+from depalma.model import AttemptRef, HostFacts
+from depalma.model.lease import CONFIRM_WITHIN_S, DRIFT, WATCHDOG_KILLS_WITHIN_S, LeaseTimes
+from depalma.state.hosts import Host
 
 #: An agent that was refused asks again within this time.
 _AGAIN_S = 3.0
@@ -29,6 +30,7 @@ class Leases:
         self._heard: dict[str, float] = {}
         self._expected: dict[str, float] = {}  #: until when
         self._given_up: dict[str, str] = {}  #: host → incarnation
+        self._given_up_attempts: dict[str, tuple[AttemptRef, ...]] = {}
         self._begun = 0.0
 
     def begin(self, now: float) -> None:
@@ -52,6 +54,22 @@ class Leases:
         """See `give_up`."""
         return self._given_up.get(host) == incarnation
 
+    def give_up_attempts(self, host: Host, now: float) -> tuple[AttemptRef, ...]:
+        """Returns the attempts of a silent host whose lease and margin have passed, to be proposed as lost."""
+        earlier = set(self._given_up_attempts.get(host.name, ()))
+        self._given_up_attempts[host.name] = tuple(
+            ref
+            for ref, attempt in host.attempts.items()
+            if ref in earlier or self.left_s(host.name, host.facts, now, attempt.lease_s) < 0
+        )
+        return self._given_up_attempts[host.name]
+
+    def is_losing_attempts(self, host: Host) -> bool:
+        """Returns whether such a proposal may still commit. Until then its agent must not be sent these again."""
+        if not any(ref in host.attempts for ref in self._given_up_attempts.get(host.name, ())):
+            self._given_up_attempts.pop(host.name, None)  # one that was given back may be assigned there again
+        return host.name in self._given_up_attempts
+
     def last_seen_s(self, host: str, now: float) -> float | None:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""
         heard = self._heard.get(host)
@@ -65,10 +83,15 @@ class Leases:
         """Returns the lease of an incarnation in seconds, as the log records it, whichever master leads."""
         return (facts.lease_s if facts is not None else 0.0) or self._times.stop_s
 
-    def left_s(self, host: str, facts: HostFacts | None, now: float) -> float:
-        """Returns how long the host may still run tasks if it stays silent, by its recorded lease."""
-        longer = self._times.move_s / self._times.stop_s
-        return self.lease_of(facts) * longer - self.silent_s(host, now)
+    def left_s(self, host: str, facts: HostFacts | None, now: float, own_lease_s: float = 0.0) -> float:
+        """Returns how long the host may still run a task if it stays silent, by its lease or the task's own."""
+        lease_s = max(self.lease_of(facts), own_lease_s)
+        move_s = lease_s * self._times.move_s / self._times.stop_s
+        if facts is not None and facts.has_long_leases:
+            # The watchdog's patience is within the margin, unless the lease is shorter than by default.
+            killed_s = lease_s + CONFIRM_WITHIN_S + WATCHDOG_KILLS_WITHIN_S
+            move_s = max(move_s, killed_s * (1 + DRIFT) / (1 - DRIFT))
+        return move_s - self.silent_s(host, now)
 
     def overdue(self, hosts: Iterable[str], now: float) -> list[str]:
         """Returns the hosts whose next heartbeat should have come: no others are worth a closer look."""
@@ -76,7 +99,7 @@ class Leases:
         return [host for host in hosts if heard.get(host, begun) < due]
 
     def over(self, hosts: Mapping[str, HostFacts | None], now: float) -> list[str]:
-        """Returns the hosts whose lease and margin have passed, so that their tasks may run elsewhere."""
+        """Returns the hosts whose lease and margin have passed, so that tasks without a longer one may move."""
         passed = [host for host, facts in hosts.items() if self.left_s(host, facts, now) < 0]
         return [host for host in passed if self._expected.get(host, now) <= now]
 

@@ -36,6 +36,7 @@ from depalma.local.processes import (
     ProcessIdentity,
     descendants,
     describe,
+    dismiss_monitors,
     find,
     identify,
     marked,
@@ -283,10 +284,10 @@ class LocalCluster:
         self._save()
 
     def restart(self, name: str, *, wait_s: float = START_S) -> None:
-        """Restarts a master or an agent with its present state, and waits until it is ready."""
+        """Restarts a master or an agent with its present state, and waits until it is ready. Commands go on."""
         daemon = self._daemon(name)
         if daemon.running():
-            self.kill(name, signal.SIGTERM)
+            self.kill(name, signal.SIGUSR1 if self._entry(name).role == "agent" else signal.SIGTERM)
         self._start(self._entry(name))
         self._save()
         if wait_s:
@@ -402,6 +403,8 @@ class LocalCluster:
         known = descendants(daemon.identity for daemon in self._daemons.values() if daemon.identity)
         for role in ("agent", "master"):
             wanted = [self._daemons[e.id] for e in self._entries() if e.role == role and e.id in self._daemons]
+            if role == "agent" and not all(daemon.running() for daemon in wanted):
+                dismiss_monitors(marked(str(self.directory), self.directory))  # while there are masters to tell
             forced = stop_all(wanted, timeout_s)
             self.leftovers += [f"{name} did not stop within {timeout_s:g} s" for name in forced]
         self._close_fork_server()
@@ -423,6 +426,7 @@ class LocalCluster:
             rest = descendants(known) | marked(str(self.directory), self.directory)
             if not rest or time.monotonic() > deadline:
                 return rest
+            dismiss_monitors(rest)
             time.sleep(0.02)
 
     def _close_fork_server(self) -> None:

@@ -75,6 +75,14 @@ def describe(identity: ProcessIdentity) -> str:
     return f"{identity.pid} {words.strip()[:200]}"
 
 
+def dismiss_monitors(processes: Iterable[ProcessIdentity]) -> None:
+    """Has the monitors among these end their commands instead of waiting for an agent. One with an agent ignores it."""
+    for identity in processes:
+        with contextlib.suppress(OSError):
+            if b"depalma/monitor.py\0" in Path(f"/proc/{identity.pid}/cmdline").read_bytes():
+                send(identity, signal.SIGTERM)
+
+
 def _pids() -> Iterable[int]:
     return (int(name) for name in os.listdir("/proc") if name.isdigit())
 

@@ -29,6 +29,7 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     lease_s: float = 0.0  #: the lease that this incarnation was given; the leader fills it in. 0 = that of the settings
     attachments: bool = False  #: it fetches user code and large data for calls (model/attachments.py)
     identity: HostIdentity = HostIdentity()
+    has_long_leases: bool = False  #: an attempt of this incarnation has had a lease of its own; the masters fill it in
 
     @property
     def release(self) -> str:

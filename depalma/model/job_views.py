@@ -9,7 +9,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from depalma.model.views import JobView
+from depalma.model.views import JobView, Outage
 
 #: A line of output: the offset of its first byte, and its text without the line feed.
 Line = tuple[int, str]
@@ -183,6 +183,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     starting: int  #: tasks that would start at once, about
     starts_about: float | None
     forecast: str
+    outages: list[Outage] = []  #: the first of its tasks whose host is silent
 
 
 class QueuePage(Struct, frozen=True):

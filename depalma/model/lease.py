@@ -4,16 +4,47 @@ An agent sends a heartbeat every `renew_s`. It stops its tasks `stop_s` after it
 answered. A master counts from when it *received* that heartbeat, which is no earlier, and moves the tasks `move_s`
 after it. Each measures with its own clock, and these may differ in rate: the order must hold when one is slow and the
 other is fast.
+
+An attempt may have a longer lease of its own. Its agent asks for it, and goes by it once it is committed to the log. It
+runs from the same heartbeat as the host's, and has the same margin.
 """
 
 from __future__ import annotations
 
 from msgspec import Struct
 
+from depalma.model.jobs import JobSpec
+
 #: How far the rate of a clock may be off. A clock that NTP steers is off by at most 0.05 %.
 DRIFT = 0.05
 #: `heartbeat_s` that is not given is this part of the lease.
 RENEWALS = 10
+#: While some tasks outlive the host's lease, the watchdog gives the monitor this long to kill the others.
+CONFIRM_WITHIN_S = 1.0
+#: How much longer it may take the watchdog to notice that and to kill.
+WATCHDOG_KILLS_WITHIN_S = 0.3
+#: A growing lease is asked for this far ahead, so that it takes some dozens of log entries, however long the task runs.
+_AHEAD = 1.1
+
+
+class SurvivalRule(Struct, frozen=True, array_like=True, gc=False):
+    """How long attempts may go on without a leader, by default: a share of the time that they have run."""
+
+    share: float
+    max_s: float
+
+    def lease_s(self, survive_s: float, age_s: float, current_s: float) -> float:
+        """Returns the lease that an attempt should have; `survive_s` is its job's. A lease never shrinks."""
+        if survive_s >= 0:
+            return max(current_s, survive_s)
+        if self.share * age_s <= current_s:
+            return current_s
+        return max(current_s, min(self.max_s, _AHEAD * self.share * age_s))
+
+
+def outlives_agent(spec: JobSpec) -> bool:
+    """Returns whether the running tasks of a job wait for the next agent when theirs has ended."""
+    return spec.kind == "command" and spec.survive_s != 0
 
 
 class LeaseTimes(Struct, frozen=True):

@@ -16,6 +16,7 @@ from depalma.model.features import (
     LEVEL_0_1,
 )
 from depalma.model.health import HealthReport
+from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 
 PROTOCOL_VERSION = 1
@@ -46,7 +47,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     tells_history: bool = False
     suspends_jobs: bool = False
     takes_exec_sessions: bool = False
-    #: incarnations of this host of which it is certain that nothing lives; None: an older agent, which does not say
+    #: incarnations of this host of which nothing lives but `running`; None: an older agent, which does not say
     over: tuple[str, ...] | None = None
     lends_slots: bool = False
     tells_installed: bool = False
@@ -68,6 +69,12 @@ class Started(Frame, frozen=True, tag="started"):
     """Attempts that have been running for a moment (short ones are only reported at their end)."""
 
     tasks: tuple[tuple[int, int, int, float], ...]
+
+
+class AskLeases(Frame, frozen=True, tag="ask_leases"):
+    """Asks for leases of so many seconds for running attempts; only for leaders whose welcome has a rule for that."""
+
+    leases: tuple[tuple[AttemptRef, float], ...]
 
 
 class Reports(Frame, frozen=True, tag="reports"):
@@ -159,6 +166,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     owner_known: OwnerReport | None = None  #: what the cluster knows of its owner; None = it does not want to
     pause: HostPause | None = None  #: asked for through the masters
     feature_level: int = LEVEL_0_1  #: of the cluster
+    survival: SurvivalRule | None = None  #: None = no attempt may outlive the lease, or its agent
 
 
 class MastersChanged(Frame, frozen=True, tag="masters"):
@@ -179,6 +187,12 @@ class HeartbeatAnswer(Frame, frozen=True, tag="beat_answer"):
     sequence: int
     sent_s: float
     term: int
+
+
+class LeasesGranted(Frame, frozen=True, tag="leases"):
+    """Answers AskLeases with what is committed."""
+
+    leases: tuple[tuple[AttemptRef, float], ...]
 
 
 class Assignment(Struct, frozen=True, array_like=True, gc=False):
@@ -337,11 +351,20 @@ Question = AskProcesses | AskLoadHistory | AskInstalled | AskOutput
 FromExecSession = ExecMessage | ExecEnded
 ToExecSession = OpenExec | ExecMessage | CloseExec
 FromAgent = (
-    Hello | Heartbeat | Started | Reports | CodeAcknowledged | CodeProblem | OwnerReport | Answer | FromExecSession
+    Hello
+    | Heartbeat
+    | Started
+    | AskLeases
+    | Reports
+    | CodeAcknowledged
+    | CodeProblem
+    | OwnerReport
+    | Answer
+    | FromExecSession
 )
 ToAgent = (
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
-    CodeLog | Waiting | Question | ToExecSession )  # fmt: skip
+    CodeLog | Waiting | LeasesGranted | Question | ToExecSession )  # fmt: skip
 
 _encoder = msgspec.msgpack.Encoder()
 _from_agent: msgspec.msgpack.Decoder[FromAgent] = msgspec.msgpack.Decoder(FromAgent)

@@ -73,6 +73,15 @@ class AttemptView(Struct, frozen=True, kw_only=True):
     reason: str = ""
 
 
+class Outage(Struct, frozen=True):
+    """A task whose host is silent. It may still run there, so it cannot run elsewhere yet."""
+
+    task: str
+    host: str
+    silent_since: float  #: a new leader counts from its election
+    moves_at: float  #: unless the host is heard before
+
+
 class TaskView(Struct, frozen=True, kw_only=True):
     id: str  #: `42.7`
     job: int
@@ -100,6 +109,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     disk_bytes: int | None = None  #: the most that was seen in its scratch directory
     folder: str = ""  #: where it ran, once it has ended; empty = in its scratch directory
     left_files: LeftoverFiles | None = None
+    outage: Outage | None = None
 
 
 class HostView(Struct, frozen=True, kw_only=True):
@@ -134,6 +144,7 @@ class HostView(Struct, frozen=True, kw_only=True):
     account: str = ""  #: under which its agent runs
     cluster_file: str = ""  #: the path that its agent was started with
     problems: tuple[HostProblem, ...] = ()  #: what is wrong with it, also if it still gets work
+    outliving: int = 0  #: of `running`, the commands that a restart of its agent would not end
 
 
 class BackupView(Struct, frozen=True, kw_only=True):

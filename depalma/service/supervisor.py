@@ -15,6 +15,8 @@ from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory
 
 #: Told to stop; removed from the cluster. Even a wrong configuration may be a file or a name that comes late.
 FINAL_CODES = (0, 3)
+#: An agent was told to leave its commands to the next one.
+HANDED_OVER = 6
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.5, 60.0
 #: A daemon that has run for so long had started well.
 _STEADY_S = 60.0
@@ -63,6 +65,9 @@ class Supervisor:
                 code = 1
             if self._stopping:
                 break
+            if code == HANDED_OVER:
+                failing_since = time.monotonic()
+                continue
             self._folder.note_ending(Ending(code, final=code in FINAL_CODES))
             if code in FINAL_CODES:
                 return

@@ -151,6 +151,11 @@ class Host:
         """Returns whether it is suspect only until its agent is heard again, and not for its health."""
         return self.state == "suspect" and not failed_check(self.reason)
 
+    @property
+    def longest_lease_s(self) -> float:
+        """Returns the longest lease that one of its attempts has of its own; 0 if none has one."""
+        return max((attempt.lease_s for attempt in self.attempts.values()), default=0.0)
+
     def suspends(self, *, restartable: bool) -> bool:
         """Returns whether tasks that run there stand still; those that were told to end do not."""
         presence = self.presence

@@ -61,6 +61,7 @@ class Attempt(Struct, gc=False, array_like=True):
     reason: str  #: why it was placed there
     gpus: tuple[int, ...] = ()  #: those of its host that it has, or has a part of
     alternative: int = 0  #: as which of its job's alternatives it runs; 0 = as the job says first
+    lease_s: float = 0.0  #: how long it may go on without a leader, if that is longer than its host's lease
 
 
 class Suspension(Struct, frozen=True, gc=False, array_like=True):

@@ -21,6 +21,7 @@ from depalma.state.commands import AnyCommand, Applied, Command, CommandRejected
 from depalma.state.commands.origin import Origin, split_origin
 from depalma.state.handlers import (
     assigning,
+    attempt_leases,
     code,
     dependents,
     draining,
@@ -69,6 +70,8 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.HostSuspect: host_lifecycle.host_suspect,
     commands.HostRecovered: host_lifecycle.host_recovered,
     commands.HostLost: host_lifecycle.host_lost,
+    commands.ExtendLeases: attempt_leases.extend_leases,
+    commands.LoseAttempts: attempt_leases.lose_some_attempts,
     commands.AddCode: code.add_code,
     commands.AckCode: code.ack_code,
     commands.ChangeMasters: masters.change_masters,

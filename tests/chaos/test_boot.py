@@ -74,7 +74,10 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
                     finished(job)
 
             until_cut = ["sh", "-c", "[ ! -e /run/first-boot ] || exec sleep 3600"]
-            arrays = [client.command(until_cut, array=n, on_host=h) for h, n in (("ha", 334), ("hb", 333), ("hc", 333))]
+            arrays = [
+                client.command(until_cut, array=n, on_host=h, survive_s=0)
+                for h, n in (("ha", 334), ("hb", 333), ("hc", 333))
+            ]
             soon("1,000 tasks run", lambda: sum(len(array.tasks("running")) for array in arrays) == 1000)
             large = client.map(bytes, [2_000_000]).wait(240)
             use_the_hosts_copies()

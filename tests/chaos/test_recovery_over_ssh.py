@@ -62,7 +62,7 @@ def test_from_the_loss_of_one_master_to_the_loss_of_all(needs: Callable[..., Non
             assert ended.result(120) == data
             # It fails if it ever runs twice at once.
             script = f"echo >> {tmp_path}/starts; until test -e {go}; do sleep 1; done"
-            running = client.command(["flock", "-n", str(tmp_path / "lock"), "sh", "-c", script]).id
+            running = client.command(["flock", "-n", str(tmp_path / "lock"), "sh", "-c", script], survive_s=0).id
 
         # A damaged log, on a machine that stays.
         kill(made, "c")

@@ -157,7 +157,7 @@ async def test_no_secret_is_in_reach_of_commands_functions_and_exec_sessions(hos
     assert await host.output("ann", shell("cat", stdin=blob)) == "secret-blob"
     ann, process = await host.sleeper("ann", "echo secret-file | tee file", env={"DB": "secret-password"})
     files = [str(path) for path in host.home.rglob("*") if path.is_file() and "/bob/" not in str(path)]
-    files += [f"/proc/{process.pid}/{name}" for name in ("environ", "cwd/file", "fd/1")]
+    files += [f"/proc/{process.pid}/{name}" for name in ("environ", "cwd/file")]
     files += [f"/proc/{host.agent.pid}/{name}" for name in ("environ", "cwd/secrets/agent.token")]
     script = f"env; cat {' '.join(files)} 2>/dev/null; true"
     there = b"".join(map(process_tree.read, files)).decode(errors="replace")

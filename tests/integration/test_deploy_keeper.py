@@ -12,7 +12,10 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
+from chaos.waiting import wait_until
+from depalma import Client
 from depalma import config as cluster_file
 from depalma.deploy import launch, plan
 from depalma.deploy.messages import Action, DaemonReport, DaemonSpec, HelperReply, HelperRequest, decode_reply, encode
@@ -34,11 +37,12 @@ class Machine:
             "hosts": [{"name": "h1", "host": "127.0.0.1", "slots": 1, "dir": str(home / "h1")}],
         }
         self.secrets = home / "secrets"
+        self.changes: dict[str, Any] = {}  #: of the agent's spec
 
     def orders(self) -> tuple[DaemonSpec, ...]:
         config = cluster_file.parse(msgspec.yaml.encode(self.raw).decode())
         (machine,) = plan.machines(config, self.secrets, "r1")
-        return machine.daemons
+        return tuple(replace(each, **self.changes) if each.role == "agent" else each for each in machine.daemons)
 
     def ask(self, action: Action, patience_s: float = 20.0) -> HelperReply:
         order = HelperRequest(action=action, cluster="lab", daemons=self.orders(), patience_s=patience_s)
@@ -85,6 +89,27 @@ def test_start_again_change_and_stop(machine: Machine) -> None:
     assert {r.did for r in machine.reports("stop").values()} == {"stopped"}
     assert {(r.did, r.running) for r in machine.reports("stop").values()} == {("", False)}
     assert not list(machine.folder.glob("*/process.json"))
+
+
+def test_a_command_outlives_a_release_that_fails_and_one_that_works(machine: Machine, tmp_path: Path) -> None:
+    first = machine.reports("start")["h1"]
+    broken = tmp_path / "broken-python"
+    broken.write_text(f'#!/bin/sh\n[ "$1" = -P ] && exit 1\nexec {sys.executable} "$@"\n')
+    broken.chmod(0o755)
+    url = next(daemon.url for daemon in machine.orders() if daemon.url)
+    with Client(url, token_file=machine.secrets / "token", ca=machine.secrets / "ca.crt") as client:
+        job = client.command(["sh", "-c", "until [ -e gate ]; do sleep 0.1; done"], cwd=tmp_path, survive_s=20)
+        wait_until(lambda: job.tasks("running"), within_s=60, what="the command runs")
+
+        machine.changes = {"hand_over": True, "fingerprint": "broken", "python": str(broken)}
+        assert machine.reports("start")["h1"].problem.startswith("ended with exit code 1")
+        machine.changes = {"hand_over": True, "fingerprint": "mended"}
+        last = machine.reports("start")["h1"]
+
+        assert (last.did, last.problem) == ("restarted", "")
+        assert last.pid != first.pid
+        (tmp_path / "gate").touch()
+        assert [(task.state, task.attempt) for task in job.wait(60).tasks()] == [("succeeded", 1)]
 
 
 def test_a_daemon_that_cannot_start_is_reported_with_its_last_error(machine: Machine) -> None:

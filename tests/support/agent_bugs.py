@@ -10,6 +10,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.leader.admission import Admission
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.leases import Leases
+from depalma.model import AttemptRef, HostFacts
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
 from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob
 from depalma.state.hosts import Host
@@ -89,7 +90,29 @@ class _HastyServices(LeaderServices):
         return proposals
 
 
+class _AddsLeases(AgentCore):
+    """The monitor is told that an attempt's lease begins when the host's ends; the leader counts from the heartbeat."""
+
+    def _deadlines(self) -> dict[AttemptRef, float]:
+        return {ref: until_s + self.lease_s for ref, until_s in super()._deadlines().items()}
+
+
+class _OneLeaseForAll(Leases):
+    def left_s(self, host: str, facts: HostFacts | None, now: float, own_lease_s: float = 0.0) -> float:
+        return super().left_s(host, facts, now)
+
+
+class _OneLeaseServices(LeaderServices):
+    """The leader moves every attempt after the host's lease, while the monitor goes by the attempt's own."""
+
+    def begin(self) -> None:
+        self._leases.__class__ = _OneLeaseForAll
+        super().begin()
+
+
 AGENT_BUGS: dict[str, AgentBug] = {
+    "monitor-deadline-later": AgentBug(core=_AddsLeases),
+    "leader-deadline-earlier": AgentBug(leader_services=_OneLeaseServices),
     "lease-from-answer": AgentBug(core=_CountsFromAnswer),
     "moved-at-lease": AgentBug(leader_services=_NoMarginServices),
     "sent-before-commit": AgentBug(leader_services=_HastyServices),

@@ -28,6 +28,7 @@ from depalma.local.polling import pause_s
 from depalma.local.processes import launch
 from depalma.model import AttemptRef, JobSpec, LoadHistory, Report
 from depalma.model import protocol as wire
+from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import OwnerPolicy
 
 TOKEN = "t" * 40
@@ -70,6 +71,7 @@ class FakeLeader:
         self.commits = True  #: whether reports are committed
         self.gives_again = True  #: assign a task again, like a master, if the agent had no free slot for it
         self.owner_policy = OwnerPolicy()
+        self.survival: SurvivalRule | None = None  #: with a rule it grants every lease that is asked for
         self.owner: list[wire.OwnerReport] = []
         self.suspended: tuple[int, ...] = ()  #: suspended jobs; sent first on every connection, like a master does
         self.refusal: wire.Refused | None = None
@@ -254,7 +256,7 @@ class FakeLeader:
         known = self.owner[-1] if self.owner else wire.OwnerReport()
         return wire.Welcome(
             self.term, "fake", self.lease_s, self.heartbeat_s, masters,
-            takes_problems=True, owner_policy=self.owner_policy, owner_known=known,
+            takes_problems=True, owner_policy=self.owner_policy, owner_known=known, survival=self.survival,
         )  # fmt: skip
 
     async def set_owner(self, **fields: Any) -> None:
@@ -279,6 +281,8 @@ class FakeLeader:
                     await socket.send_bytes(wire.encode(wire.ReportsCommitted(tuple(map(ref_of, frame.reports)))))
                 if again:
                     await self.assign(*again)
+            case wire.AskLeases():
+                await socket.send_bytes(wire.encode(wire.LeasesGranted(frame.leases)))
             case wire.Started():
                 self.started.update({(job, task, attempt): at for job, task, attempt, at in frame.tasks})
             case wire.CodeAcknowledged():

@@ -16,6 +16,7 @@ import msgspec
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
+from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.model.output_tail import OutputTail, not_kept
 from depalma.testing.cluster import Violation
 from tests.support.sim_masters import SLOTS, SimMaster, drifting
@@ -25,7 +26,7 @@ from tests.support.sim_wire import NetworkCuts, OneWayLink, ServerSocket
 if TYPE_CHECKING:
     from tests.support.sim_hosts import SimHosts
 
-_FACTS = HostFacts(SLOTS, 2, 8 << 30, 1, "0.1.0", "3.11", "simulated")
+_FACTS = HostFacts(SLOTS, 2, 8 << 30, 1, "0.4.0", "3.11", "simulated")
 #: intervals and timeouts, as in agent/session.py and agent/leader_connection.py
 _LOOK_S, _TICK_S, _PATIENCE_S, _GIVE_UP_S = 0.05, 0.1, 0.3, 2.0
 #: a monitor tries for this long to report that its agent is dead
@@ -79,6 +80,10 @@ class SimAgent:
         self.frozen = False
         self.retired = False
         self.heard_s = 0.0  #: when it sent the last frame that reached a master and may have begun a lease
+        self.granted_s: dict[AttemptRef, float] = {}  #: the leases that leaders have sent it
+        self._inherited: dict[AttemptRef, list[str]] = {}  #: the earlier incarnations that have had a command
+        self._welcome: protocol.Welcome | None = None
+        self._newest_lease: ev.RenewLease | None = None
         self.clock = drifting(hosts.masters.cluster.clock, hosts.random, rates)
         self.processes = SimProcesses(hosts.timeline, hosts.random, self.clock, hosts.executions, self.tell)
         self._exits = exits  #: the agent exits after losing its lease, instead of continuing as a new incarnation
@@ -110,9 +115,9 @@ class SimAgent:
             return False
         return self.clock.monotonic() < core.lease_until
 
-    def is_over(self, incarnation: str) -> bool:
-        """Whether a later incarnation has started, which implies that nothing of this one runs."""
-        return incarnation != f"{self.name}-{self._incarnations}"
+    def incarnations_of(self, ref: AttemptRef) -> list[str]:
+        """Returns the incarnations under which a live attempt has run."""
+        return [*self._inherited.get(ref, ()), f"{self.name}-{self._incarnations}"]
 
     def start(self) -> None:
         """Start the agent process with the pending reports of the last one."""
@@ -123,10 +128,20 @@ class SimAgent:
         self.core = self.hosts.make_core(slots=SLOTS, python="3.11", incarnation=self._incarnation())
         self.core.pending.update(self._journal)
         self._whole, self._unanswered_s = True, None
+        if self.processes.kept:
+            self._take_over()
         self._look(self._generation)
 
+    def _take_over(self) -> None:
+        processes = self.processes
+        assert self._welcome is not None
+        self.hosts.faults["commands taken over"] += 1
+        commands = tuple((command, processes.deadline_of(ref)) for ref, command in processes.kept.items())
+        self._deliver(ev.TookOver(self._welcome, processes.lease_until, commands))
+        self.tell(ev.AttemptsEnded(tuple(processes.kept_reports.values())))
+
     def kill(self, why: str, *, tells: bool = True) -> None:
-        """End the agent process, by SIGKILL or by itself: the monitor kills all tasks and tells the masters."""
+        """End the agent, by SIGKILL or by itself: the monitor kills what it does not keep, and tells the masters."""
         if self.core is None:
             return
         incarnation = self.core.incarnation
@@ -158,6 +173,7 @@ class SimAgent:
     def retire(self) -> None:
         """Switch the machine off for good."""
         self.lose_power()
+        self.processes.kill_everything()
         self.retired = True
 
     def stop(self) -> None:
@@ -183,7 +199,9 @@ class SimAgent:
             self._run_or_hold(event)
 
     def _incarnation(self) -> str:
-        if self.processes.live:
+        for ref in self.processes.kept:
+            self._inherited[ref] = self.incarnations_of(ref)
+        if self.processes.live.keys() - self.processes.kept.keys():
             raise Violation(f"I3: {self.name} begins anew while it runs {list(self.processes.live)}")
         if self._incarnations:
             self._over.append(f"{self.name}-{self._incarnations}")
@@ -202,18 +220,23 @@ class SimAgent:
             connection.close()
 
     def _report_death(self, incarnation: str, why: str, tells: bool) -> None:
-        self.processes.kill_everything()
+        if why == "agent died" and self.processes.kept:
+            self.processes.detach()
+        else:
+            self.processes.kill_everything()
         reports = tuple(self._journal.values())
         if incarnation and tells:
-            self._tell_gone(incarnation, why, reports, self.hosts.now + _TELL_S)
+            self._tell_gone(incarnation, why, reports, frozenset(self.processes.kept), self.hosts.now + _TELL_S)
         self._start_later()
 
     def _start_later(self) -> None:
         self.hosts.timeline.after(self.hosts.random.choice([0.05, 0.5, 2.0]), self.start)
 
-    def _tell_gone(self, incarnation: str, why: str, reports: tuple[Report, ...], until_s: float) -> None:
+    def _tell_gone(
+        self, incarnation: str, why: str, reports: tuple[Report, ...], surviving: frozenset[AttemptRef], until_s: float
+    ) -> None:
         """Report the dead agent to a reachable leader, and try again until one has recorded it."""
-        again = partial(self._tell_gone, incarnation, why, reports, until_s)
+        again = partial(self._tell_gone, incarnation, why, reports, surviving, until_s)
         leaders = self.hosts.reachable_masters(self.name)
         if not leaders:
             if self.hosts.now < until_s:
@@ -228,7 +251,8 @@ class SimAgent:
 
         def say() -> None:
             master.ask(
-                lambda: master.leader_services.sessions.gone(self.host, incarnation, why, reports), answered.append
+                lambda: master.leader_services.sessions.gone(self.host, incarnation, why, reports, surviving),
+                answered.append,
             )
 
         self.hosts.timeline.after(self.hosts.cuts.delay_s(), say)
@@ -280,8 +304,16 @@ class SimAgent:
                 line = self.core.executors.by_id[executor].queue if self.core is not None else ()
                 what = executor if processes.is_worker(executor) else line[0].ref if line else 0
                 monitor(partial(processes.suspend, what, isinstance(action, ev.Suspend)))
-            case ev.RenewLease(until_s):
-                monitor(partial(processes.renew, until_s))
+            case ev.Resume() | ev.Lower():
+                pass  # the hosts have no owners
+            case ev.RenewLease():
+                self._renew(action)
+            case ev.RequestLeases(leases):
+                self._send(protocol.AskLeases(leases))
+            case ev.Keep(command):
+                monitor(partial(processes.keep, command))
+            case ev.Release(ref):
+                monitor(partial(processes.release, ref))
             case ev.KeepReports(reports, send):
                 self._journal.update({(one.job, one.task, one.attempt): one for one in reports})
                 if send:
@@ -301,6 +333,23 @@ class SimAgent:
                 self.kill("the agent left")
             case _:
                 raise AssertionError(f"not simulated: {action}")
+
+    def _renew(self, lease: ev.RenewLease) -> None:
+        """Tells monitor and watchdog the deadlines."""
+        assert self.core is not None
+        executors = self.core.executors.by_id.values()
+        workers = {each.queue[0].ref: each.id for each in executors if each.is_worker and each.queue}
+        longer = {workers.get(ref, ref): until_s for ref, until_s in lease.longer.items()}
+        self.processes.monitor(partial(self.processes.renew, lease.until_s, longer))
+        self._newest_lease = lease
+
+        def watchdog() -> None:
+            is_renewed = self._newest_lease is not None and self._newest_lease.until_s > lease.until_s
+            if self.processes.frozen and not is_renewed and self.core is not None and self.core.incarnation:
+                self.lose_monitor()
+
+        for deadline_s in sorted({lease.until_s, *longer.values()}) if longer else ():
+            self.hosts.timeline.after(max(0.0, self.clock.true_s(deadline_s + CONFIRM_WITHIN_S)), watchdog)
 
     def _hand_over(self, ref: AttemptRef) -> None:
         """Upload the end of an attempt's output, which takes a while or fails."""
@@ -407,5 +456,8 @@ class SimAgent:
         self._unanswered_s = None
         if isinstance(frame, protocol.Welcome):
             self._beat_s = frame.heartbeat_s
+            self._welcome = frame
+        if isinstance(frame, protocol.LeasesGranted):
+            self.granted_s.update(frame.leases)
         if not isinstance(frame, protocol.MastersChanged | protocol.Question | protocol.ToExecSession):
             self._deliver(frame)

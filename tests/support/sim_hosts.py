@@ -9,6 +9,9 @@ from random import Random
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef
+from depalma.model.features import LEVEL_0_4
+from depalma.model.lease import CONFIRM_WITHIN_S
+from depalma.state.commands import RaiseFeatureLevel
 from depalma.state.machine import ClusterStateMachine
 from depalma.testing.cluster import SimCluster, Violation
 from tests.support.sim_agents import SimAgent
@@ -37,6 +40,9 @@ class SimHosts:
         self.masters = SimMasters(cluster, random, names, (FAST,) if worst else (SLOW, 1.0, FAST))
         self.masters.on_recorded = self._check_recorded
         self.masters.on_lost = self._check_lost
+        self.masters.on_attempts_lost = self._check_attempts_lost
+        #: whether the cluster gets the feature level at which tasks outlive the lease and their agent
+        self.has_long_leases = random.random() < 0.5
         self.make_core: Callable[..., AgentCore] = AgentCore
         self.agents = [
             SimAgent(self, name, (SLOW,) if worst else (SLOW, 1.0, FAST), exits=random.random() < 0.3) for name in names
@@ -61,6 +67,15 @@ class SimHosts:
             self.timeline.after(self.random.uniform(0.0, 0.1), agent.start)
         self.timeline.after(self.random.uniform(0.0, 0.1), self._inject_next)
         self.timeline.after(_WATCH_S, self._check_agents)
+        if self.has_long_leases:
+            self._raise_feature_level()
+
+    def _raise_feature_level(self) -> None:
+        for master in self.masters.leaders():
+            if master.state.feature_level >= LEVEL_0_4:
+                return
+            master.propose(RaiseFeatureLevel(LEVEL_0_4, tuple(self.masters.cluster.names), master.wall()))
+        self.timeline.after(0.3, self._raise_feature_level)
 
     def end(self) -> None:
         """Stop injecting faults, and repair everything."""
@@ -106,19 +121,25 @@ class SimHosts:
         If the master was frozen, this is called late, and the host may already have a new incarnation.
         """
         (agent,) = (one for one in self.agents if incarnation.startswith(f"{one.name}-"))
-        if agent.is_over(incarnation):
-            return
-        live = list(agent.processes.live)
+        live = [ref for ref in agent.processes.live if incarnation in agent.incarnations_of(ref)]
         if live or agent.holds_lease(incarnation):
             raise Violation(f"I3: {host} is recorded as lost while it has {live if live else 'a lease'}")
+
+    def _check_attempts_lost(self, incarnation: str, refs: tuple[AttemptRef, ...]) -> None:
+        """An attempt that is recorded as lost must be dead (I3)."""
+        (agent,) = (one for one in self.agents if incarnation.startswith(f"{one.name}-"))
+        self.faults["short tasks moved while long ones stayed"] += 1
+        live = agent.processes.live.keys() & refs
+        if live:
+            raise Violation(f"I3: {sorted(live)} are recorded as lost while they run on {agent.name}")
 
     def _check_agents(self) -> None:
         """After the end of its lease, a disconnected agent must have no live tasks, and know that it has no lease
         (I3)."""
         for agent in self.agents:
             silent_s = self.now - agent.heard_s
-            live = list(agent.processes.live)
-            if (live and silent_s > RUNS_FOR_S) or (silent_s > BELIEVES_FOR_S and agent.holds_lease()):
+            live = [ref for ref in agent.processes.live if silent_s > _runs_for_s(agent, ref)]
+            if live or (silent_s > BELIEVES_FOR_S and agent.holds_lease()):
                 what = f"runs {live}" if live else "believes in its lease"
                 raise Violation(f"I3: {agent.name} {what} {silent_s:.2f} s after its last word, {SETTINGS.lease_s:g} s")
         self.timeline.after(_WATCH_S, self._check_agents)
@@ -221,3 +242,10 @@ class SimHosts:
     def _weather(self, _: SimAgent) -> None:
         self.faults["agents' lines slow"] += 1
         self.cuts.slowest_s = self.random.choice([0.002, 0.05, 0.4])
+
+
+def _runs_for_s(agent: SimAgent, ref: AttemptRef) -> float:
+    """Returns how long an attempt may live after its agent's last word, by what a leader has sent that agent."""
+    watchdog_s = CONFIRM_WITHIN_S if agent.granted_s and agent.processes.frozen else 0.0
+    longer_s = max(0.0, agent.granted_s.get(ref, 0.0) - SETTINGS.lease_s)
+    return RUNS_FOR_S + (longer_s + watchdog_s) / SLOW

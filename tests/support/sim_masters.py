@@ -18,6 +18,7 @@ from depalma.consensus.settings import Callback
 from depalma.errors import Rejected
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
+from depalma.model import AttemptRef
 from depalma.model.lease import DRIFT
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
@@ -30,7 +31,7 @@ from tests.support.sim_wire import ServerSocket
 
 SLOTS = 2
 #: the shortest times that allow for clocks that are wrong by 5 %, and agents that read them ten times a second
-SETTINGS = Settings(lease_s=1.0, lease_margin=0.3, heartbeat_s=0.2)
+SETTINGS = Settings(lease_s=1.0, lease_margin=0.3, heartbeat_s=0.2, survive_share=2.0, survive_max_s=3.0)
 #: the rates of the slowest and the fastest allowed clock
 SLOW, FAST = 1 - DRIFT, 1 + DRIFT
 #: the default timeout of Replica.propose
@@ -115,6 +116,8 @@ class SimMaster:
             self._masters.on_recorded(outcome.value.recorded)
         if isinstance(command, c.HostLost):
             self._masters.on_lost(command.host, command.incarnation)
+        if isinstance(command, c.LoseAttempts):
+            self._masters.on_attempts_lost(command.incarnation, command.tasks)
         return outcome
 
     def propose(self, command: c.AnyCommand) -> Answer:
@@ -219,6 +222,8 @@ class SimMasters:
         self.on_recorded: Callable[[tuple[tuple[int, int, int], ...]], None] = lambda refs: None
         #: called with a host and its incarnation when these are recorded as lost
         self.on_lost: Callable[[str, str], None] = lambda host, incarnation: None
+        #: called with an incarnation and those of its attempts that are recorded as lost while it goes on
+        self.on_attempts_lost: Callable[[str, tuple[AttemptRef, ...]], None] = lambda incarnation, refs: None
         self.clocks: dict[str, SkewedClock] = {name: drifting(cluster.clock, random, rates) for name in cluster.names}
         self.config: ClusterConfig = ClusterConfig(
             masters=tuple(

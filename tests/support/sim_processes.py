@@ -13,6 +13,7 @@ from random import Random
 import msgspec
 
 from depalma.agent.core import events as ev
+from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, Payload, Report
 from depalma.model.gpu_fractions import WHOLE, parts_of
 from depalma.model.output_tail import OutputTail
@@ -74,7 +75,12 @@ class SimProcesses:
         self._random = random
         self._executions = executions
         self._tell = tell
-        self._lease_until = 0.0
+        self.kept: dict[AttemptRef, ev.KeptCommand] = {}  #: for the next agent
+        self.kept_reports: dict[AttemptRef, Report] = {}  #: of those that have ended
+        self.lease_until = 0.0
+        self._last_s = 0.0
+        #: Deadlines after the host's. As for a real monitor they are of processes: commands, and workers by number.
+        self._longer: dict[int | AttemptRef, float] = {}
         self._missed: list[Callable[[], None]] = []  #: orders that arrived while the monitor was frozen
         self._queues: dict[int, deque[ev.LocalAttempt]] = {}  #: slot → commands, the first of them running
         self._slots: dict[int, int] = {}  #: executor → slot
@@ -101,14 +107,45 @@ class SimProcesses:
             order()
         self._look()
 
-    def renew(self, until_s: float) -> None:
-        """Extends the lease until this time of the host's clock."""
-        if until_s <= self.clock.monotonic():
-            self._expire()
-            return
-        self._lease_until = until_s
-        late_s = self._random.uniform(0.0, KILLED_WITHIN_S)
-        self._timeline.after(self.clock.true_s(until_s) + late_s, self._look)
+    def renew(self, until_s: float, longer: dict[int | AttemptRef, float] | None = None) -> None:
+        """Extends the leases until these times of the host's clock."""
+        self.lease_until, self._longer = until_s, longer or {}
+        self._last_s = max([until_s, *self._longer.values()])
+        for deadline_s in sorted({until_s, *self._longer.values()}):
+            late_s = self._random.uniform(0.0, KILLED_WITHIN_S)
+            self._timeline.after(max(0.0, self.clock.true_s(deadline_s)) + late_s, self._look)
+
+    def deadline_of(self, process: int | AttemptRef) -> float:
+        """Returns until when a command or a worker may live."""
+        return self._longer.get(process, self.lease_until)
+
+    def keep(self, command: ev.KeptCommand) -> None:
+        """See Keep."""
+        if command.ref in self.live:
+            self.kept[command.ref] = command
+
+    def release(self, ref: AttemptRef) -> None:
+        """See Release."""
+        if self.kept_reports.pop(ref, None):
+            del self.kept[ref]
+
+    def detach(self) -> None:
+        """Kills all but the kept commands: the agent is gone."""
+        self._slots.clear()
+        for queue in self._queues.values():
+            while len(queue) > 1:
+                queue.pop()
+        self._kill_some(lambda process: process not in self.kept)
+        self._suspended &= self.kept.keys()
+
+    def _kill_some(self, is_doomed: Callable[[int | AttemptRef], bool]) -> None:
+        for worker, queue in list(self._workers.items()):
+            if is_doomed(worker):
+                self._worker_ended(worker, queue, "its lease is over", LEASE_OVER)
+        for slot, queue in list(self._queues.items()):
+            if queue and queue[0].ref in self.live and is_doomed(queue[0].ref):
+                self._die(queue[0].ref)
+                self._command_ended(slot, queue[0], "failed", LEASE_OVER)
 
     def kill_everything(self) -> None:
         """Kills all tasks and workers."""
@@ -126,16 +163,27 @@ class SimProcesses:
         ):
             known.clear()
         self._missed.clear()
-        self._lease_until = 0.0
+        self.kept.clear()
+        self.kept_reports.clear()
+        self.lease_until = 0.0
 
     def _look(self) -> None:
-        if not self.frozen and self._lease_until and self.clock.monotonic() >= self._lease_until:
+        now = self.clock.monotonic()
+        if self.frozen or not 0 < self.lease_until <= now:
+            return
+        if now >= self._last_s:
             self._expire()
+        else:
+            self._kill_some(lambda process: self.deadline_of(process) <= now)
 
-    def _may_start(self) -> bool:
-        """If not, the agent is told that the lease is over, before a renewal can hide that."""
-        self._look()
-        return self._lease_until > self.clock.monotonic()
+    def _start_command(self, slot: int) -> None:
+        """Starts the first command of a slot, or tells the agent that the lease is over before a renewal hides that."""
+        attempt = self._queues[slot][0]
+        if self.lease_until > self.clock.monotonic():
+            self._start(attempt, partial(self._command_ended, slot))
+        else:
+            self._look()
+            self._command_ended(slot, attempt, "failed", LEASE_OVER)
 
     def _expire(self) -> None:
         self.kill_everything()
@@ -145,14 +193,15 @@ class SimProcesses:
 
     def launch(self, order: ev.Launch) -> None:
         """See the action."""
-        if not self._may_start():
+        self._look()
+        if not self.lease_until:
             return
         self._slots[order.executor] = order.slot
         queue = self._queues.setdefault(order.slot, deque())
         idle = not queue
         queue.extend(order.attempts)
         if idle:
-            self._start(queue[0], partial(self._command_ended, order.slot))
+            self._start_command(order.slot)
 
     def recall_commands(self, executor: int) -> None:
         """See Recall."""
@@ -171,15 +220,18 @@ class SimProcesses:
                 self.monitor(partial(self._command_ended, slot, queue[0], "failed"))
                 return
 
-    def _command_ended(self, slot: int, attempt: ev.LocalAttempt, outcome: str) -> None:
+    def _command_ended(self, slot: int, attempt: ev.LocalAttempt, outcome: str, error_code: str = "") -> None:
         """The monitor reports the end of a slot's command and starts the next one."""
         queue = self._queues.get(slot)
         if not queue or queue[0] is not attempt:
             return  # killed with all others
         queue.popleft()
-        self._tell(ev.AttemptsEnded((self._report(attempt, outcome),)))
-        if queue and self._may_start():
-            self._start(queue[0], partial(self._command_ended, slot))
+        report = msgspec.structs.replace(self._report(attempt, outcome), error_code=error_code)
+        if attempt.ref in self.kept:
+            self.kept_reports[attempt.ref] = report
+        self._tell(ev.AttemptsEnded((report,)))
+        if queue:
+            self._start_command(slot)
 
     # ------------------------------------------------------------ workers
 
@@ -243,7 +295,9 @@ class SimProcesses:
         self._tell(ev.AttemptsEnded((self._report(attempt, outcome),)))
         self._read(worker, queue)
 
-    def _worker_ended(self, worker: int, queue: deque[ev.LocalAttempt] | None, reason: str) -> None:
+    def _worker_ended(
+        self, worker: int, queue: deque[ev.LocalAttempt] | None, reason: str, error_code: str = ""
+    ) -> None:
         if queue is None or self._workers.get(worker) is not queue:
             return
         del self._workers[worker]
@@ -251,7 +305,11 @@ class SimProcesses:
         current = self._current.pop(worker, None)
         if current is not None and current.ref in self.live:
             self._die(current.ref)
-        self._tell(ev.WorkerEnded(worker, tuple(one.ref for one in queue), reason, None, 9, self._wall()))
+        self._tell(
+            ev.WorkerEnded(
+                worker, tuple(one.ref for one in queue), reason, None, 9, self._wall(), error_code=error_code
+            )
+        )
 
     # ------------------------------------------------------------ suspending
 
@@ -277,6 +335,8 @@ class SimProcesses:
         self._look_at_gpus(attempt)
         weights = (5, 5, 5, 0, 0) if self.short_tasks else (5, 5, 5, 2, 2)
         lasts_s = self._random.choices((0.0, 0.02, 0.2, 0.6, 2.0), weights)[0]
+        if attempt.job.spec.survive_s > 0 and not self.short_tasks:
+            lasts_s = self._random.choice([0.5, 8.0])
         self._timeline.after(lasts_s, lambda: self._finish(attempt, ended))
 
     def _look_at_gpus(self, begun: ev.LocalAttempt) -> None:

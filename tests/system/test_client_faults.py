@@ -193,7 +193,7 @@ def test_those_who_wait_for_results_learn_that_the_cluster_is_gone(fresh_cluster
 def test_tasks_die_with_a_killed_agent(fresh_cluster: Fresh, wait_until: WaitUntil) -> None:
     cluster = fresh_cluster(masters=1, agents=1)
     with cluster.client() as client:
-        job = client.command(["sleep", "600"], restartable=False)
+        job = client.command(["sleep", "600"], restartable=False, survive_s=0)
         (process,) = wait_until(lambda: client.ps(job.id).processes)
         cluster.kill("h1", signal.SIGKILL)
 

@@ -349,7 +349,7 @@ def test_run_goes_on_on_another_host_when_its_agent_dies(
     cluster = fresh_cluster(masters=1, agents=2, slots=1)
     environment = {**os.environ, "DEPALMA_MASTERS": cluster.masters[0], "DEPALMA_TOKEN_FILE": cluster.token_file}
     script = "echo attempt $DEPALMA_ATTEMPT on $DEPALMA_HOST; test $DEPALMA_ATTEMPT = 2 || sleep 60"
-    with started(environment, "run", "--", "sh", "-c", script) as running:
+    with started(environment, "run", "--survive", "0", "--", "sh", "-c", script) as running:
         (first,) = read_lines(running, lambda line: "attempt 1" in line)
         cluster.kill(first.rsplit(" ", 1)[1])
         assert running.stdout is not None

@@ -36,7 +36,7 @@ def test_each_task_reads_the_file_wherever_it_runs(
     large, small = tmp_path / "large", tmp_path / "small"
     large.write_bytes(b"0123456789\n" * 60_000)
     small.write_text("few words\n")
-    moved = client.command(["sh", "-c", READS], stdin=large, cwd=tmp_path)
+    moved = client.command(["sh", "-c", READS], stdin=large, cwd=tmp_path, survive_s=0)
     read = wait_until(lambda: [file for file in tmp_path.glob("read.*") if file.read_text().endswith("\n")])
     cluster.kill(read[0].suffix[1:], signal.SIGKILL)
     assert moved.wait(60).state == "succeeded"

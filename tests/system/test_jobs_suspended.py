@@ -55,7 +55,7 @@ def is_still(client: Client, job: int) -> bool:
 def test_a_suspended_job_stands_still_whoever_leads_and_wherever_its_tasks_go(
     cluster: LocalCluster, client: Client, ctl: Ctl, value: Callable[..., Any], tmp_path: Path, wait_until: WaitUntil
 ) -> None:
-    job = client.command(["sh", "-c", STEPS], cwd=tmp_path, array=5, name="steps")
+    job = client.command(["sh", "-c", STEPS], cwd=tmp_path, array=5, name="steps", survive_s=0)
     wait_until(lambda: len(lives(tmp_path, "began")) == 4)
 
     assert value("suspend", str(job.id), "--reason", "the disk is full") == {"changed": [job.id], "unchanged": []}

@@ -39,7 +39,7 @@ def test_output_is_followed_through_deaths_and_its_end_outlives_the_host(
 ) -> None:
     """The leader dies, then the agent: what is followed is a beginning of attempt 1 and all of attempt 2, each byte
     once. Then the second agent dies too, and the masters have the end. When both are back, so is everything."""
-    job = ctl("submit", "-q", "--", "sh", "-c", COUNT).stdout.strip()
+    job = ctl("submit", "-q", "--survive", "0", "--", "sh", "-c", COUNT).stdout.strip()
     following = subprocess.Popen(
         [sys.executable, "-m", "depalma.ctl", "logs", "-f", job],
         env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,

@@ -3,7 +3,8 @@
 These rules hold in whatever order events come:
 - An attempt is started at most once here. It has one outcome, which is reported again and again until it is committed.
 - A message of an older term than the newest one seen changes nothing.
-- Once the lease has expired everything is killed, and nothing of that incarnation is reported.
+- Once the host's lease has expired, only attempts with a longer lease of their own go on; the others are lost.
+- Once the last lease has expired everything is killed, and nothing of that incarnation is reported.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.agent.monitor.messages import STUCK
+from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import AttemptRef, HostFacts, Payload, Report
+from depalma.model.lease import SurvivalRule, outlives_agent
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
     PROTOCOL_VERSION,
@@ -30,6 +32,7 @@ from depalma.model.protocol import (
     Hello,
     JobTemplate,
     Kill,
+    LeasesGranted,
     Refused,
     ReportsCommitted,
     Suspended,
@@ -51,6 +54,10 @@ STALLED_AFTER_S = 0.1
 START_WITHIN_S = 60.0
 #: After so many workers of one key have died before they were ready, one of its tasks fails.
 START_FAILURES = 3
+#: The lease that commands get at least before they are handed over: time for a release to fail and be rolled back.
+HAND_OVER_LEASE_S = 120.0
+#: Between SIGTERM and SIGKILL for what ends with its agent.
+STOP_GRACE_S = 2.0
 #: Why an executor is suspended: by the owner of the machine, or with the job of its task.
 OWNER, JOB = "owner", "job"
 JOB_SUSPENDED = "its job is suspended"
@@ -59,6 +66,7 @@ NO_SLOT = "no slot became free"
 #: The error codes of outcomes that the agent brought about.
 _CODES = {"timed_out": "time_limit"}
 _OUTPUT_LOST = not_kept("its agent ended before it had handed it over")
+_LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 
 
 class AgentCore:
@@ -80,6 +88,12 @@ class AgentCore:
         self.connected = False  #: a leader has accepted this agent
         self.lease_s = 0.0
         self.lease_until = 0.0  #: 0 = no lease: nothing runs
+        #: The leases of attempts that have a longer one, in seconds. Each lasts until its report is committed.
+        self.leases: dict[AttemptRef, float] = {}
+        self.due_s = 0.0  #: when the next lease expires; 0 = there is none
+        self._survival: SurvivalRule | None = None
+        self._hands_over = False
+        self._released: list[AttemptRef] = []  #: kept commands that have ended during this event
         self.code_index = 0
         self.stopping = False
         self.owner = ev.OwnerChanged()
@@ -113,6 +127,8 @@ class AgentCore:
             ev.LeaseLost: self._on_lease_lost,
             ev.Rejoined: self._on_rejoined,
             ev.Stopping: self._on_stopping,
+            ev.TookOver: self._on_took_over,
+            LeasesGranted: self._on_leases_granted,
             ev.Ending: self._on_ending,
             ev.Tick: self._on_tick,
             Welcome: self._on_welcome,
@@ -130,8 +146,8 @@ class AgentCore:
     def handle(self, event: AnyEvent, now: float) -> list[AnyAction]:
         """Returns what is to be done, in this order. `now`: seconds of CLOCK_BOOTTIME, never earlier than before."""
         self._actions = actions = list[AnyAction]()
-        if self.lease_until and now >= self.lease_until:
-            self._cut_off(f"no leader was heard for {self.lease_s:g} s", must_rejoin=False)
+        if self.due_s and now >= self.due_s:
+            self._expire(now)
         if self.incarnation or type(event) in (ev.Rejoined, ev.OwnerChanged, ev.Evicted):
             self._handlers[type(event)](event, now)
         return actions
@@ -203,6 +219,7 @@ class AgentCore:
         self.executors.lend_slots(self._lending)
         for attempt in self.attempts.values():
             attempt.announced = False  # the next leader may not have heard
+            attempt.asked_lease_s = self.leases.get(attempt.ref, 0.0)
         # The next connection brings the templates again.
         self.jobs = {number: job for number, job in self.jobs.items() if job.has_attempts}
 
@@ -213,7 +230,9 @@ class AgentCore:
         self.term = frame.term
         self.connected = True
         self.lease_s = frame.lease_s
+        self._survival = frame.survival
         self._renew(self._hello_s + frame.lease_s)
+        self.due_s = self.lease_until  # a welcome that comes too late to renew anything must let nothing start
         if self.pending:
             self._actions.append(ev.SendReports(tuple(self.pending.values())))
         slots = frame.slots or self._own_slots
@@ -248,8 +267,66 @@ class AgentCore:
 
     def _renew(self, until_s: float) -> None:
         if until_s > self.lease_until:
-            self.lease_until = until_s
-            self._actions.append(ev.RenewLease(until_s))
+            self.due_s = self.lease_until = until_s
+            self._tell_deadlines()
+
+    def _deadlines(self) -> dict[AttemptRef, float]:
+        """Returns when the attempts' own leases end. They run from the same heartbeat as the host's."""
+        heard_s = self.lease_until - self.lease_s
+        return {ref: heard_s + lease_s for ref, lease_s in self.leases.items() if lease_s > self.lease_s}
+
+    def _tell_deadlines(self) -> None:
+        self._actions.append(ev.RenewLease(self.lease_until, self._deadlines()))
+
+    def _give_up_lease(self, ref: AttemptRef) -> None:
+        if self.leases.pop(ref, 0.0):
+            self._tell_deadlines()
+
+    def _ask_for_leases(self, now: float) -> None:
+        """Asks for longer leases for the running attempts that have earned them."""
+        if self._survival is None or not self.connected:
+            return
+        wanted = []
+        for executor in self.executors.by_id.values():
+            if len(executor.queue) != 1 or not executor.queue[0].announced:
+                continue
+            attempt = executor.queue[0]
+            current_s = max(self.lease_s, attempt.asked_lease_s)
+            age_s = (executor.suspended_since_s if executor.suspended else now) - executor.head_since_s
+            lease_s = self._survival.lease_s(attempt.job.spec.survive_s, age_s, current_s)
+            if self._hands_over and self._outlives_agent(attempt):
+                lease_s = max(lease_s, HAND_OVER_LEASE_S)
+            if lease_s > current_s:
+                attempt.asked_lease_s = lease_s
+                wanted.append((attempt.ref, lease_s))
+        if wanted:
+            self._actions.append(ev.RequestLeases(tuple(wanted)))
+
+    def _on_leases_granted(self, frame: LeasesGranted, now: float) -> None:
+        if not self.connected:
+            return
+        for ref, lease_s in frame.leases:
+            if ref in self.attempts and self.attempts[ref].asked_lease_s:
+                self.leases[ref] = lease_s
+        self._tell_deadlines()
+
+    def _expire(self, now: float) -> None:
+        """Ends the attempts whose lease is over; with the last of them, the incarnation."""
+        lasting = {ref: until_s for ref, until_s in self._deadlines().items() if until_s > now}
+        if not lasting:
+            longest_s = max([self.lease_s, *self.leases.values()])
+            self._cut_off(f"no leader was heard for {longest_s:g} s", must_rejoin=False)
+            return
+        self.due_s = min(lasting.values())
+        if self.connected:
+            # The leader may give up attempts that are still on their way here. Only a new hello settles which.
+            self.connected = False
+            self._actions.append(ev.Reconnect(f"the lease is over; {len(lasting)} tasks have a longer one"))
+        for attempt in list(self.attempts.values()):
+            if attempt.ref not in lasting and attempt.forced_outcome in ("", "returned"):
+                attempt.grace_s = 0.0
+                self._end(attempt, "lost" if attempt.state == "sent" else "returned", _LEASE_EXPIRED)
+        self._finish_event(now)
 
     def _on_lease_lost(self, event: ev.LeaseLost, now: float) -> None:
         self._cut_off(event.reason, must_rejoin=False)
@@ -269,7 +346,8 @@ class AgentCore:
         self.ready_reports.clear()
         self._dropped.clear()
         self.needs = {need: None for need, waiting in self.needs.items() if waiting is None}
-        self.lease_until = 0.0
+        self.leases.clear()
+        self.due_s = self.lease_until = 0.0
         self.connected = False
         self.incarnation = ""
 
@@ -347,6 +425,7 @@ class AgentCore:
         for ref in frame.tasks:
             self._remember(ref)
             self.pending.pop(ref, None)
+            self._give_up_lease(ref)
             attempt = self.attempts.get(ref)
             if attempt is not None:
                 self._end(attempt, "forget", "")
@@ -493,6 +572,7 @@ class AgentCore:
             if executor.is_worker:
                 self.executors.stop(executor, last.grace_s, self._actions)
             else:
+                self._keep(executor)
                 self._actions.append(ev.StopCommand(last.ref, last.grace_s))
         self._finish_event(now)
 
@@ -502,6 +582,8 @@ class AgentCore:
         back = [attempt for attempt in executor.queue if attempt.ref in unstarted]
         self.executors.take_back(executor, back)
         for attempt in back:
+            attempt.asked_lease_s = 0.0
+            self._give_up_lease(attempt.ref)
             if attempt.forced_outcome:
                 self._report_unstarted(attempt, attempt.forced_outcome, attempt.reason)
             elif closed := self._closed_to(attempt.job):
@@ -523,13 +605,15 @@ class AgentCore:
         self.executors.remove_worker(worker.id)
         tail, directory = event.tail, event.folder
         for attempt in worker.queue:
+            _note_expiry(attempt, event.error_code)
             if attempt.forced_outcome == "forget":
                 self._drop(attempt)
             else:
                 report = self._died_with_worker(attempt, event, now - worker.head_since_s)
                 self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, folder=directory))
             tail = directory = None  # only the first one can have written
-        if not worker.ready and not worker.queue and (worker.start_timed_out or not worker.stopping):
+        was_ended = (worker.stopping and not worker.start_timed_out) or event.error_code == LEASE_OVER
+        if not worker.ready and not worker.queue and not was_ended:
             self._count_start_failure(worker, event.reason)
         self._finish_event(now)
 
@@ -587,6 +671,7 @@ class AgentCore:
             if fresh or outcome == "forget":
                 attempt.forced_outcome, attempt.reason = outcome, reason
             if fresh:
+                self._keep(executor)  # first: the next agent must not take this end for the command's own
                 self._actions.append(ev.StopCommand(attempt.ref, attempt.grace_s))
 
     def _drop(self, attempt: LocalAttempt) -> None:
@@ -605,6 +690,12 @@ class AgentCore:
         """Takes an attempt off its executor, with the outcome that was seen."""
         executor = self.executors.by_id[attempt.executor]
         self.executors.ended(attempt, now)
+        if report.error_code:
+            _note_expiry(attempt, report.error_code)
+        if attempt.kept is not None:
+            self._released.append(attempt.ref)
+        if executor.is_worker and attempt.ref in self.leases:
+            self._tell_deadlines()  # before the worker gets its next task, which has not earned that lease
         if executor.outdated and not executor.queue:
             self.executors.stop(executor, 0.0, self._actions)
         if report.started_at is not None and report.finished_at is not None:
@@ -625,9 +716,14 @@ class AgentCore:
 
     def _on_stopping(self, event: ev.Stopping, now: float) -> None:
         self.stopping = True
+        self._hands_over = event.hands_over
         for attempt in list(self.attempts.values()):
-            if attempt.state in ("preparing", "waiting"):
+            if event.hands_over and not self._outlives_agent(attempt) and attempt.forced_outcome in ("", "returned"):
+                attempt.grace_s = STOP_GRACE_S
+                self._end(attempt, "moved", "the agent was restarted")
+            elif event.hands_over or attempt.state in ("preparing", "waiting"):
                 self._end(attempt, "returned", self._closed)
+        self._ask_for_leases(now)
         self._finish_event(now)
 
     def _on_ending(self, event: ev.Ending, now: float) -> None:
@@ -635,6 +731,72 @@ class AgentCore:
         for attempt in self.attempts.values():
             if attempt.state == "sent" and not attempt.forced_outcome:
                 attempt.forced_outcome, attempt.reason = "moved", "the agent was stopped"
+
+    # ------------------------------------------------------------ commands that outlive their agent
+
+    def _outlives_agent(self, attempt: LocalAttempt) -> bool:
+        return self._survival is not None and outlives_agent(attempt.job.spec)
+
+    @property
+    def is_ready_to_hand_over(self) -> bool:
+        """Whether only kept commands are left, each with the lease that was asked for."""
+        return all(
+            attempt.kept is not None and attempt.asked_lease_s <= self.leases.get(ref, 0.0)
+            for ref, attempt in self.attempts.items()
+        )
+
+    def _keep(self, executor: SlotExecutor) -> None:
+        """Brings up to date what the monitor has of an executor's running command."""
+        if not executor.queue or not self._outlives_agent(executor.queue[0]):
+            return
+        attempt = executor.queue[0]
+        command = ev.KeptCommand(
+            template=self.jobs[attempt.job.id].template,
+            assignment=attempt.argument,
+            slot=executor.slot,
+            since_s=executor.head_since_s,
+            suspended=frozenset(executor.suspended),
+            suspended_since_s=executor.suspended_since_s,
+            forced_outcome="" if attempt.forced_outcome == "returned" else attempt.forced_outcome,
+            reason=attempt.reason,
+            grace_s=attempt.grace_s,
+        )
+        if command != attempt.kept:
+            attempt.kept = command
+            self._actions.append(ev.Keep(command))
+
+    def _on_took_over(self, event: ev.TookOver, now: float) -> None:
+        self.term, self.lease_s, self._survival = event.welcome.term, event.welcome.lease_s, event.welcome.survival
+        self.due_s = self.lease_until = event.lease_until_s
+        for command, until_s in event.commands:
+            recorded = self.pending.get(command.ref)
+            if recorded is None or recorded.outcome == "returned":  # given back once, and then assigned here again
+                self.pending.pop(command.ref, None)
+                self._adopt(command, now)
+            else:
+                self._actions.append(ev.Release(command.ref))
+            if until_s > self.lease_until:
+                self.leases[command.ref] = self.lease_s + until_s - self.lease_until
+        # This agent finds out for itself whether the owner is there.
+        self._actions += [ev.Resume(None, OWNER), ev.Lower(False)]
+
+    def _adopt(self, command: ev.KeptCommand, now: float) -> None:
+        self._learn_job(command.template)
+        job = self.jobs[command.template.job].as_alternative(command.assignment.alternative)
+        job.attempt_count += 1
+        attempt = self.attempts[command.ref] = LocalAttempt(command.ref, job, command.assignment, now)
+        attempt.kept, attempt.grace_s = command, command.grace_s
+        executor = self.executors.adopt(attempt, command.slot)
+        executor.head_since_s = command.since_s
+        for reason in command.suspended:
+            executor.suspend(reason, command.suspended_since_s)
+        executor.resume(OWNER, now)
+        if JOB in command.suspended:
+            self.suspended_jobs |= {job.id}
+            self._suspended_heads[executor.id] = attempt.ref
+        if command.forced_outcome:
+            attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
+            self._actions.append(ev.StopCommand(attempt.ref, attempt.grace_s))
 
     # ------------------------------------------------------------ reports
 
@@ -691,6 +853,7 @@ class AgentCore:
 
     def _on_committed(self, frame: ReportsCommitted, now: float) -> None:
         for ref in frame.tasks:
+            self.leases.pop(ref, None)
             report = self.pending.pop(ref, None)
             if report is not None and report.outcome != "returned":
                 self._remember(ref)
@@ -740,6 +903,8 @@ class AgentCore:
             if executor.ready and self.connected and age_s >= ANNOUNCE_AFTER_S and not head.announced:
                 head.announced = True
                 started.append((*head.ref, age_s))
+            if age_s >= ANNOUNCE_AFTER_S:
+                self._keep(executor)
             if executor.suspended:
                 continue
             if not executor.ready:
@@ -752,6 +917,7 @@ class AgentCore:
                 # This task is longer than the others of its job: what was handed ahead must not wait for it.
                 head.job.average_s, head.job.prefetch = max(head.job.average_s, age_s), 1
                 self._recall(executor)
+        self._ask_for_leases(now)  # first, so that a task that is shown as running has its lease
         if started:
             self._actions.append(ev.ReportStarted(tuple(started)))
         if not self.executors.free_slots:
@@ -790,6 +956,8 @@ class AgentCore:
             for report in reports:
                 self.pending[report.job, report.task, report.attempt] = report
             self._actions.append(ev.KeepReports(reports, send=self.connected))
+        while self._released:  # after their reports are on disk
+            self._actions.append(ev.Release(self._released.pop()))
 
     def _suspend_heads(self, now: float) -> None:
         """Suspends exactly those executors that run a task of a suspended job; their clock stops too."""
@@ -803,9 +971,17 @@ class AgentCore:
             if before.get(number) != ref:  # each command is a process of its own
                 executors[number].suspend(JOB, now)
                 self._actions.append(ev.Suspend(number, JOB))
+                self._keep(executors[number])
                 if len(executors[number].queue) > 1:
                     self._recall(executors[number])  # what was handed ahead, of whatever job, must not wait for it
         for number in before.keys() - self._suspended_heads.keys():
             if number in executors:
                 executors[number].resume(JOB, now)
                 self._actions.append(ev.Resume(number, JOB))
+                self._keep(executors[number])
+
+
+def _note_expiry(attempt: LocalAttempt, error_code: str) -> None:
+    """Makes an attempt a lost one if the monitor has seen its lease end before the core did."""
+    if error_code == LEASE_OVER and attempt.forced_outcome in ("", "returned"):
+        attempt.forced_outcome, attempt.reason = "lost", _LEASE_EXPIRED

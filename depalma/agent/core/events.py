@@ -22,6 +22,7 @@ from depalma.model.protocol import (
     HeartbeatAnswer,
     JobTemplate,
     Kill,
+    LeasesGranted,
     Refused,
     ReportsCommitted,
     Suspended,
@@ -155,6 +156,35 @@ class Rejoined(Event, frozen=True):
 class Stopping(Event, frozen=True):
     """The agent was told to stop."""
 
+    hands_over: bool = False  #: its commands go on, for the next agent
+
+
+class KeptCommand(Struct, frozen=True):
+    """What the next agent has to know of a running command. It may be of the next release: only add fields."""
+
+    template: JobTemplate
+    assignment: Assignment
+    slot: int
+    since_s: float  #: when it started, not counting the time for which it was suspended
+    suspended: frozenset[str]  #: the reasons
+    suspended_since_s: float
+    forced_outcome: str
+    reason: str
+    grace_s: float
+
+    @property
+    def ref(self) -> AttemptRef:
+        """Its attempt."""
+        return self.assignment.job, self.assignment.task, self.assignment.attempt
+
+
+class TookOver(Event, frozen=True):
+    """The monitor has kept these commands of the last agent, each with its deadline. It comes before any other work."""
+
+    welcome: Welcome  #: the last one that that agent got
+    lease_until_s: float
+    commands: tuple[tuple[KeptCommand, float], ...]
+
 
 class OwnerChanged(Event, frozen=True):
     """Whether the owner of the machine uses it (`reason`), and what that means for what runs here."""
@@ -195,6 +225,8 @@ AnyEvent = (
     | LeaseLost
     | Rejoined
     | Stopping
+    | TookOver
+    | LeasesGranted
     | OwnerChanged
     | Ending
     | Tick
@@ -256,8 +288,20 @@ class LocalAttempt:
     """An attempt that is on this host and has not been reported."""
 
     __slots__ = (
-        "announced", "argument", "assigned_s", "executor", "forced_outcome", "grace_s", "job", "missing_needs",
-        "reason", "ref", "state", "worker_key",
+        "announced",
+        "argument",
+        "asked_lease_s",
+        "assigned_s",
+        "executor",
+        "forced_outcome",
+        "grace_s",
+        "job",
+        "kept",
+        "missing_needs",
+        "reason",
+        "ref",
+        "state",
+        "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -272,6 +316,8 @@ class LocalAttempt:
         self.missing_needs = 0
         self.executor = -1
         self.announced = False  #: it was reported as started
+        self.asked_lease_s = 0.0  #: the lease of its own that it has, or that was asked for on this connection
+        self.kept: KeptCommand | None = None  #: what the monitor has of it for the next agent
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
@@ -385,7 +431,28 @@ class ReportStarted(Action, frozen=True):
 
 
 class RenewLease(Action, frozen=True):
-    until_s: float
+    """Tell the monitor the deadlines."""
+
+    until_s: float  #: the end of the host's lease
+    longer: dict[AttemptRef, float] = {}  #: the ends of the attempts' own leases
+
+
+class RequestLeases(Action, frozen=True):
+    """Ask the leader for leases of so many seconds."""
+
+    leases: tuple[tuple[AttemptRef, float], ...]
+
+
+class Keep(Action, frozen=True):
+    """Have the monitor keep a command for the next agent, in case this one ends. Repeated when it has changed."""
+
+    command: KeptCommand
+
+
+class Release(Action, frozen=True):
+    """Have the monitor forget a kept command: its end has been dealt with."""
+
+    attempt: AttemptRef
 
 
 class ApplyCode(Action, frozen=True):
@@ -433,6 +500,9 @@ AnyAction = (
     | SendReports
     | ReportStarted
     | RenewLease
+    | RequestLeases
+    | Keep
+    | Release
     | ApplyCode
     | Reconnect
     | ResetCode

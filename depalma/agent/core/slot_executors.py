@@ -102,6 +102,15 @@ class SlotExecutors:
         executor.slot = next(slot for slot in count(self.slots) if slot not in busy)
         self._shrinking = True
 
+    def adopt(self, attempt: LocalAttempt, slot: int) -> SlotExecutor:
+        """Returns a new executor for a command that runs on a slot already."""
+        executor = self._new_executor(None)
+        executor.slot, executor.weight = slot, attempt.job.weight
+        self.load += executor.weight
+        self._give(executor, attempt, {})
+        self.resize(self.slots)
+        return executor
+
     def lend_slots(self, waiting: Container[AttemptRef]) -> list[SlotExecutor]:
         """Has exactly the executors that run these attempts take no slot. Returns those for which that is new."""
         fresh = []
@@ -150,6 +159,7 @@ class SlotExecutors:
             and not executor.stopping
             and not executor.recalling
             and not executor.suspended
+            and not executor.queue[0].asked_lease_s  # the next task of a worker would run under that lease
         ]
         if not takers:
             return False

@@ -1,7 +1,8 @@
 """The agent's directory: its lock, its reports that are not committed yet, and the output of tasks.
 
 ```
-lock           held by the agent and by its monitor; the next agent waits until both are gone
+lock           held by the agent and by its monitor; the next agent waits until both are gone, or
+takeover       gets it through this socket (see agent/monitor/takeover.py)
 reports        reports that are not known to be committed, appended
 reserve/       see disk_space.py
 output/JOB/TASK.ATTEMPT.out|err     what attempts wrote
@@ -61,9 +62,14 @@ def lock_directory(root: Path, wait_s: float) -> int:
                 os.close(fd)
                 raise DirectoryInUse(f"{root}: in use by agent process {holder}, or by its monitor") from error
             time.sleep(0.05)
+    sign_lock(fd)
+    return fd
+
+
+def sign_lock(fd: int) -> None:
+    """Names this process as the holder of the lock, which relieves the watchdog of the last agent."""
     os.ftruncate(fd, 0)
     os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
-    return fd
 
 
 class ReportJournal:

@@ -27,7 +27,7 @@ from depalma.model.working_directory import DirectoryReport
 class StagingDirectory:
     """The directory `staged`. All methods block, and are to be called in a thread."""
 
-    def __init__(self, root: Path, limit_bytes: int) -> None:
+    def __init__(self, root: Path, limit_bytes: int, *, in_use: bool = False) -> None:
         self._root = root / "staged"
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
@@ -39,8 +39,9 @@ class StagingDirectory:
         self.kept_bytes = 0  #: of all files that attempts have left
         self._out = root / "blobs" / "out"
         self._limit_bytes = limit_bytes
-        remove_tree(self._root)
-        self._root.mkdir(mode=0o700, parents=True)
+        if not in_use:  # by the commands of an earlier agent
+            remove_tree(self._root)
+        self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def place(self, archive: Path, ref: AttemptRef) -> None:
         """Unpacks the inputs of an attempt. Errors: ArchiveError, OSError."""

@@ -131,11 +131,21 @@ class InputActivity:
         self._rescan_s = 0.0
 
 
+#: The monitor that this agent has taken over from an earlier one, if any: it is not below this process.
+inherited_monitors: set[int] = set()
+
+
+def _task_processes() -> set[int]:
+    """Returns the monitor and everything else that was started for this host."""
+    inherited = set(inherited_monitors)
+    return inherited | {pid for top in (os.getpid(), *inherited) for pid, _ in process_tree.descendants(top)}
+
+
 def _own_terminals() -> set[int]:
     """Returns the device numbers of the terminals that tasks have."""
     found = set(made)
     depth = len(process_tree.namespace_pids(os.getpid()))
-    for pid, _ in process_tree.descendants(os.getpid()):
+    for pid in _task_processes():
         words = process_tree.stat_fields(f"/proc/{pid}/stat")
         # The terminals of a sandbox are numbered anew: its first one is not the owner's first one.
         if words and (number := int(words[4])) > 0 and len(process_tree.namespace_pids(pid)) <= depth:
@@ -180,9 +190,9 @@ def foreign_gpu_percent() -> float | None:
     """Returns the foreign load of the busiest NVIDIA GPU; None if it cannot be measured (blocks for a second)."""
     if shutil.which("nvidia-smi") is None:
         return None
-    own = {os.getpid(), *(pid for pid, _ in process_tree.descendants(os.getpid()))}
+    own = {os.getpid(), *_task_processes()}
     lines = _gpu_processes()
-    own |= {pid for pid, _ in process_tree.descendants(os.getpid())}  # tasks that have started meanwhile
+    own |= _task_processes()  # tasks that have started meanwhile
     by_gpu: dict[str, float] = {}
     for line in lines:
         words = line.split()  # gpu, process, type, its share in percent, …
@@ -258,6 +268,6 @@ def own_ticks() -> int:
     """Returns the ticks that this process and everything below it has used, what has ended included."""
     own = os.getpid()
     total = 0
-    for pid in (own, *(pid for pid, _ in process_tree.descendants(own))):
+    for pid in (own, *_task_processes()):
         total += sum(map(int, process_tree.stat_fields(f"/proc/{pid}/stat")[11:15]))
     return total

@@ -8,7 +8,7 @@ import json
 import struct
 import time
 import urllib.parse
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from depalma.security.trust import context_from
@@ -21,12 +21,12 @@ _REPORTS_BYTES = 2 * 1024 * 1024
 _HEAD = struct.Struct("<I")
 
 
-def tell_gone(identity: dict[str, Any], reason: str) -> bool:
+def tell_gone(identity: dict[str, Any], reason: str, surviving: Sequence[tuple[int, int, int]] = ()) -> bool:
     """Tells each master in turn until one accepts it. Returns whether one did, or none needs to know.
 
     `identity` has `host`, `incarnation`, `masters` (base URLs, the leader first), `token`, and `reports`: the file of
     reports that may not be committed, so that what had ended does not run again. `patience_s` is how long to try; it is
-    0 if no master knows this incarnation.
+    0 if no master knows this incarnation. `surviving`: the attempts that wait for the next agent.
     """
     patience_s = identity.get("patience_s", TELL_S)
     if not patience_s:
@@ -35,6 +35,8 @@ def tell_gone(identity: dict[str, Any], reason: str) -> bool:
     records = _records(identity.get("reports", ""), identity.get("unwritten", ()))
     if records:
         told["reports"] = [base64.b64encode(record).decode() for record in records]
+    if surviving:
+        told["surviving"] = surviving
     body = json.dumps(told).encode()
     headers = {"Authorization": f"Bearer {identity['token']}", "Content-Type": "application/json"}
     headers["Depalma-Host"] = identity["host"]  # protocol.HOST_HEADER

@@ -64,3 +64,5 @@ SENT_TERMINAL = "sent"
 EXEC_REFUSED, EXEC_TASK_ENDED = "visit_refused", "visit_task_over"
 #: It was killed while it hung in the kernel; the error says where. agent/core adds that to the task's own error.
 STUCK = "stuck"
+#: It was killed, or not started, because its lease was over. That is no failure of the task.
+LEASE_OVER = "lease_over"

@@ -4,6 +4,8 @@ What it guarantees:
 - When agent and monitor are both dead, everything that they started for tasks is killed at once.
 - When something is left a moment after the lease has expired (both are stopped, or one is and the other is dead), that
   is killed too.
+- While tasks with longer leases go on, a monitor that does not confirm a deadline in time is killed with all its
+  tasks (`deadlines.py`).
 
 It finds the processes by their marks (`process_tree.strays`), as the next agent of the directory would, and
 everything below those and below the monitor. It decides nothing else and reports nothing. `agent/watchdog_link.py`
@@ -26,8 +28,9 @@ import time
 from collections.abc import Callable
 
 #: A message of the agent: until when tasks may live (CLOCK_BOOTTIME; 0 = there are none; NaN = the agent ends in
-#: order), and process id and start time of the monitor (0 = there is none).
-MESSAGE = struct.Struct("<dqq")
+#: order), and process id and start time of the monitor (0 = there is none); the end of the host's lease if tasks may
+#: outlive it (else 0), and when that was issued.
+MESSAGE = struct.Struct("<dqqdd")
 #: How often it checks whether the monitor is dead too, once the agent is.
 _LOOK_S = 0.02
 _MESSAGES = 1 << 16  #: more than a pipe holds: after a pause it must not act on an old message
@@ -40,7 +43,13 @@ _PR_SET_NAME = 15
 class Watchdog:
     """Guards the tasks of one agent process. `pipe`: from the agent; `root`: its directory."""
 
-    def __init__(self, pipe: int, root: str, agent: int) -> None:
+    def __init__(self, pipe: int, root: str, agent: int, confirmations: int, patience_s: float) -> None:
+        from depalma.agent.monitor.deadlines import Lateness
+
+        self._confirmations = confirmations  #: the descriptor of the file that the monitor writes them to
+        self._patience_s = patience_s
+        self._lateness = Lateness()
+        self._lease_until_s = self._issued_s = 0.0
         self._pipe = pipe
         self._root = root
         self._agent = agent
@@ -51,7 +60,7 @@ class Watchdog:
     def watch(self) -> None:
         """Runs until there is nothing left to guard."""
         while self._agent_lives and not math.isnan(self._until_s):
-            self._receive(_WAIT_S)
+            self._receive(min(_WAIT_S, max(_LOOK_S, self._unconfirmed_s() - _boottime())))
             self._kill_if_expired()
         while not math.isnan(self._until_s):
             lock = self._lock()
@@ -59,7 +68,7 @@ class Watchdog:
                 self._kill_strays(lambda: True)
                 return  # the end of this process releases the lock
             if self._is_followed():
-                return  # the next agent of the directory has the lock, and has killed what was left
+                return  # the next agent of the directory has the lock, and has killed or taken over what was left
             self._kill_if_expired()  # the monitor may be stopped
             time.sleep(_LOOK_S)
 
@@ -71,15 +80,39 @@ class Watchdog:
         # Messages are written to the pipe as a whole.
         data = os.read(self._pipe, _MESSAGES * MESSAGE.size)
         if data:
-            self._until_s, self._monitor, self._monitor_start = MESSAGE.unpack(data[-MESSAGE.size :])
+            newest = MESSAGE.unpack(data[-MESSAGE.size :])
+            self._until_s, self._monitor, self._monitor_start, self._lease_until_s, self._issued_s = newest
         else:
             self._agent_lives = False
 
+    def _unconfirmed_s(self) -> float:
+        """Returns the first deadline that the monitor has yet to confirm."""
+        from depalma.agent.monitor.deadlines import Confirmation, Deadlines
+
+        if not self._lease_until_s:
+            return math.inf
+        return Confirmation.read(self._confirmations).due_s(Deadlines(self._lease_until_s, issued_s=self._issued_s))
+
+    def _kill_monitor_if_late(self) -> None:
+        """Ends all leases if the monitor does not keep one. It dies first, or it would report its tasks as failed."""
+        from depalma.agent.monitor import process_tree
+
+        self._receive(0.0)
+        if self._lateness.late_s(self._unconfirmed_s(), _boottime()) < self._patience_s:
+            return
+        tasks = self._strays()
+        if self._agent_lives or not self._is_followed():
+            for pid, start in [(self._monitor, self._monitor_start), *tasks]:
+                process_tree.send_same(pid, start, signal.SIGKILL)
+            self._until_s, self._lease_until_s = _boottime(), 0.0
+
     def _kill_if_expired(self) -> None:
+        self._kill_monitor_if_late()
         if self._is_expired():
             self._kill_strays(self._is_expired)
             if self._is_expired():
-                self._until_s = 0.0  # nothing lives, and nothing starts before the agent has told a new deadline
+                # Nothing lives, and nothing starts before the agent has told a new deadline.
+                self._until_s = self._lease_until_s = 0.0
 
     def _is_expired(self) -> bool:
         self._receive(0.0)
@@ -169,7 +202,7 @@ def main() -> None:
     sys.path.insert(0, where["package"])
     import depalma.agent.monitor.process_tree  # noqa: F401  now: the files of the package may be replaced later
 
-    Watchdog(0, where["root"], where["agent"]).watch()
+    Watchdog(0, where["root"], where["agent"], where["confirmations"], where["patience_s"]).watch()
 
 
 if __name__ == "__main__":

@@ -18,11 +18,13 @@ import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
+from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.channel import Message
-from depalma.agent.monitor.messages import SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
+from depalma.agent.monitor.channel import Message, MonitorChannel
+from depalma.agent.monitor.messages import LEASE_OVER, SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
 from depalma.agent.monitor_link import MonitorConnection, MonitorLink
 from depalma.agent.sandboxes.layout import Sandboxes
 
@@ -44,6 +46,7 @@ class _Sandbox:
 
     def __init__(self, user: str, key: int) -> None:
         self.person = user
+        self.name = user  #: the new processes of a user go to the sandbox of that name
         self.key = key  #: by which the agent's own monitor knows it
         self.ready = False
         self.keys: dict[int, None] = {}  #: of its processes
@@ -71,10 +74,11 @@ class MonitorRouter(MonitorLink):
         self._sandboxes = sandboxes
         self._deliver = on_messages
         self._keys = itertools.count(_FIRST_KEY, -1)
-        self._by_user: dict[str, _Sandbox] = {}
+        self._by_name: dict[str, _Sandbox] = {}
         self._by_key: dict[int, _Sandbox] = {}  #: by its own key, and by those of its processes
         self._environments: dict[int, Message] = {}
         self._standing: set[Message] = set()  #: what holds for all processes, and so for a new sandbox
+        self._lease: Message = ("lease", math.inf)
         self._slots: dict[int, _Slot] = {}
         self._slot_of: dict[int, _Slot] = {}  #: by the keys of commands that were sent
         self._recalled: dict[int, list[int]] = {}  #: held commands, by the executor whose recall is not answered yet
@@ -83,7 +87,23 @@ class MonitorRouter(MonitorLink):
 
     def has_sandbox(self, user: str) -> bool:
         """Returns whether a user's sandbox runs."""
-        return user in self._by_user
+        return any(sandbox.person == user for sandbox in self._by_name.values())
+
+    def take_over(self, root: Path, lock_fd: int, output_limit_bytes: int, inheritance: Inheritance) -> None:
+        """Goes on with the sandboxes too. They get no new tasks: what they show is that of another release, maybe."""
+        super().take_over(root, lock_fd, output_limit_bytes, inheritance)
+        self._keys = itertools.count(min(inheritance.sandboxes, default=_FIRST_KEY) - 1, -1)
+        for key, sandbox_key, _, command in inheritance.commands:
+            slot = self._slot_of[key] = self._slots.setdefault(command.slot, _Slot())
+            slot.sent += 1
+            if not sandbox_key:
+                continue
+            if sandbox_key not in self._by_key:
+                sandbox = _Sandbox(command.template.person, sandbox_key)
+                sandbox.name, sandbox.ready = f"inherited {sandbox_key}", True
+                self._add(sandbox, socket.socket(fileno=inheritance.sandboxes[sandbox_key]))
+            slot.person = self._by_key[sandbox_key].name
+            self._place(key, slot.person)
 
     # ------------------------------------------------------------ to the monitors
 
@@ -101,25 +121,25 @@ class MonitorRouter(MonitorLink):
                 self._send_to(self._place(key, person), ("adopt", key, pid, start))
             case ("exec", _, task, *_) if task in self._by_key:
                 self._exec(ExecRequest(*message[1:]), fds)
-            case ("kill" | "signal" | "suspend" | "resume", int(key), _):
+            case ("kill" | "signal" | "suspend" | "resume" | "keep", int(key), _):
                 self._send_to(self._by_key.get(key), message)
             case ("recall", executor, number) if number in self._slots:
                 self._recall(executor, number)
-            case ("ping" | "trees" as name, number) if self._by_user and message != ("ping", 0):
+            case ("ping" | "trees" as name, number) if self._by_name and message != ("ping", 0):
                 self._ask_all(name, number)
             case _:
                 super().send(message, *fds)
                 self._tell_sandboxes(message)
 
     def _ask_all(self, name: str, number: int) -> None:
-        asked = [None, *(sandbox for sandbox in self._by_user.values() if sandbox.keys)]
+        asked = [None, *(sandbox for sandbox in self._by_name.values() if sandbox.keys)]
         own_number = next(self._keys)  # the agent may use one number for several questions
         self._answers["pong" if name == "ping" else name, own_number] = number, dict.fromkeys(asked)
         for sandbox in asked:
             self._send_to(sandbox, (name, own_number))
 
     def _tell_sandboxes(self, message: Message) -> None:
-        sandboxes = list(self._by_user.values())
+        sandboxes = list(self._by_name.values())
         match message:
             case ("environment", number, None):
                 self._environments.pop(number, None)
@@ -134,6 +154,14 @@ class MonitorRouter(MonitorLink):
                 self._standing.discard(("suspend", None, reason))
             case ("lower", False):
                 self._standing.discard(("lower", True))
+            case ("lease", until_s, longest_s, by_key, issued_s):
+                # The last deadline is held outside, where no task reaches. Those before it have to be kept inside.
+                message = ("lease", until_s, math.inf, by_key, issued_s) if longest_s else ("lease", math.inf)
+                if message == self._lease:
+                    return
+                self._lease = message
+            case ("release", _):
+                pass
             case ("ping", 0):
                 for sandbox in sandboxes:
                     self._check(sandbox)
@@ -144,7 +172,7 @@ class MonitorRouter(MonitorLink):
                 self._forget_all()
             case _:
                 return
-        for sandbox in self._by_user.values():
+        for sandbox in self._by_name.values():
             sandbox.connection.send(message)
 
     def _send_to(self, sandbox: _Sandbox | None, message: Message, *fds: int) -> None:
@@ -172,14 +200,14 @@ class MonitorRouter(MonitorLink):
         else:
             for fd in fds:
                 os.fchmod(fd, 0o666)  # or another account could not open /dev/stdout; a pipe has no other name
-        sandbox = self._place(request.key, self._by_key[request.task].person, request.environment)
+        sandbox = self._place(request.key, self._by_key[request.task].name, request.environment)
         self._send_to(sandbox, ("exec", *request), *fds)
 
     def _recall(self, executor: int, number: int) -> None:
         slot = self._slots[number]
         self._recalled.setdefault(executor, []).extend(message[_KEY] for message in slot.held)
         slot.held.clear()
-        sandbox = self._by_user.get(slot.person) if slot.sent else None
+        sandbox = self._by_name.get(slot.person) if slot.sent else None
         if sandbox is not None:
             sandbox.recalls.append(executor)
         self._send_to(sandbox, ("recall", executor, number))
@@ -187,7 +215,7 @@ class MonitorRouter(MonitorLink):
     def flush(self) -> None:
         """Sends what is queued."""
         super().flush()
-        for sandbox in list(self._by_user.values()):
+        for sandbox in list(self._by_name.values()):
             sandbox.connection.flush()
 
     # ------------------------------------------------------------ sandboxes
@@ -196,7 +224,7 @@ class MonitorRouter(MonitorLink):
         """Returns the sandbox for a new process, which knows its environment then; None without a user."""
         if not user:
             return None
-        sandbox = self._by_key[key] = self._by_user.get(user) or self._open(user)
+        sandbox = self._by_key[key] = self._by_name.get(user) or self._open(user)
         sandbox.keys[key] = None
         sandbox.idle_pings = 0
         if environment in self._environments and environment not in sandbox.environments:
@@ -205,14 +233,21 @@ class MonitorRouter(MonitorLink):
         return sandbox
 
     def _open(self, user: str) -> _Sandbox:
-        sandbox = self._by_user[user] = _Sandbox(user, next(self._keys))
-        self._by_key[sandbox.key] = sandbox
+        sandbox = _Sandbox(user, next(self._keys))
         near, far = socket.socketpair()
-        sandbox.connection = MonitorConnection(near, partial(self._receive, sandbox), partial(self._kill, sandbox))
+        self._add(sandbox, near)
         super().send(("spawn", *self._sandboxes.request(sandbox.key, user)), far.detach())
-        for message in (("lease", math.inf), *self._standing):  # the lease is held outside, where no task reaches
+        outside, inside = socket.socketpair()
+        super().send(("link", sandbox.key), outside.detach())
+        sandbox.connection.send(("link", None), inside.detach())
+        for message in (self._lease, *self._standing):
             sandbox.connection.send(message)
         return sandbox
+
+    def _add(self, sandbox: _Sandbox, sock: socket.socket) -> None:
+        self._by_name[sandbox.name] = self._by_key[sandbox.key] = sandbox
+        on_messages, on_end = partial(self._receive, sandbox), partial(self._kill, sandbox)
+        sandbox.connection = MonitorConnection(MonitorChannel(sock), on_messages, on_end)
 
     def _check(self, sandbox: _Sandbox) -> None:
         sandbox.silent_pings += 1
@@ -221,7 +256,7 @@ class MonitorRouter(MonitorLink):
             log.error("the monitor of %s does not answer: it is killed", sandbox.person)
             self._kill(sandbox)
         elif sandbox.idle_pings > _IDLE_PINGS:
-            del self._by_user[sandbox.person]
+            del self._by_name[sandbox.name]
             self._kill(sandbox)
 
     def _kill(self, sandbox: _Sandbox) -> None:
@@ -238,15 +273,16 @@ class MonitorRouter(MonitorLink):
             # Nobody vouches that its tasks are dead, so none is reported: that would let it run again.
             self._deliver([("lost", f"the sandbox of {sandbox.person} was killed")])
             return
-        if self._by_user.get(sandbox.person) is sandbox:
-            del self._by_user[sandbox.person]
+        if self._by_name.get(sandbox.name) is sandbox:
+            del self._by_name[sandbox.name]
         status, error = int(signal.SIGKILL), f"the monitor of {sandbox.person}'s tasks on this host died"
         if not sandbox.ready:
             why = end.error or self._sandboxes.last_words(sandbox.person)
             status, error = _CANNOT_START, f"tasks of {sandbox.person} cannot start on this host: {why}"
             log.warning("%s", error)
         now = time.time()
-        owed: list[Message] = [("exits", [ProcessExit(key, status, now, now, error) for key in sandbox.keys])]
+        code = LEASE_OVER if end.error_code == LEASE_OVER else ""
+        owed: list[Message] = [("exits", [ProcessExit(key, status, now, now, error, code) for key in sandbox.keys])]
         owed += [("recalled", executor, []) for executor in sandbox.recalls]
         owed += [(*question, []) for question, (_, answers) in self._answers.items() if sandbox in answers]
         self._receive(sandbox, owed)
@@ -255,7 +291,7 @@ class MonitorRouter(MonitorLink):
         for sandbox in self._by_key.values():
             sandbox.connection.close()
             sandbox.keys.clear()
-        for known in (self._by_user, self._by_key, self._environments, self._slots, self._slot_of, self._recalled):
+        for known in (self._by_name, self._by_key, self._environments, self._slots, self._slot_of, self._recalled):
             known.clear()
         for _, answers in self._answers.values():
             for gone in answers.keys() - {None}:
@@ -286,7 +322,7 @@ class MonitorRouter(MonitorLink):
                     sandbox.ready, sandbox.silent_pings = True, 0
                 case _:
                     self._deliver([message])
-        if self._by_user or sandbox is not None:
+        if self._by_name or sandbox is not None:
             asyncio.get_running_loop().call_soon(self.flush)
 
     def _exits(self, sandbox: _Sandbox | None, ends: list[tuple[Any, ...]]) -> None:

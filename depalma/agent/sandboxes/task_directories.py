@@ -19,7 +19,7 @@ import logging
 import os
 import re
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 
 from depalma.agent.core.events import LocalAttempt
@@ -31,7 +31,7 @@ from depalma.model import AttemptRef
 log = logging.getLogger(__name__)
 
 _NAME = re.compile(r"\w[\w.-]*", re.ASCII)
-_PARTS = ("spool", "scratch", "trash", "output", "staged", "blobs/out")
+_PARTS = ("spool", "scratch", "trash", "output", "staged", "tmp", "blobs", "blobs/out")
 _numbers = itertools.count()
 
 
@@ -66,15 +66,20 @@ class UserDirectory(TaskDirectory):
         super().__init__(root)
         self._own = root / "people" / user
         self.path, self.given = f"{self._own}/work", self._own / "given"
-        self._blobs: set[str] = set()
-        self._jobs: set[int] = set()
-        work = (f"work/{part}" for part in ("", *_PARTS, "tmp"))
-        for name in ("", "home", "jobs", "given", "given/blobs", *work):
+        for name in ("", "home", "jobs", "given", "given/blobs", "work"):
             (self._own / name).mkdir(mode=0o700, parents=True, exist_ok=True)
-        with contextlib.suppress(FileExistsError):
-            os.symlink(self.given / "blobs", f"{self.path}/blobs/cache")
+        self._blobs = set(os.listdir(self.given / "blobs"))
+        self._jobs = set(map(int, os.listdir(self._own / "jobs")))
         with contextlib.ExitStack() as opened:
-            self._parts = {part: opened.enter_context(opened_directory(f"{self.path}/{part}")) for part in _PARTS}
+            # Name by name: commands that were taken over from another agent may have put links there.
+            self._parts = {"": self.path}
+            for part in _PARTS:
+                above, _, name = part.rpartition("/")
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(f"{self._parts[above]}/{name}", 0o700)
+                self._parts[part] = opened.enter_context(opened_directory(f"{self._parts[above]}/{name}"))
+            with contextlib.suppress(FileExistsError):
+                os.symlink(self.given / "blobs", f"{self._parts['blobs']}/cache")
             self._opened = opened.pop_all()
         self.spool, self.scratch = Path(self._parts["spool"]), self._parts["scratch"]
 
@@ -167,12 +172,18 @@ class UserDirectory(TaskDirectory):
 class TaskDirectories:
     """The directories of all users who have tasks here. `users_only`: nothing may run under the agent's account."""
 
-    def __init__(self, root: Path, *, users_only: bool = False) -> None:
+    def __init__(self, root: Path, *, users_only: bool = False, at_work: Container[str] = ()) -> None:
         self._users_only = users_only
         self._root = root
         self._shared = TaskDirectory(root)
         self._of_users: dict[str, UserDirectory] = {}
         for own in root.glob("people/*"):
+            if own.name in at_work:  # commands of an earlier agent still run there
+                try:
+                    self.prepare(own.name)
+                except OSError as error:
+                    log.warning("the output of the running tasks of %s cannot be reached: %s", own.name, error)
+                continue
             keep_left_output(own, root / "output")
             for part in ("work", "given", "jobs"):
                 remove_tree(own / part)

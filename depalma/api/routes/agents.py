@@ -50,7 +50,9 @@ async def gone(api: Api, request: web.Request) -> web.StreamResponse:
         latest = {(report.job, report.task, report.attempt): report for report in kept}  # there may be duplicates
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Problem("bad_field", f"reports: not reports of an agent: {error}") from None
-    await api.services.sessions.gone(lost.host, lost.incarnation, lost.reason, tuple(latest.values()))
+    await api.services.sessions.gone(
+        lost.host, lost.incarnation, lost.reason, tuple(latest.values()), frozenset(lost.surviving)
+    )
     return api.reply(request, Empty())
 
 

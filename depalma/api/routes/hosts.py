@@ -15,6 +15,7 @@ from depalma.api.routes.jobs import find_job
 from depalma.api.routes.users import known_person
 from depalma.api.schemas import (
     DrainToBegin,
+    Empty,
     GroupChanged,
     GroupHosts,
     GroupList,
@@ -27,12 +28,15 @@ from depalma.api.schemas import (
 )
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
+from depalma.model.features import LEVEL_0_4
+from depalma.model.lease import outlives_agent
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.state.commands import (
     AddHost,
     AddToGroup,
     Applied,
     DrainHost,
+    HostLost,
     PauseHost,
     RemoveGroup,
     RemoveHost,
@@ -64,7 +68,13 @@ def view_of(api: Api, host: Host) -> HostView:
     """Returns a host with its load and last contact, which only the leader knows."""
     sessions = api.services.sessions
     view = host_view(api.state, host, sessions.load_of(host.name), sessions.last_seen_s(host.name))
-    return replace(view, problems=sessions.health.problems_of(host.name))
+    return replace(view, problems=sessions.health.problems_of(host.name), outliving=_outliving(api, host))
+
+
+def _outliving(api: Api, host: Host) -> int:
+    if min(api.state.feature_level, host.feature_level) < LEVEL_0_4:
+        return 0
+    return sum(count for job, count in host.by_job.items() if outlives_agent(api.state.jobs[job].spec))
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -222,6 +232,18 @@ async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
     return _host(api, request, name, await api.execute(UndrainHost(idempotency_key(request), name, now())))
 
 
+async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
+    """Moves the tasks of a silent host at once, on the caller's word that the machine is off."""
+    host = find_host(api, request.match_info["host"])
+    if host.state in ("lost", "down"):
+        return api.reply(request, Empty())
+    if host.state == "up" or not api.services.sessions.give_up(host.name, host.incarnation):
+        advice = f"to move its tasks, use: depalmactl host drain {host.name} --deadline 0"
+        raise Problem("wrong_state", f"host {host.name} is not off: its agent was heard a moment ago; {advice}")
+    applied = await api.execute(HostLost(host.name, host.incarnation, "an administrator said that it is off", now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
 async def pause(api: Api, request: web.Request) -> web.StreamResponse:
     """Evicts a host's tasks as if its owner were there."""
     name = request.match_info["host"]
@@ -314,6 +336,8 @@ ROUTES = (
           body=_DRAIN, returns=HostView),
     Route("POST", "/v1/hosts/{host}/undrain", Permission.HOST, undrain, Mode.WRITE, "Give a host work again",
           returns=HostView),
+    Route("POST", "/v1/hosts/{host}/lost", Permission.ADMIN, declare_lost, Mode.WRITE,
+          "Say that a silent host is off, so that its tasks move at once", returns=Empty),
     Route("POST", "/v1/hosts/{host}/pause", Permission.HOST, pause, Mode.WRITE, "Evict the tasks of a host at once",
           body=_PAUSE, returns=HostView),
     Route("POST", "/v1/hosts/{host}/unpause", Permission.HOST, unpause, Mode.WRITE, "End the pause of a host",

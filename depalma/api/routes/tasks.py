@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
@@ -53,9 +54,17 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     after = query_integer(request, "after", -1, least=-1)
     limit = query_integer(request, "limit", 1000, least=1, most=MAX_PAGE)
     version = api.state.version
-    found = await list_in_slices(task_views(api.state, job, state, after, limit + 1))
+    views = task_views(api.state, job, state, after, limit + 1)
+    found = await list_in_slices(_with_outage(api, job, view) for view in views)
     tasks = await with_failures(api.state, api.services.blobs, found[:limit])
     return api.reply(request, TaskList(await api.rows(request, tasks), len(found) > limit), version=version)
+
+
+def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:
+    """Adds what only the leader knows of a task on a silent host."""
+    attempt = job.running.get(view.index)
+    outage = api.services.sessions.outage_of(view.id, attempt) if attempt is not None else None
+    return view if outage is None else replace(view, outage=outage)
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -70,7 +79,9 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         await api.wait_until(ready, (("job", job.id),), query_wait_s(request))
         job, index = find_task(api, f"{job.id}.{index}")
     version = api.state.version
-    (view,) = await with_failures(api.state, api.services.blobs, [task_view(api.state, job, index)])
+    (view,) = await with_failures(
+        api.state, api.services.blobs, [_with_outage(api, job, task_view(api.state, job, index))]
+    )
     return api.reply(request, view, version=version)
 
 

@@ -18,6 +18,7 @@ from depalma.api.views.job_search import job_rows
 from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
 from depalma.event_loop import in_slices
 from depalma.model.job_views import QueuePage, WhyWaiting
+from depalma.model.views import Outage
 from depalma.scheduler import foreign_load
 from depalma.scheduler.forecast import Forecast, Forecaster
 from depalma.state.cluster_state import ClusterState
@@ -104,6 +105,15 @@ def _starting(state: ClusterState, job: Job) -> int:
     return max(0, min(bounds) - min(bounds) % (job.request.gang or 1))
 
 
+def _outages(api: Api, job: Job) -> Iterator[Outage]:
+    for host in api.state.hosts.values():
+        if host.state == "suspect" and job.id in host.by_job:
+            for (job_id, index, _), attempt in host.attempts.items():
+                outage = api.services.sessions.outage_of(f"{job_id}.{index}", attempt) if job_id == job.id else None
+                if outage is not None:
+                    yield outage
+
+
 @with_job
 async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Says why a job waits; with other requests in the query, what would be if it had those."""
@@ -134,6 +144,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         starting=_starting(state, tried) if forecast.at is not None and forecast.at <= at else 0,
         starts_about=forecast.at and round(forecast.at),
         forecast=forecast.why,
+        outages=list(islice(_outages(api, job), _AHEAD)),
         obstacles=await in_slices(obstacles(state, tried.request, reduced, failing)) if waits else [],
     )
     return api.reply(request, answer)

@@ -89,6 +89,12 @@ class HostMethods:
         return (yield from _changed("POST", f"/v1/hosts/{segment(name)}/undrain", None))
 
     @api_method
+    def declare_host_lost(self, name: str) -> ApiCall[None]:
+        """Moves the tasks of a silent host at once. Only for a machine that is known to be off: if it is merely cut
+        off, its tasks then run twice. Errors: Rejected (wrong_state) if its agent is heard."""
+        yield from send("POST", f"/v1/hosts/{segment(name)}/lost", None)
+
+    @api_method
     def groups(self) -> ApiCall[list[GroupView]]:
         """Returns the groups, with their hosts and slots."""
         return (yield from listed("/v1/groups", "groups", GroupView))

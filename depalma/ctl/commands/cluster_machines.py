@@ -52,7 +52,7 @@ _COLUMNS = (
         "depalmactl cluster up -f lab.yaml",
         "depalmactl cluster up -f lab.yaml --dry-run             # says what would be done",
         "depalmactl cluster up -f lab.yaml --wheelhouse wheels/  # dependencies from here, not from an index",
-        "depalmactl cluster up -f lab.yaml --drain 12h           # an upgrade that waits for long tasks",
+        "depalmactl cluster up -f lab.yaml --drain 12h           # an upgrade that waits for long functions",
     ),
 )
 @FILE

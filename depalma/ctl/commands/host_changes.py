@@ -266,6 +266,21 @@ def host_undrain(session: CliSession, name: str) -> None:
     _show(session, view, view["state"])
 
 
+@host.command("lost", examples=("depalmactl host lost h2",))
+@_NAME
+@click.pass_obj
+def host_lost(session: CliSession, name: str) -> None:
+    """Say that a silent host is off, so that its tasks move at once.
+
+    Otherwise a long task moves only after its deadline, because it may still run there. If the machine is merely cut
+    off, its tasks run twice until that deadline.
+    """
+    session.send("POST", _path(name, "lost"))
+    if session.structured or session.output == "name":
+        show_value(session, {"name": name, "state": "lost"}, [], key="name")
+    session.narrate(f"host {clean(name)}: lost")
+
+
 # ---------------------------------------------------------------- groups
 
 _HOSTS = click.argument("hosts", nargs=-1, required=True, metavar="HOST…")

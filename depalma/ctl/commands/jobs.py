@@ -318,8 +318,17 @@ def _how(task: Row) -> str | None:
     return None if code is None else str(code)
 
 
+def outage_text(outage: Row, task: str) -> str:
+    """Returns `h2 silent for 3m05s; this task moves at 14:32:10`."""
+    now = time.time()
+    moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))
+    return f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} moves at {moves}"
+
+
 def _reason(task: Row) -> str:
     """Returns what ended a task badly, else why it waits or was placed where it is."""
+    if task.get("outage"):
+        return outage_text(task["outage"], "this task")
     return cause_of(task.get("exit_code"), task.get("signal"), task.get("error", "")) or task.get("reason", "")
 
 

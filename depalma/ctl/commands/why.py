@@ -8,6 +8,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
+from depalma.ctl.commands.jobs import outage_text
 from depalma.ctl.commands.search import LIMIT, show_jobs
 from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number
 from depalma.ctl.render.output import show_value
@@ -50,6 +51,7 @@ def why(session: CliSession, /, job: str, **what_if: Any) -> None:
             ("Before it", ahead and f"{count(found['ahead_total'], 'job')}: {ahead}"),
             ("Start", at_once if found["starting"] else f"{starts} ({found['forecast']})"),
         ]
+    lines += [("Outage", outage_text(outage, f"task {outage['task']}")) for outage in found.get("outages", ())]
     for group in found["obstacles"]:
         first = group["hosts"][0]
         lines.append(("Hosts", f"that {group['text']}: {group['count']:,} ({first['name']}: {first['detail']})"))

@@ -16,12 +16,14 @@ from depalma.state.commands.hosts import (
     AddHost,
     AddToGroup,
     DrainHost,
+    ExtendLeases,
     HostLost,
     HostRecovered,
     HostSuspect,
     HostUp,
     InviteHost,
     JoinHost,
+    LoseAttempts,
     NoteOwner,
     RemoveGroup,
     RemoveHost,
@@ -101,6 +103,7 @@ __all__ = [
     "DeliverWebhooks",
     "DrainHost",
     "ExecTask",
+    "ExtendLeases",
     "FailCode",
     "FinishOutcome",
     "FinishTasks",
@@ -113,6 +116,7 @@ __all__ = [
     "InviteHost",
     "JoinHost",
     "LagCode",
+    "LoseAttempts",
     "NoteOwner",
     "NoteTokenUses",
     "PassTime",
@@ -182,6 +186,8 @@ AnyCommand = (
     | HostSuspect
     | HostRecovered
     | HostLost
+    | ExtendLeases
+    | LoseAttempts
     | SetHost
     | RemoveHost
     | DrainHost

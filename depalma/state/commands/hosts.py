@@ -7,6 +7,7 @@ import msgspec
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.features import (
     LEVEL_0_2,
+    LEVEL_0_4,
 )
 from depalma.state.commands.base import Command
 
@@ -29,7 +30,7 @@ class AddHost(Command, frozen=True, tag="host.add"):
 
 class HostUp(Command, frozen=True, tag="host.up"):
     """An agent process (`incarnation`) of the host is connected. Attempts of an earlier one are lost, but for those
-    that are `unreported`: they ended, their reports come next. `code_index` is what the agent has (its directory may
+    that are `unreported`: they ended, or it has taken them over. `code_index` is what the agent has (its directory may
     have been wiped): it lowers what was acknowledged, never raises it; -1 = not said. Answers Applied(attempts
     lost)."""
 
@@ -63,6 +64,29 @@ class HostLost(Command, frozen=True, tag="host.lost"):
 
     host: str
     incarnation: str
+    reason: str
+    at: float
+
+
+class ExtendLeases(Command, frozen=True, tag="task.extend_leases"):
+    """These attempts may go on for so many seconds after their host's last heartbeat."""
+
+    since = LEVEL_0_4
+
+    host: str
+    incarnation: str
+    leases: tuple[tuple[AttemptRef, float], ...]
+    at: float
+
+
+class LoseAttempts(Command, frozen=True, tag="task.lose"):
+    """These attempts are dead and run elsewhere, while others of their host may still live."""
+
+    since = LEVEL_0_4
+
+    host: str
+    incarnation: str
+    tasks: tuple[AttemptRef, ...]
     reason: str
     at: float
 

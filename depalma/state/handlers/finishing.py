@@ -142,6 +142,9 @@ def _decide(job: Job, attempt: Attempt, report: Report) -> _Decision:
     if outcome == "moved":
         again = job.spec.restartable and not cancelled
         return _Decision(CANCELLED if cancelled else LOST, again, False, outcome)
+    if outcome == "lost":  # its lease ended while others of its host went on; only agents since 0.4 report that
+        again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
+        return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
     # An outcome that this version does not know is a failure: the attempt is over in any case.
     code = OUTCOMES.get(outcome, FAILED)
     counts = code in (FAILED, TIMED_OUT)

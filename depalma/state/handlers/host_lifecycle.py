@@ -110,7 +110,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
 def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | CommandRejected:
     """Stops giving it work; its tasks stay."""
     host = state.hosts.get(command.host)
-    refusal = _refusal(host, command.host, command.incarnation, ("up",))
+    refusal = refusal_for(host, command.host, command.incarnation, ("up",))
     if host is None or refusal:
         return refusal or unknown_host(command.host)
     host.set_state("suspect", command.reason, command.at)
@@ -122,7 +122,7 @@ def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | Command
 def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | CommandRejected:
     """Gives it work again: it was heard in time."""
     host = state.hosts.get(command.host)
-    refusal = _refusal(host, command.host, command.incarnation, ("suspect",))
+    refusal = refusal_for(host, command.host, command.incarnation, ("suspect",))
     if host is None or refusal:
         return refusal or unknown_host(command.host)
     host.set_state("up", "", command.at)
@@ -134,7 +134,7 @@ def host_recovered(state: ClusterState, command: HostRecovered) -> Applied | Com
 def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | CommandRejected]:
     """Ends the incarnation; its tasks run elsewhere. Answers Applied(attempts lost)."""
     host = state.hosts.get(command.host)
-    refusal = _refusal(host, command.host, command.incarnation, ("up", "suspect"))
+    refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
     if host is None or refusal:
         return refusal or unknown_host(command.host)
     host.set_state("lost", command.reason, command.at)
@@ -145,7 +145,7 @@ def host_lost(state: ClusterState, command: HostLost) -> Steps[Applied | Command
     return Applied(lost, state.version)
 
 
-def _refusal(host: Host | None, name: str, incarnation: str, states: tuple[str, ...]) -> CommandRejected | None:
+def refusal_for(host: Host | None, name: str, incarnation: str, states: tuple[str, ...]) -> CommandRejected | None:
     """Returns why a command about this life of the host's agent does not hold."""
     if host is None:
         return unknown_host(name)

@@ -149,6 +149,22 @@ async def test_nothing_goes_while_somebody_saves_everything(keeping: Keeping, cl
     assert await keeping.round() == (0, 1)
 
 
+async def test_a_result_stays_while_a_silent_host_may_still_report_it(keeping: Keeping, clock: Clock) -> None:
+    keeping.do(c.AddHost("", "h1", (), {}, 0, 1, 0, 1.0))
+    keeping.do(c.HostUp("h1", "i1", HostFacts(1, 1, 1, 0, "0.4.0", "3.11", ""), 1.0))
+    keeping.do(c.SubmitJob("", JobSpec(kind="command", argv=("true",)), 1.0))
+    keeping.do(c.AssignTasks(host="h1", incarnation="i1", term=1, tasks=((1, 0, 1),), reason="", at=1.0))
+    keeping.do(c.ExtendLeases("h1", "i1", (((1, 0, 1), 5 * GRACE_S),), 1.0))
+    await keeping.put(b"uploaded just before the outage")
+    keeping.do(c.HostSuspect("h1", "i1", "silent", 1.0))
+    await keeping.round()
+    clock.now += 5 * GRACE_S
+    assert await keeping.round() == (0, 0)
+    keeping.do(c.HostLost("h1", "i1", "silent", 1.0))
+    await keeping.round()
+    assert await keeping.round() == (0, 1)
+
+
 async def test_a_job_that_was_forgotten_names_nothing(keeping: Keeping, clock: Clock) -> None:
     """Its arguments go with it."""
     digest = await keeping.put(b"function")

@@ -64,6 +64,7 @@ NEEDS_CLUSTER = {
     "host revoke": (["h1"], 4),
     "host drain": (["h1"], 4),
     "host undrain": (["h1"], 4),
+    "host lost": (["h1"], 4),
     "host invite": (["h9"], 4),
     "group ls": ([], 4),
     "group set": (["g", "h1"], 4),
@@ -111,6 +112,7 @@ NEEDS_CLUSTER = {
 WRITES = {
     "submit", "map", "run", "cancel", "code add", "master add", "master set", "master remove", "master transfer", "ui",
     "host revoke",
+    "host lost",
     "host add", "host set", "host remove", "host drain", "host undrain", "host invite", "group set", "group add",
     "group remove", "code retry", "code rollback", "code run", "webhook add", "webhook set", "webhook remove",
     "webhook replay", "webhook test", "user add", "user set", "user token", "user revoke", "user remove",

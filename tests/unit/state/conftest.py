@@ -393,8 +393,13 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
 
     def host_change(self) -> c.AnyCommand:
         host = self.host_name()
-        kind = self.rng.choice(["suspect", "recovered", "recovered", "lost"])
+        kind = self.rng.choice(["suspect", "recovered", "recovered", "lost", "extend", "lose some"])
         incarnation = self.incarnation(host)
+        if kind == "extend":
+            leases = tuple((ref, self.rng.choice([20.0, 60.0])) for ref in self.live_refs(host))
+            return c.ExtendLeases(host, incarnation, leases, self.bench.now)
+        if kind == "lose some":
+            return c.LoseAttempts(host, incarnation, tuple(self.live_refs(host)), "quiet", self.bench.now)
         if kind == "recovered":
             return c.HostRecovered(host, incarnation, self.bench.now)
         return (c.HostSuspect if kind == "suspect" else c.HostLost)(host, incarnation, "quiet", self.bench.now)

@@ -37,6 +37,14 @@ const undrain = (name) => ({
   run: () => post(`/v1/hosts/${name}/undrain`),
 });
 
+const declareLost = (name) => ({
+  title: `Declare ${name} lost`,
+  verb: "Declare lost",
+  about: "Its tasks move at once. Do this only if the machine is off: if it is merely cut off, they run twice.",
+  command: () => ctl("host", "lost", name),
+  run: () => post(`/v1/hosts/${name}/lost`),
+});
+
 function Figures({ host }) {
   const { load } = host;
   const known = (text) => ifMeasured(host, text);
@@ -111,6 +119,7 @@ export default function Host({ id, query, me }) {
     html`
       <a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>
       <${ActionButton} action=${host.state.startsWith("drain") ? undrain(id) : drain(id)} />
+      ${host.state === "suspect" && me.admin && html`<${ActionButton} action=${declareLost(id)} />`}
     `;
   return html`
     <${Page}

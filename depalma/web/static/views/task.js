@@ -10,6 +10,7 @@ import { perform } from "../parts/actions.js";
 import { Icon } from "../parts/icon.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
+import { outageNotice } from "../parts/outage.js";
 import { Output } from "../parts/output.js";
 import { State, WAITING } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
@@ -82,7 +83,8 @@ export default function Task({ id, query, me }) {
   const job = useView(`/v1/jobs/${jobId}`).data;
   const readable = job && me.mayRead(job);
   const show = (task) => html`
-    ${task.error && html`<${Notice} tone="bad"><pre>${task.error}</pre><//>`}
+    ${task.error && html`<${Notice} tone=${task.state === "succeeded" ? "idle" : "bad"}><pre>${task.error}</pre><//>`}
+    ${task.outage && outageNotice(task.outage)}
     ${WAITING.includes(task.state) &&
     html`
       <${Notice} tone="idle" icon="clock">

@@ -19,6 +19,7 @@ import { ctl, flags } from "../core/text.js";
 import { Field } from "../parts/actions.js";
 import { JOB } from "../parts/job-columns.js";
 import { Card, Empty, Facts, hostLink, loaded, Notes, Notice, Page, Problem } from "../parts/layout.js";
+import { outageNotice } from "../parts/outage.js";
 import { MomentField } from "../parts/moment-field.js";
 import { Meter, State } from "../parts/state.js";
 import { Table, useSettled } from "../parts/table.js";
@@ -201,6 +202,7 @@ export default function Why({ id, query }) {
       badge=${view.data && html`<${State} state=${view.data.state} />`}
       command=${ctl("why", id, flags(options))}
     >
+      ${view.data?.outages?.map(outageNotice)}
       ${loaded(view, (why) => (why.waiting ? show(why) : nothingWaits))}
     <//>
   `;

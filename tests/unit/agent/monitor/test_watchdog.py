@@ -191,10 +191,10 @@ def test_one_that_was_stopped_while_another_agent_came_ends_nothing_of_that_one(
     agent: Agent, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     said, say = os.pipe()
-    os.write(say, MESSAGE.pack(boottime(), 0, 0))
+    os.write(say, MESSAGE.pack(boottime(), 0, 0, 0, 0))
     os.close(say)
     task = agent.task()
-    watchdog = Watchdog(said, str(agent.root), os.getpid())
+    watchdog = Watchdog(said, str(agent.root), os.getpid(), agent.link.confirmations, 1.0)
     look = watchdog._strays
 
     def late() -> list[tuple[int, int]]:

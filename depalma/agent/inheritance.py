@@ -1,0 +1,95 @@
+"""Claims the agent's directory, and with it the monitor that has kept the commands of the last agent, if any."""
+
+from __future__ import annotations
+
+import select
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from msgspec import Struct
+
+from depalma.agent.core.events import KeptCommand, TookOver
+from depalma.agent.files.agent_directory import DirectoryInUse, lock_directory
+from depalma.agent.monitor import takeover
+from depalma.agent.monitor.channel import Message, MonitorChannel
+from depalma.agent.monitor.deadlines import Deadlines
+from depalma.model.protocol import Welcome
+
+_ASK_EVERY_S = 0.05
+
+
+class AgentNotes(Struct, frozen=True):
+    """What an agent leaves with its monitor for the next one, besides the commands."""
+
+    socket_name: str  #: the commands have it in their environment (task_access.py)
+    welcome: Welcome  #: the next agent may find no leader to ask
+
+
+class InheritedCommand(NamedTuple):
+    """A command that an earlier agent has started."""
+
+    key: int
+    sandbox: int  #: the key of its sandbox; 0 = it is in none
+    job_slot: int
+    command: KeptCommand
+
+
+@dataclass(frozen=True)
+class Inheritance:
+    """What a new agent gets from the monitor of the last one."""
+
+    channel: MonitorChannel
+    unhandled: list[Message]  #: what the monitor has said since
+    monitor_pid: int
+    deadlines: Deadlines
+    notes: AgentNotes
+    commands: list[InheritedCommand]
+    sandboxes: dict[int, int]  #: by the key of each sandbox, the descriptor of the channel to its monitor
+
+    def event(self) -> TookOver:
+        """Returns what the core has to know of it."""
+        commands = tuple((each.command, self.deadlines.of(each.key)) for each in self.commands)
+        return TookOver(self.notes.welcome, self.deadlines.until_s, commands)
+
+
+def claim_directory(root: Path, wait_s: float) -> tuple[int, Inheritance | None]:
+    """Returns the descriptor that holds the lock, and what there is to take over (blocks). Errors: DirectoryInUse."""
+    end_s = time.monotonic() + wait_s
+    while True:
+        try:
+            return lock_directory(root, _ASK_EVERY_S), None
+        except DirectoryInUse:
+            if time.monotonic() >= end_s:
+                raise
+        sock = takeover.connect(str(root))
+        if sock is None:
+            continue
+        channel = MonitorChannel(sock)
+        try:
+            return _receive(channel, end_s)
+        except (EOFError, TimeoutError):  # another agent was faster, or the monitor ends or is stopped
+            channel.close()
+
+
+def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
+    """Reads what `Monitor.attach` sends. Errors: EOFError, TimeoutError."""
+    messages: list[Message] = []
+    while not any(message[0] == "ready" for message in messages):
+        if not select.select([channel.sock], [], [], max(0.0, end_s - time.monotonic()))[0]:
+            raise TimeoutError
+        messages += channel.receive()
+    _, monitor_pid, deadlines, notes = messages.pop(0)
+    lock_fd = channel.received_fds.popleft()
+    commands = []
+    sandboxes = {}
+    while messages[0][0] == "kept":
+        _, sandbox, kept = messages.pop(0)
+        if sandbox:
+            sandboxes[sandbox] = channel.received_fds.popleft()
+        for key, (_, job_slot, record) in kept.items():
+            commands.append(InheritedCommand(key, sandbox, job_slot, msgspec.msgpack.decode(record, type=KeptCommand)))
+    notes = msgspec.msgpack.decode(notes, type=AgentNotes)
+    return lock_fd, Inheritance(channel, messages, monitor_pid, Deadlines(*deadlines), notes, commands, sandboxes)

@@ -1,0 +1,42 @@
+"""Commands about the leases of single attempts (model/lease.py). [pure]"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import Applied, CommandRejected, ExtendLeases, LoseAttempts
+from depalma.state.handlers.finishing import lose_attempts
+from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
+from depalma.state.handlers.validation import bad_field
+from depalma.state.steps import Steps
+
+_LONGEST_LEASE_S = 30 * 86_400
+
+
+def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | CommandRejected:
+    """Records longer leases. None ever shrinks: the agent may go by any that it was granted."""
+    host = state.hosts.get(command.host)
+    refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
+    if host is None or host.facts is None or refusal:
+        return refusal or unknown_host(command.host)
+    for _, lease_s in command.leases:
+        if not 0 < lease_s <= _LONGEST_LEASE_S:
+            return bad_field("leases", lease_s, f"more than 0, up to {_LONGEST_LEASE_S} seconds")
+    for ref, lease_s in command.leases:
+        attempt = host.attempts.get(ref)
+        if attempt is not None:
+            attempt.lease_s = max(attempt.lease_s, lease_s)
+    host.facts = replace(host.facts, has_long_leases=True)
+    return Applied(None, state.version)
+
+
+def lose_some_attempts(state: ClusterState, command: LoseAttempts) -> Steps[Applied | CommandRejected]:
+    """Takes dead attempts from a host that keeps others. Answers Applied(attempts lost)."""
+    host = state.hosts.get(command.host)
+    refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
+    if host is None or refusal:
+        return refusal or unknown_host(command.host)
+    others = frozenset(host.attempts).difference(command.tasks)
+    lost = yield from lose_attempts(state, host, f"host {host.name}: {command.reason}", command.at, others)
+    return Applied(lost, state.version)
