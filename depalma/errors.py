@@ -31,6 +31,7 @@ class Rejected(DepalmaError):
 class JobFailed(DepalmaError):
     """A task of the job failed; the remote exception, if any, is the cause.
 
+    Where Python allows it, this is also an instance of that exception's class, and has its attributes.
     `code` names the limit that it exceeded, or what was wrong with its files (`memory_limit`, `bad_outputs`, …); it is
     empty if the task itself failed.
     """

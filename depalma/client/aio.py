@@ -98,7 +98,7 @@ class AsyncClient(
     async def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> asyncio.Future[Any]:
         """Runs `fn(*args, **kwargs)`; returns its future, to be awaited. Cancelling it cancels the job."""
         option_checks.of_call(fn, kwargs)
-        prepared = specs.function_job(fn, [functions.pack_call(None, args, kwargs)], options={})
+        prepared = specs.function_job(fn, [(args, kwargs)], options={})
         future = LoneFuture(self._core.with_data, self._core.cancel_soon)
         session = await self._prepared()
         submitted = await self._run(calls.submit(prepared, session))
@@ -109,7 +109,7 @@ class AsyncClient(
         self, fn: Function, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
     ) -> AsyncJobHandle:
         """Runs `fn(item)` for each item: one job, one task an item."""
-        calls = [functions.pack_call(None, (item,), {}) for item in items]
+        calls = functions.one_call_each(items)
         return await self._start(specs.function_job(fn, calls, by_reference=by_reference, options=options))
 
     async def command(
@@ -118,7 +118,7 @@ class AsyncClient(
         *,
         cwd: str | os.PathLike[str] = "",
         array: int | str | None = None,
-        arguments: Sequence[str] | None = None,
+        arguments: Iterable[specs.CommandArgument] | None = None,
         **options: Unpack[JobOptions],
     ) -> AsyncJobHandle:
         """Runs a program: once, or once for each index of `array`, or once for each of `arguments`."""

@@ -80,14 +80,14 @@ class Client(
     def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> TaskFuture:
         """Runs `fn(*args, **kwargs)` as a job of one task; returns its future, a `concurrent.futures.Future`.
 
-        `fn` may be `"pkg.mod:qualname"` of synced code. The future raises JobFailed with the remote exception as its
-        cause; its `cancel` cancels the job.
+        `fn` may be `"pkg.mod:qualname"` of synced code. The future raises a JobFailed that is also an instance of the
+        remote exception's class; its `cancel` cancels the job.
 
         It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
         background, and `future.job_id` or `flush` waits for that.
         """
         option_checks.of_call(fn, kwargs)
-        prepared = specs.function_job(fn, [functions.pack_call(None, args, kwargs)], options={})
+        prepared = specs.function_job(fn, [(args, kwargs)], options={})
         future = LoneFuture(self._core.with_data, self._core.cancel_soon)
         self._core.single_calls.submit(prepared, future, at_once=lifetime.ending or self._core.closed)
         return future
@@ -107,7 +107,7 @@ class Client(
 
         `by_reference`: the function is looked up by name in the synced code instead of being sent.
         """
-        calls = [functions.pack_call(None, (item,), {}) for item in items]
+        calls = functions.one_call_each(items)
         return self._start(specs.function_job(fn, calls, by_reference=by_reference, options=options), watch=True)
 
     def command(
@@ -116,11 +116,11 @@ class Client(
         *,
         cwd: str | os.PathLike[str] = "",
         array: int | str | None = None,
-        arguments: Sequence[str] | None = None,
+        arguments: Iterable[specs.CommandArgument] | None = None,
         **options: Unpack[JobOptions],
     ) -> JobHandle:
         """Runs a program: once, or once for each index of `array` (1000, or `"0-99%10"`: ten at a time), or once for
-        each of `arguments`, which replaces `{}` in argv."""
+        each of `arguments` (texts, numbers or paths), which replaces `{}` in argv."""
         return self._start(
             specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options), watch=False
         )

@@ -11,10 +11,10 @@ import time
 import types
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import Executor as StandardExecutor
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
@@ -23,11 +23,10 @@ from depalma.client.background import in_background
 from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.executor_job import Call, ExecutorJob
-from depalma.client.functions import Function, Pickled, Reference
+from depalma.client.functions import Function, Pickled, Reference, Snapshot
 from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import JobOptions, PreparedJob
-from depalma.shipping import definitions
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
@@ -43,6 +42,14 @@ class ExecutorOptions(JobOptions, total=False):
     initializer: Callable[..., object] | None
     initargs: Iterable[Any]
     max_tasks_per_child: int | None
+
+
+class _Callee(NamedTuple):
+    """The function of some calls, as they send it."""
+
+    job: PreparedJob
+    value: object  #: stands for it in each call; None if it is the job's own function
+    pickled: bytes = b""  #: empty if it is pickled with each call
 
 
 class Executor(StandardExecutor):
@@ -73,8 +80,6 @@ class Executor(StandardExecutor):
         self._core = core_of(self._client)
         self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None
-        #: what stands for each function in a call; None: it is the job's own
-        self._pickled = weakref.WeakKeyDictionary[Any, tuple[Pickled | None, definitions.Definitions]]()
         self._siblings: dict[str, Executor] = {}
         self._begin()
         self._core.executors.add(self)
@@ -94,13 +99,11 @@ class Executor(StandardExecutor):
     def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> TaskFuture:
         """Runs `fn(*args, **kwargs)` on the cluster; `fn` may be `"pkg.mod:qualname"` of synced code.
 
+        The call gets the values that globals and arguments have now.
         Errors: RuntimeError after shutdown, pickling errors.
         """
         option_checks.of_call(fn, kwargs)
-        future = TaskFuture(self._job.cancel_task)
-        self._add(future, fn, args, kwargs)
-        self._finish_if_late()
-        return future
+        return self._submit(self._callee(fn), args, kwargs)
 
     @overload
     def map(
@@ -132,24 +135,30 @@ class Executor(StandardExecutor):
         `timeout` seconds have passed, or when the iteration is given up.
 
         `chunksize` has no effect: calls are batched by themselves. With `buffersize`, only so many calls are submitted
-        ahead of the values that were taken, so the iterables may be endless.
+        ahead of the values that were taken, so the iterables may be endless. All calls get the globals of this moment.
         """
         if chunksize and chunksize < 0:
             raise specs.bad_option("chunksize", chunksize, "1 or more")
         deadline = None if timeout is None else time.monotonic() + timeout
-        if buffersize is not None:
-            if not isinstance(buffersize, int) or buffersize < 1:
-                raise specs.bad_option("buffersize", buffersize, "1 or more, or None")
+        if buffersize is not None and (not isinstance(buffersize, int) or buffersize < 1):
+            raise specs.bad_option("buffersize", buffersize, "1 or more, or None")
+        if type(self).submit is not Executor.submit:  # a subclass expects to see each call
+            if buffersize is None:
+                return super().map(fn, *iterables, timeout=timeout)  # type: ignore[arg-type]
             later = (self.submit(fn, *args) for args in zip(*iterables, strict=False))
             return _buffered_values(deque(islice(later, buffersize)), later, deadline)
-        if type(self).submit is not Executor.submit:  # a subclass expects to see each call
-            return super().map(fn, *iterables, timeout=timeout)  # type: ignore[arg-type]
+
         option_checks.of_call(fn, {})
+        is_lazy = buffersize is not None or not all(isinstance(one, Sized) for one in iterables)
+        callee = self._callee(fn, may_change=is_lazy)
+        if buffersize is not None:
+            later = (self._submit(callee, args, {}) for args in zip(*iterables, strict=False))
+            return _buffered_values(deque(islice(later, buffersize)), later, deadline)
         futures: deque[MapFuture] = deque()
         try:
             for args in zip(*iterables, strict=False):
                 futures.append(MapFuture(self._job.cancel_task))
-                self._add(futures[-1], fn, args, {})
+                self._add(futures[-1], callee, args, {})
         except BaseException:
             _cancel(futures)
             raise
@@ -217,40 +226,48 @@ class Executor(StandardExecutor):
 
     # ------------------------------------------------------------ inside
 
-    def _add(self, future: TaskFuture, fn: Function, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        prepared = self._prepared or self._prepare(fn)
-        if self._initializer is None:
-            call = functions.pack_call(self._sent_as(fn, prepared), args, kwargs)
-        else:
-            call = self._initializer.pack_call(fn, args, kwargs)
-        self._job.add(Call(future, self._code.add_to(call, prepared.function), prepared))
+    def _submit(self, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> TaskFuture:
+        future = TaskFuture(self._job.cancel_task)
+        self._add(future, callee, args, kwargs)
+        self._finish_if_late()
+        return future
+
+    def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+        self._job.add(Call(future, self._code.add_to(call, callee.job.function), callee.job))
 
     def _prepare(self, fn: Function) -> PreparedJob:
-        """Returns the job without tasks. The first function is its own, if the same object surely means the same call
-        later: the object of a bound method may change."""
+        """Returns the job without tasks. If the first call is of a plain function, that becomes the job's own."""
         with self._lock:
             if self._prepared is None:
                 prepared = specs.function_job(fn, [], is_open=True, options=self._options)
                 if self._initializer is not None:
                     spec = replace(prepared.spec, env=prepared.spec.env | self._initializer.env)
                     prepared = replace(prepared, spec=spec, function=b"")
-                elif isinstance(fn, types.FunctionType):
-                    self._pickled[fn] = None, definitions.used_by(fn)
-                else:
+                elif not isinstance(fn, types.FunctionType):
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
             return self._prepared
 
-    def _sent_as(self, fn: Function, prepared: PreparedJob) -> object:
-        """Returns what represents the function in a task's arguments: None for the job's own function."""
+    def _callee(self, fn: Function, *, may_change: bool = False) -> _Callee:
+        """Returns the function with the values that it has now.
+
+        `may_change`: code of the user runs before the last of the calls is pickled.
+        """
+        job = self._prepared or self._prepare(fn)
+        if self._initializer is not None:
+            fn = self._initializer.before(fn)
         if isinstance(fn, str):
-            return None if fn and fn == prepared.spec.function else Reference(fn)
-        if not isinstance(fn, types.FunctionType):
-            return fn
-        known = self._pickled.get(fn)
-        if known is None or (known[1] and not definitions.are_current(known[1], fn)):
-            known = self._pickled[fn] = Pickled(functions.dumps(fn)), definitions.used_by(fn)
-        return known[0]
+            is_of_job = bool(fn) and fn == job.spec.function
+            return _Callee(job, None if is_of_job else Reference(fn))
+        if isinstance(fn, types.FunctionType):
+            pickled = functions.dumps(fn)
+            return _Callee(job, None if pickled == job.function else Pickled(pickled), pickled)
+        if may_change:
+            pickled = functions.dumps(fn)
+            return _Callee(job, Snapshot(pickled), pickled)
+        # In one pickle with the arguments, the object of a method keeps what it shares with them.
+        return _Callee(job, fn)
 
     def _finish_if_late(self) -> None:
         """In an atexit handler nobody may come later to wait for the calls, and there may be no threads."""

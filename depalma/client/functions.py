@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import pickle
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 _SCALARS = frozenset({int, float, bool, str, type(None)})
 Function = Callable[..., Any] | str
+#: The positional and the keyword arguments of a call.
+Arguments = tuple[tuple[object, ...], dict[str, object]]
 
 
 def python_version() -> str:
@@ -38,18 +40,29 @@ def dumps(value: object, name: str = "the function", *, stored: bool = False) ->
         raise
 
 
-def pack_call(function: object, arguments: tuple[object, ...], keywords: dict[str, object]) -> bytes:
-    """Returns the bytes of one task. Errors: those of pickling, with the argument that is to blame."""
+def pack_call(
+    function: object, arguments: tuple[object, ...], keywords: dict[str, object], pickled_function: bytes = b""
+) -> bytes:
+    """Returns the bytes of one task. Errors: those of pickling, with the argument that is to blame.
+
+    `pickled_function` is given if the function was pickled on its own: it may want more of the arguments' classes.
+    """
     if function is None and not keywords and _SCALARS.issuperset(map(type, arguments)):
         data = pickle.dumps((None, arguments, keywords), PROTOCOL)
         if len(data) < REPEATED_BYTES:
             return data
     try:
-        return pickling.dumps((function, arguments, keywords))
+        return pickling.dumps_call(function, arguments, keywords, getattr(pickled_function, "extras", None))
     except Exception as error:
         named = {f"args[{position}]": value for position, value in enumerate(arguments)}
         _explain(error, {"the function": function, **named, **keywords})
         raise
+
+
+def one_call_each(items: Iterable[object]) -> Iterator[Arguments]:
+    """Yields the arguments of the calls of a map."""
+    for item in items:
+        yield (item,), {}
 
 
 def _explain(error: Exception, values: dict[str, object]) -> None:
@@ -59,10 +72,11 @@ def _explain(error: Exception, values: dict[str, object]) -> None:
     name = next((name for name, value in values.items() if refuses(pickling.dumps, value)), None)
     if name is None:
         return
-    text = (
-        f"{culprit(name, values[name], pickling.dumps)}, which cannot be sent to another process: "
-        "create it inside the function, or pass plain data in its place"
-    )
+    part = culprit(name, values[name], pickling.dumps)
+    advice = "create it inside the function, or pass plain data in its place"
+    if part.belongs_to_code:
+        advice = "create it inside the function, or move it to a module, together with the code that uses it"
+    text = f"{part}, which cannot be sent to another process: {advice}"
     if error.args == (str(error),):
         error.args = (f"{error}; {text}",)
     else:
@@ -85,7 +99,7 @@ def with_code(pickled: bytes, code: Version | None) -> bytes:
     """Returns the pickle of a call or function, to be run with this user code."""
     if code is None:
         return pickled
-    packed = pickled if isinstance(pickled, Packed) else Packed(pickled)
+    packed = pickling.as_packed(pickled)
     packed.code = code
     return packed
 
@@ -132,11 +146,17 @@ class Reference:
         return Reference, (self.name,)
 
 
-class Pickled(Nested):
-    """A function as bytes, so that it is pickled once here and loaded once for each job and worker."""
+class Snapshot(Nested):
+    """A callable as it was when it was pickled. Each task loads its own copy."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
+
+
+class Pickled(Snapshot):
+    """A function as bytes, which is loaded once for each job and worker."""
+
+    _step = "shared_function"
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls the function."""
@@ -162,11 +182,11 @@ class Initializer(Nested):
         #: Workers with this variable are not cleaned, and serve no other executor.
         self.env = {"DEPALMA_KEEP_STATE": os.urandom(8).hex()}
 
-    def pack_call(self, function: Function, arguments: tuple[object, ...], keywords: dict[str, object]) -> bytes:
-        """Returns the bytes of a task that runs after it."""
+    def before(self, function: Function) -> Callable[..., Any]:
+        """Returns what a task calls to run the function after this initializer."""
         called = Reference(function) if isinstance(function, str) else function
         setup: Any = self  # arrives as bytes
-        return pack_call(partial(initializer.call_after, setup, self._anchor, called), arguments, keywords)
+        return partial(initializer.call_after, setup, self._anchor, called)
 
     def _opener(self) -> Callable[[bytes], Any]:
         return bytes

@@ -17,6 +17,7 @@ from depalma.errors import DepalmaError
 from depalma.model import Dependency
 from depalma.model.id_lists import parse_ids
 from depalma.model.names import normalised
+from depalma.model.shell_lines import shell_for
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
@@ -43,7 +44,7 @@ class JobGraph:
         *,
         cwd: str = "",
         array: int | str | None = None,
-        arguments: Sequence[str] | None = None,
+        arguments: Iterable[specs.CommandArgument] | None = None,
         **options: Unpack[JobOptions],
     ) -> str:
         """Adds a command job, see `Client.command`; returns its name."""
@@ -54,7 +55,7 @@ class JobGraph:
     def map(self, name: str, /, fn: Function, items: Iterable[Any], **options: Unpack[JobOptions]) -> str:
         """Adds a job with one call an item, see `Client.map`; returns its name."""
         dependencies, options_left = _split(name, dict(options))
-        calls = [functions.pack_call(None, (item,), {}) for item in items]
+        calls = functions.one_call_each(items)
         return self._add(name, specs.function_job(fn, calls, options=options_left), dependencies)
 
     def _add(self, name: str, prepared: PreparedJob, dependencies: list[tuple[str, str, bool]]) -> str:
@@ -126,7 +127,7 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
         values = dict(entry)
         command = values.pop("command", None)
         if isinstance(command, str):
-            command = ["/bin/sh", "-c", command]
+            command = [shell_for(command), "-c", command]
         if not isinstance(command, list) or not command or not all(isinstance(word, str) for word in command):
             raise GraphError(f"{name}: command: {command!r} given; allowed: a list of words, or a line for the shell")
         for option in ("after", "after_each"):
@@ -136,6 +137,8 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
         array, arguments = options.pop("array", None), options.pop("arguments", None)
         cwd = options.pop("cwd", "")
         try:
+            if arguments is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
+                arguments = specs.several("arguments", arguments, str)
             prepared = specs.command_job(command, cwd=cwd, indices=array, arguments=arguments, options=options)
             msgspec.convert(msgspec.to_builtins(prepared.spec), type=type(prepared.spec))
         except msgspec.ValidationError as error:

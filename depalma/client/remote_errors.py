@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import re
 import shlex
 import sys
 from functools import partial
@@ -25,9 +26,31 @@ def remote_exception(data: bytes, host: str, traceback: str) -> BaseException | 
             text = f"{error.msg} on {host}. {_advice(error.name, python, details['installer'])}"
             set_field(error, "msg", text)
             set_field(error, "args", (text,))
+        if is_new and (name := _missing_global(error, traceback)):
+            add_note(
+                error,
+                f"The script's global {name} was not sent: a task gets only the globals that its code names, and not "
+                f"those named in a text or a file. Pass it as an argument, or add the line `{name}` to the function.",
+            )
     if python != results.PYTHON:
         add_note(errors[0], f"{host} runs Python {python}, this program Python {results.PYTHON}.")
     return errors[0]
+
+
+def _missing_global(error: BaseException, traceback: str) -> str | None:
+    """Returns the global of this program for lack of which a task has failed, if it looks like that."""
+    message = exception_parts.message_of(error)
+    is_failed_lookup = (
+        (isinstance(error, NameError) and "is not defined" in message)  # `eval`, annotations, pandas' `query`
+        or (isinstance(error, KeyError) and re.search(r"globals\(\)|numexpr", traceback))
+        or (isinstance(error, AttributeError) and "module '__main__'" in message)  # `getattr`, `pickle.load`
+        or (isinstance(error, pickle.PicklingError) and "__main__" in message)  # an inner class without the outer
+    )
+    if not is_failed_lookup:
+        return None
+    script = vars(sys.modules["__main__"])
+    named: list[str] = re.findall(r"(?:'(?!__main__)|__main__\.|lookup )(\w+)['.]", message)
+    return next((name for name in named if name in script and not name.startswith("__")), None)
 
 
 def _of_older_worker(data: bytes, traceback: str) -> BaseException | None:

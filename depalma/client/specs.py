@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import io
+import numbers
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
-from pathlib import Path
 from typing import Any, TypedDict
 
 from msgspec import Struct
@@ -16,6 +16,7 @@ from msgspec import Struct
 from depalma.client import functions
 from depalma.client.alternatives import alternatives_of
 from depalma.client.functions import Function
+from depalma.files import whole_files
 from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.function_names import name_of
 from depalma.model.id_lists import array_bounds
@@ -23,6 +24,8 @@ from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size
 from depalma.shipping.pickling import Packed
 
+#: What replaces `{}` in the command of one task.
+CommandArgument = str | float | os.PathLike[str]
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
 
 
@@ -243,7 +246,7 @@ def read_stdin(values: dict[str, Any]) -> bytes:
         return given or b""
     path = _path_text("stdin", given)
     try:
-        return Path(path).read_bytes()
+        return whole_files.read(path, whole_files.STDIN_BYTES)
     except OSError as error:
         raise ValueError(f"stdin: {path}: {error.strerror}") from error
 
@@ -315,7 +318,7 @@ def command_job(
     *,
     cwd: str | os.PathLike[str] = "",
     indices: int | str | None = None,
-    arguments: Sequence[str] | None = None,
+    arguments: Iterable[CommandArgument] | None = None,
     options: Mapping[str, Any],
 ) -> PreparedJob:
     """Returns a command job: one task an index, or one an argument (which replaces `{}`). Errors: ValueError."""
@@ -353,36 +356,49 @@ def _with_their_code(calls: Sequence[bytes]) -> list[bytes]:
     return [functions.with_code(call, code) for call in calls]
 
 
-def _encoded(name: str, given: Iterable[str]) -> list[bytes]:
-    words = several(name, given, str)
-    _sendable(name, words)
-    return [word.encode() for word in words]
+def _encoded(name: str, given: Iterable[CommandArgument]) -> list[bytes]:
+    if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
+        raise bad_option(name, given, "a list of texts, numbers or paths")
+    return [_argument_text(name, one).encode() for one in given]
+
+
+def _argument_text(name: str, given: object) -> str:
+    if isinstance(given, str | os.PathLike):
+        return _path_text(name, given)
+    # Programs disagree on how True is written.
+    if isinstance(given, numbers.Number) and not isinstance(given, bool):
+        return str(given)
+    raise bad_option(name, given, "texts, numbers or paths")
 
 
 def function_job(
     function: Function,
-    arguments: Sequence[bytes],
+    calls: Iterable[functions.Arguments],
     *,
     by_reference: bool = False,
     is_open: bool = False,
     options: Mapping[str, Any],
 ) -> PreparedJob:
-    """Returns a function job with one task per packed call. Errors: ValueError, pickling errors."""
+    """Returns a function job with one task per call. Errors: ValueError, pickling errors."""
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
     values = fields(options)
     inputs = packed_inputs(values)
     values.setdefault("name", functions.display_name(function))
-    for_executor, is_open = is_open, values.pop("open", False) or is_open
+    for_executor = is_open
+    is_open = values.pop("open", False) or for_executor
+    by_reference = by_reference or isinstance(function, str)
+    # The function comes first: a map has the values of its start, whatever a generator of its items changes.
+    pickled = b"" if by_reference else functions.dumps(function)
+    arguments = [functions.pack_call(None, args, kwargs, pickled) for args, kwargs in calls]
     values.update(count=len(arguments), open=is_open)
-    if isinstance(function, str) or by_reference:
+    if by_reference:
         # Calls that are added to an open job may carry pickled functions whatever the first one was.
         has_bytecode = is_open or any(isinstance(call, Packed) and call.has_bytecode for call in arguments)
         python = functions.python_version() if has_bytecode else ""
         spec = JobSpec(kind="function", function=name_of(function), python=python, **values)
         return PreparedJob(spec, arguments=_with_their_code(arguments), inputs=inputs)
     spec = JobSpec(kind="function", python=functions.python_version(), **values)
-    pickled = functions.dumps(function)
     if not for_executor:  # there each call brings the code of its own moment
         pickled = functions.with_code(pickled, functions.code_of([pickled, *arguments]))
     return PreparedJob(spec, function=pickled, arguments=arguments, inputs=inputs)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from depalma.client.combined_errors import CombinedFailure, combined
 from depalma.client.remote_errors import remote_exception
 from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
 from depalma.model import Payload
@@ -64,7 +65,7 @@ def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
     python = results.details_of(data or b"").get("python", results.PYTHON)
     if python != results.PYTHON:
         error.args = (f"{error} (the host runs Python {python}, this program Python {results.PYTHON})",)
-    return error
+    return combined(error)
 
 
 def _failed(where: str, message: str, result: TaskResult, data: bytes | None) -> JobFailed:
@@ -76,14 +77,13 @@ def _failed(where: str, message: str, result: TaskResult, data: bytes | None) ->
         how = "failed"
     host = result.host or "its host"
     cause = remote_exception(data, host, message) if data else None
-    last = message.splitlines()[-1] if message else ""
-    if cause is not None:
-        last = (
-            str(cause)
-            if isinstance(cause, RemoteError)
-            else f"{name_of(cause)}: {message_of(cause)}".removesuffix(": ")
-        )
-    error = JobFailed(f"{where} {how}" + (f": {last}" if last else ""))
+    if cause is None:
+        summary = message.splitlines()[-1] if message else ""
+    elif isinstance(cause, RemoteError):
+        summary = str(cause)  # begins with the name of the class that it stands for
+    else:
+        summary = f"{name_of(cause)}: {message_of(cause)}".removesuffix(": ")
+    error = JobFailed(f"{where} {how}: {summary}" if summary else f"{where} {how}")
     error.code = result.error_code
     error.__cause__ = cause
     if "\n" in message:
@@ -96,6 +96,8 @@ def original_error(error: DepalmaError) -> BaseException:
 
     This is what an executor of the standard library raises.
     """
+    if isinstance(error, CombinedFailure):
+        error = error._plain
     raised = error.__cause__
     if not isinstance(error, JobFailed) or raised is None:
         return error

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sys
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from importlib.machinery import PathFinder
 from typing import Any
 
@@ -49,12 +49,12 @@ def take_apart(error: BaseException, dumps: Dumps) -> dict[str, Any]:
     return {"exceptions": records, "installer": pip if PathFinder.find_spec("pip") else uv}
 
 
-def _record(error: BaseException, dumps: Dumps) -> dict[str, Any]:
-    kind, base = type(error), _built_in_base(type(error))
-    reduced: Any = base.__reduce__(error)
+def contents_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Returns the arguments for the built-in base of an exception, and its attributes."""
+    reduced: Any = _built_in_base(type(error)).__reduce__(error)
     arguments = (error.message,) if isinstance(error, BaseExceptionGroup) else reduced[1]
     attributes = dict(reduced[2] or {}) if len(reduced) > 2 else {}
-    for owner in kind.__mro__:
+    for owner in type(error).__mro__:
         for name, member in vars(owner).items():
             # Slots, and fields such as `errno` and `lineno`. `AttributeError.obj` may be all of the task's data.
             is_field = isinstance(member, types.MemberDescriptorType) and owner is not BaseExceptionGroup
@@ -63,6 +63,12 @@ def _record(error: BaseException, dumps: Dumps) -> dict[str, Any]:
                 if value is not None or owner.__module__ != "builtins":
                     attributes[name] = value
     attributes.pop("__suppress_context__", None)
+    return arguments, attributes
+
+
+def _record(error: BaseException, dumps: Dumps) -> dict[str, Any]:
+    kind, base = type(error), _built_in_base(type(error))
+    arguments, attributes = contents_of(error)
     reduces_itself = (kind.__reduce__, kind.__reduce_ex__) != (base.__reduce__, base.__reduce_ex__)
     return {
         "name": name_of(error),
@@ -169,14 +175,21 @@ def _rebuilt(record: dict[str, Any], members: list[BaseException], loads: Loads)
 
 def _from_parts(record: dict[str, Any], members: list[BaseException], loads: Loads) -> BaseException:
     kind = loads(record["class"])
-    base = _built_in_base(kind)
     arguments = [_value(part, loads) for part in record["arguments"]] + ([members] if members else [])
-    error: BaseException = base.__new__(kind, *arguments)
-    base.__init__(error, *arguments)
-    for name, part in record["attributes"].items():
-        set_field(error, name, _value(part, loads))
+    attributes = {name: _value(part, loads) for name, part in record["attributes"].items()}
+    error = from_contents(kind, arguments, attributes)
     if message_of(error) != record["message"]:
         str(error)  # fails if the message needs a part that could not be serialised
+    return error
+
+
+def from_contents(kind: type, arguments: Sequence[object], attributes: dict[str, Any]) -> BaseException:
+    """Returns an exception without calling its class, whose parameters are not known."""
+    base = _built_in_base(kind)
+    error: BaseException = base.__new__(kind, *arguments)
+    base.__init__(error, *arguments)
+    for name, value in attributes.items():
+        set_field(error, name, value)
     return error
 
 

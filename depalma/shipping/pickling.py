@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import operator
 import pickle
 import sys
 import types
@@ -12,13 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 from depalma.shipping import import_scan, installed, loading
 from depalma.shipping.large_data import LARGE_BYTES, REPEATED_BYTES, STEADY_BYTES, Blob, Piece, recent, steady_arrays
+from depalma.shipping.rebuilding import Applied, step
 
 if TYPE_CHECKING:
+    from depalma.shipping.by_value import Extras
     from depalma.shipping.user_code import Version
 
 PROTOCOL = 5
 _STORED_BYTES = 1024
-_CACHED_FUNCTION = type(functools.cache(len))
 
 
 class Packed(bytes):
@@ -27,24 +27,18 @@ class Packed(bytes):
     blobs: tuple[Blob, ...] = ()  #: its large data
     modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be user code
     has_bytecode = False
+    has_definitions = False  #: functions or classes that go by value
+    extras: Extras | None = None  #: what its functions want to have of the classes that they are given
     code: Version | None = None  #: the user code that it runs with, once that is chosen
     parts: tuple[list[Piece], list[Blob | Packed]] | None = None  #: the pickle that it stands for, and its buffers
-
-
-class Applied:
-    """Is unpickled as `function(*arguments)`."""
-
-    def __init__(self, function: Callable[..., Any], *arguments: object) -> None:
-        self._reduced = function, arguments
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._reduced
 
 
 class Nested:
     """A value that was pickled before; `_opener` makes it from `data` in the worker."""
 
     data: bytes
+    #: The step of `rebuilding.py` that takes the place of the opener in a pickle that may have definitions.
+    _step = ""
 
     def _opener(self) -> Callable[[bytes], Any]:
         return pickle.loads
@@ -58,13 +52,56 @@ def dumps(value: object, *, stored: bool = False) -> bytes:
 
     `stored`: it is known to be used often, and its arrays arrive read-only. Errors: whatever pickling raises.
     """
-    of_script = type(value) is types.FunctionType and value.__module__ == "__main__"
-    if not (of_script or _by_value_wanted()):
-        try:
-            return _Dump(stored).of(value, _PlainPickler)
-        except (pickle.PicklingError, AttributeError, TypeError):
-            pass
-    return _Dump(stored).of(value, _cloud_pickler())
+    is_of_script = type(value) is types.FunctionType and value.__module__ == "__main__"
+    plain = None if is_of_script else _dumps_plain(value, stored)
+    return plain or _dumps_by_value(value, stored, None)
+
+
+def dumps_call(function: object, arguments: object, keywords: object, extras: Extras | None = None) -> bytes:
+    """Returns the pickle of a call. A function of None is that of the job; `extras` are what that one wants."""
+    plain = _dumps_plain((function, arguments, keywords), stored=False)
+    if plain is not None:
+        return plain
+    if function is None:
+        # The definitions in the arguments join those of the function, so that has to be loaded before them.
+        function = Applied(step("job_function", types.NoneType))
+    return _dumps_by_value((function, arguments, keywords), False, extras)
+
+
+def _dumps_plain(value: object, stored: bool) -> bytes | None:
+    """Returns the pickle of a value whose functions and classes a worker can import; None for any other."""
+    if _by_value_wanted():
+        return None
+    dump = _Dump(stored)
+    pickler = _PlainPickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
+    pickler.found = dump
+    try:
+        pickler.dump(value)
+    except (pickle.PicklingError, AttributeError, TypeError):
+        return None
+    return dump.result()
+
+
+def _dumps_by_value(value: object, stored: bool, extras: Extras | None) -> bytes:
+    from depalma.shipping import by_value  # importing cloudpickle takes time, and many programs do without it
+
+    dump = _Dump(stored)
+    pickler = by_value.Pickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
+    pickler.reduce_first = dump.reduce_nested
+    pickler.extras = pickler.wanted_extras = extras or by_value.Extras()
+    pickler.dump(value)
+    if pickler.wanted_extras != pickler.extras:
+        return _dumps_by_value(value, stored, pickler.wanted_extras)
+    dump.modules |= pickler.modules
+    dump.has_bytecode |= pickler.has_bytecode
+    dump.has_definitions |= pickler.has_bytecode or pickler.has_classes
+    dump.extras = pickler.extras
+    return dump.result()
+
+
+def as_packed(data: bytes) -> Packed:
+    """Returns the pickle in the form that can carry more than its bytes."""
+    return data if isinstance(data, Packed) else Packed(data)
 
 
 def self_contained(data: bytes) -> bytes:
@@ -94,37 +131,47 @@ class _Dump:
     def __init__(self, stored: bool) -> None:
         self.modules: set[str] = set()
         self.has_bytecode = False
+        self.has_definitions = False
+        self.extras: Extras | None = None
         self._stored = stored
         self._large_bytes = REPEATED_BYTES if stored else LARGE_BYTES
         self._buffers: list[Blob | Packed] = []
         self._written: list[Any] = []
         self.write = self._written.append
 
-    def of(self, value: object, kind: Any) -> bytes:
-        pickler = kind(self, PROTOCOL, buffer_callback=self._stays_inside)
-        pickler.found = self
-        pickler.dump(value)
+    def result(self) -> bytes:
+        """Returns the pickle that was written."""
         data: bytes = self._written[0]
         if self._buffers or len(self._written) > 1 or self._stored:
             data = self._with_attachments()
         if not self.modules.isdisjoint(import_scan.IMPORTING_MODULES):
             self.modules.add(import_scan.COMPUTED)
-        modules = self.modules and frozenset(name for name in self.modules if installed.may_be_own(name))
-        if modules or self.has_bytecode:
-            data = data if isinstance(data, Packed) else Packed(data)
-            data.modules, data.has_bytecode = frozenset(modules), self.has_bytecode
-        return data
+        user_modules = frozenset(filter(installed.may_be_own, self.modules))
+        if not (user_modules or self.has_definitions):
+            return data
+        packed = as_packed(data)
+        packed.modules = user_modules
+        packed.has_bytecode = self.has_bytecode
+        packed.has_definitions = self.has_definitions
+        packed.extras = self.extras
+        return packed
 
-    def nested(self, value: Nested) -> tuple[Any, ...]:
+    def reduce_nested(self, value: Any, *, with_step: bool = True) -> tuple[Any, ...] | None:
+        """Returns the reduction of a value that was pickled before; None for any other."""
+        if not issubclass(type(value), Nested):
+            return None
         data = value.data
+        opener = step(value._step, value._opener()) if with_step and value._step else value._opener()
         if isinstance(data, Packed):
             self.modules |= data.modules
             self.has_bytecode |= data.has_bytecode
+            self.has_definitions |= data.has_definitions
             if data.blobs:  # as a buffer, so that `self_contained` can exchange it
-                return value._opener(), (Applied(bytes, pickle.PickleBuffer(data)),)
-        return value._opener(), (bytes(data),)
+                return opener, (Applied(bytes, pickle.PickleBuffer(data)),)
+        return opener, (bytes(data),)
 
-    def _stays_inside(self, buffer: pickle.PickleBuffer) -> bool:
+    def stays_inside(self, buffer: pickle.PickleBuffer) -> bool:
+        """Returns whether a buffer stays in the pickle; takes it as an attachment otherwise."""
         view = buffer.raw()
         if isinstance(view.obj, Packed):
             self._buffers.append(view.obj)
@@ -190,38 +237,12 @@ class _PlainPickler(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Nested):
-            return self.found.nested(value)
+            if value._step == "stored_value":
+                raise pickle.PicklingError("the value has definitions, which need the function to be loaded first")
+            return self.found.reduce_nested(value, with_step=False)
         module = getattr(value, "__module__", None)
         if type(module) is str:
             if module == "__main__":
                 raise pickle.PicklingError("no worker has the script")
             self.found.modules.add(module)
         return NotImplemented
-
-
-@functools.cache
-def _cloud_pickler() -> type:
-    import cloudpickle
-
-    class CloudPickler(cloudpickle.Pickler):  # type: ignore[misc]
-        found: _Dump
-
-        def reducer_override(self, value: Any) -> Any:
-            found, kind = self.found, type(value)
-            if issubclass(kind, Nested):
-                return found.nested(value)
-            if kind is _CACHED_FUNCTION and (value.__module__ == "__main__" or "<locals>" in value.__qualname__):
-                decorator = Applied(functools.partial(functools.lru_cache, **value.cache_parameters()))
-                return operator.call, (decorator, value.__wrapped__)
-            reduced = super().reducer_override(value)
-            if reduced is not NotImplemented:
-                if kind is types.FunctionType:
-                    found.has_bytecode = True
-                    found.modules |= import_scan.in_code(value.__code__, value.__globals__.get("__package__") or "")
-            elif issubclass(kind, types.ModuleType):
-                found.modules.add(value.__name__)
-            elif callable(value) and type(module := getattr(value, "__module__", None)) is str:
-                found.modules.add(module)  # of other objects the class comes by
-            return reduced
-
-    return CloudPickler

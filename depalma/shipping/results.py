@@ -12,6 +12,8 @@ import pickle
 import sys
 from typing import Any
 
+from depalma.shipping import script
+
 MAGIC = b"\0DPR1"
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _END_BYTES = 8 + len(MAGIC)
@@ -58,10 +60,20 @@ def dump_error(error: BaseException, limit_bytes: int) -> bytes:
 def dumps(value: object) -> bytes:
     """Returns the pickle of a value; cloudpickle is imported only when it is needed."""
     try:
-        return pickle.dumps(value, 5)
+        by_name = pickle.dumps(value, 5)
     except Exception:
-        import cloudpickle
-    return bytes(cloudpickle.dumps(value, 5))
+        by_name = None
+    if by_name is not None and (script.current() is None or b"__main__" not in by_name):
+        return by_name
+    from depalma.shipping import by_value
+
+    # Classes of the script go by value, so that another program can read the result too.
+    try:
+        return by_value.dumps(value)
+    except Exception:
+        if by_name is None:
+            raise
+        return by_name  # the task has put something like a connection into the class or the globals of its methods
 
 
 def details_of(data: bytes) -> dict[str, Any]:

@@ -14,6 +14,8 @@ class StoredValue(Nested):
     def __init__(self, data: bytes, type_name: str) -> None:
         self.data = data
         self._type_name = type_name
+        if isinstance(data, Packed) and data.has_definitions:
+            self._step = "stored_value"
 
     @property
     def size_bytes(self) -> int:

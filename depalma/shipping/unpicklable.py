@@ -7,23 +7,55 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
+from typing import NamedTuple
+
+from depalma.shipping.code_scan import nested_code
+from depalma.shipping.standard_objects import PER_PROCESS
 
 _DEPTH = 12
 _PARTS = 10_000
 
 
-def culprit(name: str, value: object, dumps: Callable[[object], object]) -> str:
-    """Returns words like `config['db'].lock is a _thread.lock` for a value that `dumps` refuses."""
+class Part(NamedTuple):
+    """A value within another."""
+
+    path: str
+    value: object
+    #: It is a global or an attribute of a class, which a process that imports the code would make for itself.
+    belongs_to_code: bool = False
+
+    def __str__(self) -> str:
+        """Returns words like `config['db'].lock is a _thread.lock`."""
+        kind = type(self.value)
+        type_name = f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins.")
+        return f"{self.path} is a {type_name}"
+
+
+def culprit(name: str, value: object, dumps: Callable[[object], object]) -> Part:
+    """Returns the innermost part of a value that `dumps` refuses."""
     seen = {id(value)}
-    for _ in range(_DEPTH):
-        parts = islice(_parts(name, value), _PARTS)
-        inner = next((part for part in parts if id(part[1]) not in seen and refuses(dumps, part[1])), None)
-        if inner is None:
-            break
-        name, value = inner
-        seen.add(id(value))
-    kind = type(value)
-    return f"{name} is a {f'{kind.__module__}.{kind.__qualname__}'.removeprefix('builtins.')}"
+    classes: list[Part] = []  # refused, though none of their parts is to blame
+
+    def search(outer: Part, depth: int) -> Part | None:
+        leads_back = False
+        for part in islice(_parts(outer.path, outer.value), _PARTS if depth < _DEPTH else 0):
+            is_made_anew = part.belongs_to_code and type(part.value) in PER_PROCESS
+            if is_made_anew or not refuses(dumps, part.value):
+                continue
+            if id(part.value) not in seen:
+                seen.add(id(part.value))
+                found = search(part._replace(belongs_to_code=outer.belongs_to_code or part.belongs_to_code), depth + 1)
+                if found is not None:
+                    return found
+            # A method that names its class is refused with the class, but is not the reason.
+            leads_back = True
+        if isinstance(outer.value, type):
+            outer = outer._replace(belongs_to_code=True)
+            classes.append(outer)
+        return None if leads_back else outer
+
+    whole = Part(name, value)
+    return search(whole, 0) or next(iter(classes), whole)
 
 
 def refuses(dumps: Callable[[object], object], value: object) -> bool:
@@ -35,29 +67,39 @@ def refuses(dumps: Callable[[object], object], value: object) -> bool:
     return False
 
 
-def _parts(name: str, value: object) -> Iterator[tuple[str, object]]:
+def _parts(name: str, value: object) -> Iterator[Part]:
     if isinstance(value, dict):
-        yield from ((f"{name}[{key!r:.40}]", part) for key, part in value.items())
+        yield from (Part(f"{name}[{key!r:.40}]", part) for key, part in value.items())
     elif isinstance(value, list | tuple):
-        yield from ((f"{name}[{index}]", part) for index, part in enumerate(value))
+        yield from (Part(f"{name}[{index}]", part) for index, part in enumerate(value))
     elif isinstance(value, types.MethodType):
-        yield f"{name}: self", value.__self__
+        yield Part(f"{name}: self", value.__self__)
     elif isinstance(value, partial):
-        yield from ((f"{name}.{part}", getattr(value, part)) for part in ("func", "args", "keywords"))
+        yield from (Part(f"{name}.{part}", getattr(value, part)) for part in ("func", "args", "keywords"))
+    elif isinstance(value, classmethod | staticmethod):
+        yield Part(name, value.__func__)
+    elif isinstance(value, property):
+        yield from (Part(name, accessor) for accessor in (value.fget, value.fset, value.fdel))
     elif isinstance(value, types.FunctionType):
-        for variable, cell in zip(value.__code__.co_freevars, value.__closure__ or (), strict=True):
-            with suppress(ValueError):  # not assigned yet
-                yield f"{name}: its variable {variable}", cell.cell_contents
-        for variable in _names_in(value.__code__):
-            if variable in value.__globals__:
-                yield f"{name}: the global {variable}", value.__globals__[variable]
-        yield f"{name}: its defaults", value.__defaults__
+        yield from _parts_of_function(name, value)
+    elif isinstance(value, type):
+        yield from (Part(f"{name}: its base {base.__name__}", base) for base in value.__bases__)
+        for attribute, part in vars(value).items():
+            is_sent = attribute != "_abc_impl" and not isinstance(part, types.MemberDescriptorType)
+            if is_sent:
+                yield Part(f"{name}.{attribute}", part, belongs_to_code=True)
     else:
-        yield from ((f"{name}.{attribute}", part) for attribute, part in getattr(value, "__dict__", {}).items())
+        yield Part(f"{name}: its class {type(value).__name__}", type(value))
+        yield from (Part(f"{name}.{attribute}", part) for attribute, part in getattr(value, "__dict__", {}).items())
 
 
-def _names_in(code: types.CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _names_in(constant)
+def _parts_of_function(name: str, function: types.FunctionType) -> Iterator[Part]:
+    is_top_level = "<" not in function.__qualname__  # then its variables are those of a decorator
+    for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # not assigned yet
+            yield Part(f"{name}: its variable {variable}", cell.cell_contents, belongs_to_code=is_top_level)
+    for code in nested_code(function.__code__):
+        for variable in code.co_names:
+            if variable in function.__globals__:
+                yield Part(f"{name}: the global {variable}", function.__globals__[variable], belongs_to_code=True)
+    yield Part(f"{name}: its defaults", function.__defaults__, belongs_to_code=is_top_level)

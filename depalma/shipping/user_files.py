@@ -3,6 +3,7 @@ script."""
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
@@ -15,6 +16,7 @@ from importlib.machinery import PathFinder
 from itertools import islice
 from typing import Any, NamedTuple
 
+from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.ignore_rules import IgnoreRules
 from depalma.shipping import bundle, import_scan, installed
@@ -261,9 +263,13 @@ def _mentions(path: str, stamp: Stamp, package: str) -> _Mentions:
 
 @lru_cache(maxsize=256)
 def _rules(file: str, stamp: Stamp | None, for_package: bool) -> IgnoreRules:
-    lines = []
-    with suppress(OSError), open(file, "rb") as opened:
-        lines = saved_text.lines(saved_text.decode(opened.read(), file, keep_bytes=True))
+    try:
+        contents = whole_files.read(file)
+    except OSError as error:
+        if error.errno == errno.EFBIG:
+            raise
+        contents = b""
+    lines = saved_text.lines(saved_text.decode(contents, file, keep_bytes=True))
     return IgnoreRules(lines, file, defaults=() if for_package else NOT_SENT)
 
 

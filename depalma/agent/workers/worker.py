@@ -40,7 +40,16 @@ from depalma.agent.workers.output_pipes import SUFFIXES, OutputPipe, prepare_str
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.log_levels import LOG_LEVELS
-from depalma.shipping import coroutines, loaded_functions, loading, log_levels, results, script_classes
+from depalma.shipping import (
+    coroutines,
+    loaded_functions,
+    loading,
+    log_levels,
+    main_module,
+    results,
+    script,
+    script_classes,
+)
 
 if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
@@ -261,6 +270,8 @@ class Worker:
 
     def _work(self, task: WorkerTask) -> Outcome:
         """Calls the task's function, and packs what it returns or raises."""
+        job = self.jobs[task.job_key]
+        script.begin_task(job.function, keeps_state=bool(job.environment.get(_KEEP_STATE)))
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -271,13 +282,15 @@ class Worker:
                 os._exit(1)
             error = describe(problem)
             return self._pack_exception(problem, error)._replace(error=error)
+        finally:
+            script.end_task()
 
     def _call(self, task: WorkerTask) -> Any:
         job, argument = self.jobs[task.job_key], task.argument
         self._enter_task(task, job)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
-        own, args, kwargs = pickle.loads(argument) if argument else (None, (), {})
+        own, args, kwargs = script.load(argument) if argument else (None, (), {})
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
         script_classes.note()
         return coroutines.completed(function(*args, **kwargs))
@@ -423,6 +436,7 @@ def prepare(code_dir: str) -> None:
     sys.argv = ["depalma-worker"]
     prepare_streams()
     faulthandler.enable()
+    main_module.install()
 
 
 def main() -> None:

@@ -15,6 +15,7 @@ from depalma.client.calls import SLICE_S, get, listed, send, typed, upload
 from depalma.client.http.transport import segment
 from depalma.client.specs import login_name, several
 from depalma.errors import Rejected
+from depalma.files import whole_files
 from depalma.model import CodeView, MasterView
 
 #: One request lets a joining master catch up for so long; then it is repeated, as its leader may be dead.
@@ -119,7 +120,7 @@ def packed_code(
     from depalma.archive import pack
     from depalma.model.requirements import as_sent, check
 
-    needs = b"" if requirements is None else as_sent(Path(requirements).read_bytes(), str(requirements))
+    needs = b"" if requirements is None else as_sent(whole_files.read(requirements), str(requirements))
     if requirements is not None:
         check(needs, str(requirements))
     return *pack(Path(path), name), needs

@@ -191,7 +191,7 @@ def test_one_text_where_several_may_be_is_not_taken_for_its_letters():
 
 def test_what_is_added_to_a_command_is_texts_as_its_arguments_are():
     assert specs.packed_items("command", ["a", "ü"]) == [b"a", "ü".encode()]
-    for given in ("xyz", [1], [b"x"], None, ["\ud800"]):
+    for given in ("xyz", [True], [b"x"], None, ["\ud800"]):
         with pytest.raises(ValueError, match=r"^items: .* given; allowed: "):
             specs.packed_items("command", given)  # type: ignore[arg-type]
     assert len(specs.packed_items("function", [1, "x", None])) == 3

@@ -123,7 +123,7 @@ def test_an_unknown_option_is_refused_and_the_known_ones_are_named() -> None:
 
 
 def test_a_map_is_one_spec_with_its_function_beside_it() -> None:
-    calls = [functions.pack_call(None, (n,), {}) for n in range(3)]
+    calls = functions.one_call_each(range(3))
     work = specs.function_job(lambda x: x, calls, options={"tags": "a", "memory": "1G", "env": {"N": 1}})
     assert (work.spec.count, work.spec.tags, work.spec.memory_bytes) == (3, ("a",), 1 << 30)
     assert work.spec.env == {"N": "1"}
@@ -133,7 +133,7 @@ def test_a_map_is_one_spec_with_its_function_beside_it() -> None:
 
 
 def test_a_function_by_reference_carries_no_pickle_and_runs_on_any_python() -> None:
-    work = specs.function_job("pkg.mod:f", [b""], options={})
+    work = specs.function_job("pkg.mod:f", [((), {})], options={})
     assert (work.spec.function, work.spec.python, work.function, work.spec.name) == ("pkg.mod:f", "", b"", "f")
 
 
@@ -263,4 +263,14 @@ def test_stdin_is_bytes_or_a_file_and_only_for_commands(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match=r"stdin: .*/nowhere: No such file or directory"):
         specs.command_job(["cat"], options={"stdin": tmp_path / "nowhere"})
     with pytest.raises(ValueError, match="stdin: given for a function; allowed: for commands"):
-        specs.function_job("m:f", [b""], options={"stdin": b"words"})
+        specs.function_job("m:f", [((), {})], options={"stdin": b"words"})
+
+
+def test_the_arguments_of_commands_may_be_numbers_and_paths() -> None:
+    given = ["a", 3, 0.5, Path("data/a.csv")]
+    expected = [b"a", b"3", b"0.5", b"data/a.csv"]
+    assert specs.command_job(["echo", "{}"], arguments=iter(given), options={}).arguments == expected
+    assert specs.packed_items("command", given) == expected
+    for wrong in (None, True, b"a", [1]):
+        with pytest.raises(ValueError, match="allowed: texts, numbers or paths"):
+            specs.packed_items("command", [wrong])

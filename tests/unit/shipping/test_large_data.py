@@ -108,7 +108,9 @@ def test_writing_to_an_argument_is_private_and_identity_is_kept(load: Load, tmp_
 def test_a_handle_is_its_value_wherever_it_stands(load: Load) -> None:
     inner = StoredValue(dumps(np.ones(20_000), stored=True), "ndarray")
     outer = StoredValue(dumps({"inner": inner, "list": list(range(1000))}, stored=True), "dict")
-    call = functions.pack_call(functions.Pickled(dumps(lambda: outer)), (copy.deepcopy([inner]),), {})
+    # Without a file, whose path would count in the size.
+    returning_outer = eval("lambda: outer", {"outer": outer})
+    call = functions.pack_call(functions.Pickled(dumps(returning_outer)), (copy.deepcopy([inner]),), {})
 
     assert len(call) < 2000
     for function, ([array],), _ in (load(call), pickle.loads(self_contained(call))):
@@ -156,7 +158,7 @@ def test_what_cannot_be_pickled_is_named() -> None:
 
 
 def test_bytecode_among_the_arguments_of_a_named_function_needs_this_python() -> None:
-    calls = [functions.pack_call(None, (lambda: 1,), {})]
+    calls = [((lambda: 1,), {})]
     assert specs.function_job("operator:call", calls, options={}).spec.python == functions.python_version()
 
 

@@ -1,0 +1,204 @@
+"""The pickler for what the other side cannot import: the functions and classes of a script, and lambdas.
+
+cloudpickle decides what goes by value, and takes it apart. This pickler amends its reductions where the copy would not
+behave like the original (see DESIGN.md).
+"""
+
+from __future__ import annotations
+
+import copyreg
+import gc
+import io
+import operator
+import sys
+from collections.abc import Callable, Iterable
+from types import CellType, CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+import cloudpickle
+
+from depalma.shipping import class_parts, code_scan, import_scan, standard_objects
+from depalma.shipping.rebuilding import Applied, step
+from depalma.shipping.standard_objects import Reduction
+
+#: Each `object()` is looked for in all modules, which takes milliseconds. More than so many are data.
+_MOST_BARE_SENTINELS = 200
+
+
+class Extras(NamedTuple):
+    """What is sent only if some function asks for it, because it may be large, or need packages that hosts lack."""
+
+    subclasses: bool = False
+    annotation_globals: bool = False
+
+
+def dumps(value: object) -> bytes:
+    """Returns the pickle of a value. Errors: whatever pickling raises."""
+    file = io.BytesIO()
+    Pickler(file, 5).dump(value)
+    return file.getvalue()
+
+
+class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Pickles one value, and notes what the other side needs to load it."""
+
+    def __init__(self, file: Any, protocol: int, buffer_callback: Any = None) -> None:
+        super().__init__(file, protocol, buffer_callback)
+        self.modules: set[str] = set()
+        self.has_bytecode = False
+        self.has_classes = False
+        self.extras = Extras()  #: those that are sent
+        self.wanted_extras = Extras()
+        #: May give the reduction of any object.
+        self.reduce_first: Callable[[object], Reduction | None] = lambda _: None
+        self._script = vars(sys.modules["__main__"])
+        self._script_globals: Applied | None = None
+        self._cells: dict[int, CellType] = {}  #: by the `id` of the cell that they stand for
+        self._bare_objects = 0
+        self._ordinary_types: set[type] = {CellType}  #: spares the checks for each of a million instances
+        self._per_process: set[int] = set()  #: the `id` of locks and their like that may be made anew
+
+    def reducer_override(self, value: Any) -> Any:
+        """Returns the reduction of a value, or NotImplemented for the usual one."""
+        kind = type(value)
+        if kind in self._ordinary_types:
+            return NotImplemented
+        if kind is Applied:
+            return value.__reduce__()
+        if reduced := self.reduce_first(value):
+            return reduced
+        if kind is CodeType:
+            return self._reduce_code(value)
+        if kind is FunctionType or issubclass(kind, type):
+            reduced = super().reducer_override(value)
+            if reduced is not NotImplemented:
+                return self._amend(value, reduced)
+        elif issubclass(kind, ModuleType):
+            self.modules.add(value.__name__)
+            if value is sys.modules["__main__"]:  # in a task it is of a class that cloudpickle does not know
+                return __import__, ("__main__",)
+        elif reduced := self._reduce_object(value):
+            return reduced
+        # Of an object that is not callable, the class comes by.
+        module = getattr(value, "__module__", None) if callable(value) else None
+        if type(module) is str:
+            self.modules.add(module)
+        return NotImplemented
+
+    def _amend(self, value: Any, reduced: Reduction) -> Reduction:
+        if type(value) is FunctionType:
+            return self._reduce_function(value, reduced)
+        is_built_in_type = len(reduced) == 2  # such as `NoneType`, which has no attributes to send
+        if is_built_in_type:
+            return reduced
+        return standard_objects.reduce_type_of_ctypes(value) or self._reduce_class(value, reduced)
+
+    def _is_named(self, value: object, name: str) -> bool:
+        return self._script.get(name) is value
+
+    def _reduce_code(self, code: CodeType) -> Reduction:
+        """Keeps the name of the file, which cloudpickle drops since 3.1.3."""
+        make, fields = self.dispatch_table[CodeType](code)
+        return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
+
+    def _reduce_function(self, function: FunctionType, reduced: Reduction) -> Reduction:
+        make, (code, namespace, name, defaults, closure), state, _, _, fill = reduced
+        self.has_bytecode = True
+        self.modules |= import_scan.in_code(code, function.__globals__.get("__package__") or "")
+        _, fields = state
+        fields["__globals__"].update(self._hidden_globals(function))
+        if type_parameters := getattr(function, "__type_params__", ()):
+            fields["__type_params__"] = type_parameters
+        self._allow_per_process(fields["__globals__"].values())
+        if closure and "<" not in function.__qualname__:  # the variables of its decorator
+            self._allow_per_process(gc.get_referents(*fields["__closure__"]))
+        if closure:
+            # cloudpickle gives each function new cells, so that two would no longer share a `nonlocal` variable.
+            pairs = zip(function.__closure__ or (), closure, strict=True)
+            closure = tuple(self._cells.setdefault(id(cell), empty) for cell, empty in pairs)
+        if function.__globals__ is self._script:
+            namespace = self._shared_globals(namespace)
+        fill = step("fill_function", fill, code_scan.source_of(code, code.co_filename))
+        if self._is_named(function, function.__qualname__):
+            make, fill = step("make_named", make, function.__qualname__), step("fill_named", fill)
+        return make, (code, namespace, name, defaults, closure), state, None, None, fill
+
+    def _shared_globals(self, attributes: dict[str, Any]) -> Applied:
+        if self._script_globals is None:
+            self._script_globals = Applied(step("globals", dict), attributes)
+        return self._script_globals
+
+    def _hidden_globals(self, function: FunctionType) -> dict[str, Any]:
+        """Returns the globals that a function needs besides those that cloudpickle finds."""
+        facts = code_scan.facts_of(function.__code__)
+        if facts.lists_subclasses:
+            self.wanted_extras = self.wanted_extras._replace(subclasses=True)
+        if facts.reads_annotations and function.__globals__ is self._script:
+            self.wanted_extras = self.wanted_extras._replace(annotation_globals=True)
+        names = list(facts.hidden_globals)
+        if self.extras.annotation_globals:
+            names += code_scan.names_in_annotations(function.__annotations__.values())
+        return {name: function.__globals__[name] for name in names if name in function.__globals__}
+
+    def _reduce_class(self, cls: type, reduced: Reduction) -> Reduction:
+        self.has_classes = True
+        self._allow_per_process(vars(cls).values())
+        companions: list[object] = []
+        if self.extras.subclasses:
+            subclasses: list[type] = type.__subclasses__(cls)
+            companions += [one for one in subclasses if one.__module__ == cls.__module__]
+        if self.extras.annotation_globals and cls.__module__ == "__main__":
+            names = code_scan.names_in_annotations(getattr(cls, "__annotations__", {}).values())
+            used = {name: self._script[name] for name in names if name in self._script}
+            companions.append(Applied(step("globals", dict), used))
+        is_named = self._is_named(cls, cls.__qualname__)
+        return class_parts.reduce_class(cls, reduced, is_named=is_named, companions=companions)
+
+    def _allow_per_process(self, values: Iterable[object]) -> None:
+        self._per_process.update(id(value) for value in values if type(value) in standard_objects.PER_PROCESS)
+
+    def _reduce_object(self, value: Any) -> Reduction | None:
+        kind: Any = type(value)
+        if id(value) in self._per_process:
+            return standard_objects.PER_PROCESS[kind](value)
+        if kind in copyreg.dispatch_table:
+            return None
+        if reduced := standard_objects.reduce_plain(value):
+            return reduced
+        if reduced := standard_objects.reduce_definition(value):
+            return self._by_name(value, standard_objects.name_of(value), reduced)
+        if kind.__module__ != "__main__":
+            return self._reduce_sentinel(value)
+        if kind.__reduce__ is not object.__reduce__:
+            return self._reduce_by_own_method(value)
+        self._ordinary_types.add(kind)
+        return None
+
+    def _reduce_by_own_method(self, value: Any) -> Reduction:
+        """The `__reduce__` of a singleton returns the name of a global, which the other side does not have yet."""
+        reduced: Reduction | str = value.__reduce_ex__(self.proto)
+        if not isinstance(reduced, str):
+            return reduced
+        return self._by_name(value, reduced, (object.__new__, (type(value),), getattr(value, "__dict__", None)))
+
+    def _reduce_sentinel(self, value: object) -> Reduction | None:
+        if type(value) is object:
+            self._bare_objects += 1
+            if self._bare_objects > _MOST_BARE_SENTINELS:
+                return None
+        home = standard_objects.home_of_sentinel(value)
+        if home is None:
+            return None
+        module, name = home
+        if any(f"{module}.".startswith(f"{package}.") for package in cloudpickle.list_registry_pickle_by_value()):
+            return None
+        # The copy is the default, for a global that this program has assigned to the module.
+        return getattr, (sys.modules[module], name, Applied(object.__new__, type(value)))
+
+    def _by_name(self, value: object, name: str, reduced: Reduction) -> Reduction:
+        """Returns the reduction such that the other side has the value once, if it is the global of that name."""
+        make, arguments, attributes = reduced
+        fill = step("set_attributes", operator.is_)  # older releases do without them
+        if self._is_named(value, name):
+            make, fill = step("make_named", make, name), step("fill_named", fill)
+        return make, arguments, attributes, None, None, fill

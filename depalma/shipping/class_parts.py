@@ -1,0 +1,142 @@
+"""Takes a class apart for `class_building.py`, and adds the parts to cloudpickle's reduction of it."""
+
+from __future__ import annotations
+
+import collections.abc
+import copyreg
+import enum
+import numbers
+import pickle
+import sys
+import types
+from contextlib import suppress
+from typing import Any
+
+from depalma.shipping import installed
+from depalma.shipping.class_building import Body, Member, Outline
+from depalma.shipping.rebuilding import Applied, step
+
+#: The interpreter, `abc`, `copyreg` and `class_building` make these anew for the copy.
+_NOT_SENT = frozenset({"__dict__", "__weakref__", "__slotnames__", "_abc_impl", "_member_map_", "__annotate_func__"})
+#: Unpickling an instance, or a set of instances, needs these.
+_USED_BY_PICKLE = ("__setstate__", "__hash__", "__eq__", "__dataclass_fields__")
+_METHOD_TYPES = (types.FunctionType, classmethod, staticmethod, property)
+_CONSTANT_TYPES = (str, bytes, int, float, bool, types.NoneType)
+#: The abstract classes of the standard library that do not recognise a class by its methods.
+_REGISTRIES = (
+    collections.abc.Sequence, collections.abc.MutableSequence, collections.abc.Set, collections.abc.MutableSet,
+    collections.abc.Mapping, collections.abc.MutableMapping,
+    numbers.Number, numbers.Complex, numbers.Real, numbers.Rational, numbers.Integral,
+)  # fmt: skip
+
+
+def reduce_class(cls: type, reduced: tuple[Any, ...], *, is_named: bool, companions: list[object]) -> tuple[Any, ...]:
+    """Returns cloudpickle's reduction with our steps. `companions` are sent along, though the class has no reference
+    to them."""
+    if _has_native_fields(cls):
+        raise pickle.PicklingError(f"the fields of the class {cls.__qualname__} are known only to its metaclass")
+    make, arguments, state, _, _, fill = reduced
+    *_, class_id, _ = arguments
+    default_attributes, _ = state
+    attributes = _attributes(cls)
+    for name in default_attributes.keys() - attributes.keys() - {"_abc_impl"}:
+        del default_attributes[name]
+
+    body = Body(
+        attributes=attributes,
+        member_attributes={name: vars(member) for name, member in _members(cls).items()},
+        virtual_subclasses=default_attributes.get("_abc_impl", []),
+        virtual_bases=[base for base in _REGISTRIES if issubclass(cls, base) and base not in cls.__mro__],
+        reducer=copyreg.dispatch_table.get(cls),
+    )
+    make = step("make_class", make, class_id, is_named, tuple(_outline(cls, attributes)))
+    fill = step("fill_class", fill, class_id, _early_steps(cls, attributes, companions), tuple(body))
+    return make, arguments, state, None, None, fill
+
+
+def _has_native_fields(cls: type) -> bool:
+    """Returns whether an extension has made fields of the class body, as for a `msgspec.Struct`."""
+    create = type(cls).__new__
+    is_native = create is not type.__new__ and isinstance(create, types.BuiltinFunctionType)
+    return is_native and any(type(value) is types.MemberDescriptorType for value in vars(cls).values())
+
+
+def _attributes(cls: type) -> dict[str, Any]:
+    attributes = {name: value for name, value in vars(cls).items() if not _is_made_anew(cls, name, value)}
+    if attributes.pop("__annotations_cache__", None) or vars(cls).get("__annotate_func__"):
+        with suppress(NameError):  # since Python 3.14 they are computed on demand, and may name what does not exist
+            attributes["__annotations__"] = cls.__annotations__
+    if isinstance(cls, enum.EnumType):
+        # Without the combinations of flags, which are cached there on first use.
+        by_value = attributes["_value2member_map_"].items()
+        attributes["_value2member_map_"] = {key: member for key, member in by_value if member._name_ in cls.__members__}
+    return attributes
+
+
+def _is_made_anew(cls: type, name: str, value: object) -> bool:
+    is_slot = type(value) is types.MemberDescriptorType and value.__objclass__ is cls
+    is_field_of_ctypes = type(value).__name__ == "CField"
+    return name in _NOT_SENT or is_slot or is_field_of_ctypes
+
+
+def _outline(cls: type, attributes: dict[str, Any]) -> Outline:
+    namespace: dict[str, Any] = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
+    if isinstance(vars(cls).get("__dict__"), property):
+        namespace["__dict__"] = vars(cls)["__dict__"]
+    if "__orig_bases__" in attributes:
+        namespace["__orig_bases__"] = attributes["__orig_bases__"]
+    # Libraries that make fields of a class body, such as pydantic, are used to the empty one that cloudpickle gives.
+    if not _has_hook_of_library(cls):
+        # The hooks of the user's modules may read constants, as in `REGISTRY[cls.name] = cls`.
+        namespace |= {name: value for name, value in attributes.items() if type(value) in _CONSTANT_TYPES}
+        if "__slots__" in attributes:
+            namespace["__slots__"] = attributes["__slots__"]
+    return Outline(type(cls), cls.__name__, cls.__bases__, namespace)
+
+
+def _has_hook_of_library(cls: type) -> bool:
+    metaclass: type = type(cls)
+    owners = [*metaclass.__mro__, *(base for base in cls.__mro__ if "__init_subclass__" in vars(base))]
+    packages = {str(owner.__module__).partition(".")[0] for owner in owners} - {"__main__"}
+    return any(name not in sys.stdlib_module_names and not installed.may_be_own(name) for name in packages)
+
+
+def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]) -> list[object]:
+    """Returns steps that make the class usable bit by bit.
+
+    Its attributes, and the globals of its methods, may hold instances of it. These are unpickled before it is filled.
+    """
+
+    def set_early(names: collections.abc.Iterable[str]) -> list[object]:
+        chosen = {name: attributes[name] for name in names if name in attributes}
+        return [Applied(step("set_early", id, chosen), cls)] if chosen else []
+
+    steps: list[object] = []
+    if isinstance(cls, enum.EnumType):
+        members = [tuple(_member(key, member)) for key, member in _members(cls).items()]
+        steps.append(Applied(step("add_members", id, members), cls))
+        steps += set_early(("_member_names_", "_member_type_", "_boundary_", "_unhashable_values_map_"))
+    # Any other `__new__` waits until the end: that of a singleton reads the attribute which holds the instance.
+    if issubclass(cls, enum.Enum | tuple):
+        steps += set_early(["__new__"])
+    steps += set_early(_USED_BY_PICKLE)
+    steps += companions
+    steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
+    return steps
+
+
+def _members(cls: type) -> collections.abc.Mapping[str, Any]:
+    return cls.__members__ if isinstance(cls, enum.EnumType) else {}
+
+
+def _member(key: str, member: Any) -> Member:
+    data_type: Any = next(
+        base for base in type(member).__mro__ if isinstance(vars(base).get("__new__"), types.BuiltinFunctionType)
+    )
+    if data_type is object:
+        data = ()
+    elif hasattr(data_type, "__getnewargs__"):
+        data = data_type.__getnewargs__(member)
+    else:
+        _, data, *_ = data_type.__reduce__(member)
+    return Member(key, member._name_, member._value_, data_type, data)
