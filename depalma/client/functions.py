@@ -113,14 +113,18 @@ class ExecutorCode:
 
     def add_to(self, call: bytes, function: bytes) -> bytes:
         """Returns the call with its code as it is now; `function` is the pickle of the job's own function."""
-        pickles = (call,) if function is self._function else (call, function)
         code = self._code
-        for one in (call, function):
-            if isinstance(one, Packed) and one.modules and (code is None or not one.modules <= code.modules):
-                code = _user_code(one.modules | code.modules if code else one.modules)
+        for pickled in (call, function):
+            if isinstance(pickled, Packed) and pickled.modules:
+                known = frozenset[str]() if code is None else code.modules
+                if not pickled.modules <= known:
+                    code = _user_code(pickled.modules | known)
         if code is None:
             return call
-        self._code = code = code.for_calls(pickles)
+        # The job's function is searched for names of modules only once.
+        unsearched = (call,) if function is self._function else (call, function)
+        code = code.for_calls(unsearched)
+        self._code = code
         self._function = function
         return with_code(call, code.version())
 

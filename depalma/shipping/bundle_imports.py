@@ -82,12 +82,17 @@ class _Finder:
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
         home = self._homes.get(name.partition(".")[0])
-        spec = PathFinder.find_spec(name, path or [home]) if home else None
-        if home and path and any(f"{first}.".startswith(f"{name}.") for first in self._first):
-            own = PathFinder.find_spec(name, [os.path.join(home, *name.split(".")[:-1])])
-            if own is not None and (own.origin or spec is None or spec.origin):  # or both are parts of a namespace
-                spec = own
-        if home is None or spec is None:
+        if home is None:
+            return None
+        spec = PathFinder.find_spec(name, path or [home])
+        comes_first = any(f"{first}.".startswith(f"{name}.") for first in self._first)
+        if path and comes_first:
+            in_bundle = PathFinder.find_spec(name, [os.path.join(home, *name.split(".")[:-1])])
+            # Where both are parts of a namespace package, the search above has found all of its parts.
+            is_namespace = spec is not None and spec.origin is None
+            if in_bundle is not None and (in_bundle.origin or not is_namespace):
+                spec = in_bundle
+        if spec is None:
             return None
         if spec.origin is None and path is None:
             # A namespace package keeps its other parts, but does not yield to an installed package of its name.

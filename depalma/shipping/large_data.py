@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property
+from typing import NamedTuple
 
 #: From this size on data is an attachment, …
 LARGE_BYTES = 1 << 20
@@ -43,8 +44,24 @@ class Blob:
         return hashlib.sha256(self.data).hexdigest()
 
 
-#: A part of a pickle: the bytes themselves, or a range of a blob.
-Piece = bytes | tuple[Blob, int, int]
+class BlobRange(NamedTuple):
+    """Bytes of a pickle that are in a blob."""
+
+    blob: Blob
+    begin: int
+    end: int
+
+
+#: A part of a pickle.
+Piece = bytes | BlobRange
+
+
+class _Match(NamedTuple):
+    """A range of a new pickle that an older one has too."""
+
+    begin: int
+    end: int
+    shift: int  #: how much later it stands in the older one
 
 
 class RecentData:
@@ -67,8 +84,11 @@ class RecentData:
             blob = self._alive.get(sample)
             if blob is None or not blob.data.startswith(buffer):
                 whole = buffer.obj
+                # `bytes` cannot change, so they need no copy.
                 blob = Blob(whole if type(whole) is bytes and len(whole) == len(buffer) else bytes(buffer))
-                blob = self._alive[sample] = self._alive.setdefault(blob.digest, blob)
+                # The same content may be alive already, if other data with the same sample came in between.
+                blob = self._alive.setdefault(blob.digest, blob)
+                self._alive[sample] = blob
             self._keep(blob, is_pickle=False)
             return blob
 
@@ -80,14 +100,19 @@ class RecentData:
         if len(data) < least_bytes:
             return [data]
         with self._lock:
-            for blob in [blob for blob, is_pickle in reversed(self._kept.items()) if is_pickle][:_COMPARED]:
-                if (common := _common_range(data, blob.data)) is not None:
-                    begin, end, shift = common
+            newest_first = [blob for blob, is_pickle in reversed(self._kept.items()) if is_pickle]
+            for blob in newest_first[:_COMPARED]:
+                match = _common_range(data, blob.data)
+                if match is not None:
                     self._keep(blob, is_pickle=True)
-                    before, after = self.pieces_of(data[:begin], least_bytes), self.pieces_of(data[end:], least_bytes)
-                    return [*before, (blob, begin + shift, end + shift), *after]
-            self._keep(blob := Blob(data), is_pickle=True)
-        return [(blob, 0, len(data)) if len(data) >= LARGE_BYTES else data]
+                    before = self.pieces_of(data[: match.begin], least_bytes)
+                    after = self.pieces_of(data[match.end :], least_bytes)
+                    return [*before, BlobRange(blob, match.begin + match.shift, match.end + match.shift), *after]
+            blob = Blob(data)
+            self._keep(blob, is_pickle=True)
+        if len(data) < LARGE_BYTES:
+            return [data]  # it becomes an attachment if it comes again
+        return [BlobRange(blob, 0, len(data))]
 
     def _keep(self, blob: Blob, *, is_pickle: bool) -> None:
         kept = self._kept
@@ -134,8 +159,8 @@ def _sample(buffer: memoryview) -> tuple[int, bytes]:
     return len(buffer), bytes(buffer[:: len(buffer) // 256 | 1])
 
 
-def _common_range(new: bytes, old: bytes) -> tuple[int, int, int] | None:
-    """Returns begin and end of a good part of `new` that is in `old` too, and how much later it is there."""
+def _common_range(new: bytes, old: bytes) -> _Match | None:
+    """Returns a large part of `new` that is in `old` too. Three short probes are looked for, and a hit is extended."""
     least = max(len(new), len(old)) // 4  # hosts fetch all of `old` for it
     if min(len(new), len(old)) < least:
         return None
@@ -147,7 +172,7 @@ def _common_range(new: bytes, old: bytes) -> tuple[int, int, int] | None:
             if found >= 0:
                 begin, end = _grown(memoryview(new), at, old, found)
                 if end - begin >= least:
-                    return begin, end, found - at
+                    return _Match(begin, end, shift=found - at)
     return None
 
 

@@ -10,7 +10,16 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from depalma.shipping import import_scan, installed, loading
-from depalma.shipping.large_data import LARGE_BYTES, REPEATED_BYTES, STEADY_BYTES, Blob, Piece, recent, steady_arrays
+from depalma.shipping.large_data import (
+    LARGE_BYTES,
+    REPEATED_BYTES,
+    STEADY_BYTES,
+    Blob,
+    BlobRange,
+    Piece,
+    recent,
+    steady_arrays,
+)
 from depalma.shipping.rebuilding import Applied, step
 
 if TYPE_CHECKING:
@@ -109,7 +118,7 @@ def self_contained(data: bytes) -> bytes:
     if not isinstance(data, Packed) or data.parts is None:
         return bytes(data)
     pieces, buffers = data.parts
-    whole = b"".join(one if isinstance(one, bytes) else one[0].data[one[1] : one[2]] for one in pieces)
+    whole = b"".join(one if isinstance(one, bytes) else one.blob.data[one.begin : one.end] for one in pieces)
     if not buffers:
         return whole
     given = [bytearray(one.data) if isinstance(one, Blob) else self_contained(one) for one in buffers]
@@ -175,20 +184,21 @@ class _Dump:
         view = buffer.raw()
         if isinstance(view.obj, Packed):
             self._buffers.append(view.obj)
-        elif (steady := steady_arrays.get()) is not None and (blob := steady.blob_of(view)) is not None:
+            return False
+        steady = steady_arrays.get()
+        blob = None if steady is None else steady.blob_of(view)
+        if blob is None and len(view) >= self._large_bytes:
+            blob = self._blob_of(view)
+        if blob is not None:
             self._buffers.append(blob)
-        elif len(view) >= self._large_bytes:
-            self._buffers.append(self._blob_of(view))
-        else:
-            return True
-        return False
+        return blob is None
 
     def _blob_of(self, view: memoryview) -> Blob:
         return Blob(bytes(view)) if self._stored else recent.blob_of(view)
 
     def _pieces_of(self, data: bytes) -> list[Piece]:
         if self._stored and len(data) > _STORED_BYTES:
-            return [(Blob(data), 0, len(data))]
+            return [BlobRange(Blob(data), 0, len(data))]
         return recent.pieces_of(data, STEADY_BYTES if self._buffers and steady_arrays.get() else REPEATED_BYTES)
 
     def _with_attachments(self) -> bytes:
@@ -198,17 +208,19 @@ class _Dump:
             if len(view) < LARGE_BYTES:
                 small.append(view)
             else:
-                pieces += [*self._pieces_of(b"".join(small)), (self._blob_of(view), 0, len(view))]
+                pieces += [*self._pieces_of(b"".join(small)), BlobRange(self._blob_of(view), 0, len(view))]
                 small = []
         pieces += self._pieces_of(b"".join(small))
         if len(pieces) == 1 and isinstance(pieces[0], bytes) and not self._buffers:
             return pieces[0]
-        ranges = [one if isinstance(one, bytes) else (one[0].digest, one[1], one[2]) for one in pieces]
+        ranges = [one if isinstance(one, bytes) else (one.blob.digest, one.begin, one.end) for one in pieces]
         buffers = [one.digest if isinstance(one, Blob) else bytes(one) for one in self._buffers]
         packed = Packed(pickle.dumps(Applied(loading.assemble, ranges, buffers, self._stored), PROTOCOL))
-        blobs = [one[0] for one in pieces if not isinstance(one, bytes)]
-        blobs += [blob for one in self._buffers for blob in ((one,) if isinstance(one, Blob) else one.blobs)]
-        packed.blobs, packed.parts = tuple(dict.fromkeys(blobs)), (pieces, self._buffers)
+        blobs = [piece.blob for piece in pieces if isinstance(piece, BlobRange)]
+        for buffer in self._buffers:
+            blobs += [buffer] if isinstance(buffer, Blob) else buffer.blobs
+        packed.blobs = tuple(dict.fromkeys(blobs))
+        packed.parts = pieces, self._buffers
         return packed
 
 
