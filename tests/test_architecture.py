@@ -158,10 +158,6 @@ def test_parts_do_not_reach_into_each_other(part: str) -> None:
     assert not found, offences(found)
 
 
-#: The one import that may close a circle.
-ALLOWED_CIRCLE = ("depalma.agent.workers.worker", "depalma.agent.workers.isolated_task")
-
-
 def module_name(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
@@ -174,7 +170,7 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
         for _, name in imports_of(path):
             # The name is that of a module, or of something in a module.
             imported = name if name in paths else name.rpartition(".")[0]
-            if imported in paths and (module, imported) != ALLOWED_CIRCLE:
+            if imported in paths:
                 graph.add(module, imported)
 
     try:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.model import Payload
+from depalma.model.output_tail import OutputTail
 
 SUBMISSIONS_PATH = "/v1/submissions"
 #: The longest message on that socket.
@@ -54,6 +55,8 @@ class TaskResult(Struct, frozen=True, array_like=True, gc=False):
     host: str = ""
     attempt: int = 0
     error_code: str = ""
+    tail: OutputTail | None = None  #: None if it printed nothing; otherwise `inline` has the output if that is short
+    leftover_files: tuple[str, ...] = ()  #: the first of the files that it left in its scratch directory
 
 
 #: `state` of a result that no longer counts, as its task was retried; a new one follows.

@@ -24,6 +24,7 @@ from depalma.api.streaming import live_response
 from depalma.consensus import NotLeader
 from depalma.event_loop import Slices
 from depalma.leader.change_notifier import LEADER
+from depalma.model.output_tail import OutputTail
 from depalma.model.wire import (
     BATCH_BYTES,
     BATCH_RESULTS,
@@ -239,6 +240,9 @@ def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:
         done = job.outcome(index)
         assert done is not None, f"task {job.id}.{index} is in the order of completion without an outcome"
         payload = done.result
+        # The digest of a longer tail is not sent: its blob also holds the output of other jobs.
+        tail = OutputTail(done.tail.inline) if done.tail is not None else None
+        leftover_files = done.folder.names[:1] if done.folder is not None else ()
         results.append(
             TaskResult(
                 index,
@@ -250,9 +254,15 @@ def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:
                 done.host,
                 done.attempt,
                 done.error_code,
+                tail,
+                leftover_files,
             )
         )
         room -= 48 + len(done.error) + (len(payload.inline) + len(payload.digest) if payload is not None else 0)
+        if tail is not None:
+            room -= len(tail.inline)
+        if leftover_files:
+            room -= len(leftover_files[0])
         if room <= 0:
             break
     return results

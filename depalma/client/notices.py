@@ -1,0 +1,117 @@
+"""What a caller is told about its functions besides their results: their output, and the files that they left."""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+import warnings
+from collections.abc import Sequence
+
+from depalma.client import lifetime
+from depalma.client.echo import Echo
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.result_registry import ResultSink
+from depalma.model.wire import TaskResult
+
+log = logging.getLogger("depalma")
+
+_CATCH_UP_S = 2.0
+
+
+class Notices:
+    """Looks at the results of the function jobs that one client has submitted, on their way to their sinks."""
+
+    def __init__(self, connections: ConnectionPool, echo_by_default: bool | None) -> None:
+        self.echo = Echo(connections)
+        self.echo_by_default = echo_by_default  #: None: only in a terminal or a notebook
+        self._expected: dict[int, bool] = {}  #: jobs that have no sink yet, and whether each is echoed
+        self._open: set[int] = set()  #: jobs of which results are still to come
+        self._changed = threading.Condition()
+        self._has_warned = False
+
+    def expect(self, job: int, echo: bool | None = None) -> bool:
+        """Notes a job of functions that was just submitted with this option. Returns whether it is echoed."""
+        if echo is None:
+            echo = self.echo_by_default
+        if echo is None:
+            echo = _is_terminal() or lifetime.is_notebook()
+        self._expected[job] = echo
+        return echo
+
+    def around(self, job: int, sink: ResultSink) -> ResultSink:
+        """Returns what takes the results of a job in the place of `sink`."""
+        is_echoed = self._expected.pop(job, None)
+        if is_echoed is None:
+            return sink
+        self._open.add(job)
+        if is_echoed:
+            self.echo.follow(job)
+        return _NoticingSink(self, job, sink, is_echoed=is_echoed)
+
+    def catch_up(self, job: int) -> None:
+        """Waits a moment for the last results of a job that is known to be over, since the program may end next."""
+        with self._changed:
+            self._changed.wait_for(lambda: job not in self._open, _CATCH_UP_S)
+
+    def close_job(self, job: int) -> None:
+        """Notes that no more results of a job will come."""
+        with self._changed:
+            self._open.discard(job)
+            self._changed.notify_all()
+
+    def warn_of_files(self, job: int, result: TaskResult) -> None:
+        """Warns, once for each client, that a task has left files in its scratch directory."""
+        if self._has_warned:
+            return
+        self._has_warned = True
+        message = (
+            f"task {job}.{result.task} left {result.leftover_files[0]!r} in its scratch directory on {result.host}, "
+            'not in your working directory. Pass cwd="." to map() or executor() to run functions in your directory, '
+            "if the hosts share it, or outputs=[...] to fetch their files."
+        )
+        try:
+            warnings.warn_explicit(message, UserWarning, "depalma", 0)
+        except UserWarning:  # The program has made warnings errors, but this thread has nobody to raise one to.
+            log.warning("depalma: %s", message)
+
+
+class _NoticingSink:
+    """Passes the results of one job on, after the notices that they cause."""
+
+    def __init__(self, notices: Notices, job: int, sink: ResultSink, *, is_echoed: bool) -> None:
+        self._notices = notices
+        self._job = job
+        self._sink = sink
+        self._is_echoed = is_echoed
+        self._count = 0
+
+    def deliver(self, results: Sequence[TaskResult]) -> None:
+        self._count += len(results)
+        if self._is_echoed:
+            self._notices.echo.tasks_ended(self._job, results)
+        for result in results:
+            if result.leftover_files:
+                self._notices.warn_of_files(self._job, result)
+        self._sink.deliver(results)
+
+    def ended(self, state: str) -> None:
+        self._close()
+        self._sink.ended(state)
+
+    def broken(self, error: Exception) -> None:
+        self._close()
+        self._sink.broken(error)
+
+    def _close(self) -> None:
+        if self._is_echoed:
+            # In a loop of single calls each is a job, and their lines are folded across these jobs.
+            self._notices.echo.job_ended(self._job, sum_up=self._count > 1)
+        self._notices.close_job(self._job)
+
+
+def _is_terminal() -> bool:
+    try:
+        return sys.stdout.isatty()
+    except (AttributeError, ValueError):  # There is no stdout, or it is closed.
+        return False
