@@ -25,7 +25,7 @@ from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor
 from depalma.client.functions import Function
 from depalma.client.futures import LoneFuture
-from depalma.client.graphs import JobGraph, resolved
+from depalma.client.graphs import JobGraph, expect_notices, resolved
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
 from depalma.client.job_results import JobResults
@@ -73,6 +73,7 @@ class AsyncClient(
         ca: str | os.PathLike[str] | None = None,
         deadline_s: float = DEADLINE_S,
         patience_s: float = PATIENCE_S,
+        echo: bool | None = None,
     ) -> None:
         self._sync = Client(
             masters,
@@ -82,6 +83,7 @@ class AsyncClient(
             ca=ca,
             deadline_s=deadline_s,
             patience_s=patience_s,
+            echo=echo,
         )
         self._core = core_of(self._sync)
         self._deadline_s = deadline_s
@@ -106,7 +108,12 @@ class AsyncClient(
         return asyncio.wrap_future(future)
 
     async def map(
-        self, fn: Function, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
+        self,
+        fn: Function,
+        items: Iterable[Any],
+        *,
+        by_reference: bool = False,
+        **options: Unpack[specs.FunctionOptions],
     ) -> AsyncJobHandle:
         """Runs `fn(item)` for each item: one job, one task an item."""
         calls = functions.one_call_each(items)
@@ -125,7 +132,7 @@ class AsyncClient(
         prepared = specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options)
         return await self._start(prepared)
 
-    def executor(self, max_workers: int | None = None, **options: Unpack[JobOptions]) -> Executor:
+    def executor(self, max_workers: int | None = None, **options: Unpack[specs.FunctionOptions]) -> Executor:
         """Returns a `concurrent.futures.Executor`, for `loop.run_in_executor`."""
         return self._sync.executor(max_workers, **options)
 
@@ -137,6 +144,8 @@ class AsyncClient(
         session = await self._prepared()
         submitted = await self._run(calls.submit(prepared, session))
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
+        if prepared.spec.kind == "function":
+            self._core.stream.notices.expect(submitted.id, prepared.echo)
         handle._watch(session, submitted.master)
         return handle
 
@@ -312,6 +321,7 @@ class AsyncGraph(JobGraph):
         """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
         prepared_jobs = resolved(self._jobs)
         ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
+        expect_notices(self._client._core, prepared_jobs.values(), ids)
         return {
             name: AsyncJobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
@@ -385,7 +395,9 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
 
     async def wait(self, timeout: float | None = None) -> JobView:
         """Returns the job's view when it is over. Errors: TimeoutError."""
-        return await self._run(calls.wait_job(self.id, timeout))
+        view = await self._run(calls.wait_job(self.id, timeout))
+        await _in_thread(lambda: self._core.stream.notices.catch_up(self.id))
+        return view
 
     async def view(self) -> JobView:
         """Returns the job's state and attributes."""

@@ -51,6 +51,8 @@ class Client(
     finds no leader, or loses its answer, is retried for `deadline_s` seconds; however often, it takes effect once.
     Waiting for results continues through up to `patience_s` seconds without any master.
 
+    `echo` says whether what functions print, warn and log is shown here; by default it is in a terminal or a notebook.
+
     Errors of every method: NoLeader after the deadline, Rejected (refused; nothing was changed), ConfigError.
     """
 
@@ -64,9 +66,10 @@ class Client(
         ca: str | os.PathLike[str] | None = None,
         deadline_s: float = DEADLINE_S,
         patience_s: float = PATIENCE_S,
+        echo: bool | None = None,
     ) -> None:
         chosen = contexts.resolve(masters, token, token_file, context, ca=ca)
-        super().__init__(ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s))
+        super().__init__(ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo))
         self.origin = chosen.origin
         self.endpoints = self._core.endpoints
         _clients.add(self)
@@ -94,14 +97,24 @@ class Client(
 
     @overload
     def map(
-        self, fn: Callable[..., T], items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
+        self,
+        fn: Callable[..., T],
+        items: Iterable[Any],
+        *,
+        by_reference: bool = False,
+        **options: Unpack[specs.FunctionOptions],
     ) -> JobHandle[T]: ...
     @overload
     def map(
-        self, fn: str, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
+        self, fn: str, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[specs.FunctionOptions]
     ) -> JobHandle[Any]: ...
     def map(
-        self, fn: Function, items: Iterable[Any], *, by_reference: bool = False, **options: Unpack[JobOptions]
+        self,
+        fn: Function,
+        items: Iterable[Any],
+        *,
+        by_reference: bool = False,
+        **options: Unpack[specs.FunctionOptions],
     ) -> JobHandle:
         """Runs `fn(item)` for each item: one job, one task an item. See JobOptions for the options.
 
@@ -140,6 +153,7 @@ class Client(
         results = None
         if watch:
             results = JobResults(submitted.id)
+            self._core.stream.notices.expect(submitted.id, prepared.echo)
             self._core.stream.watch(submitted.id, results, session, submitted.master)
         return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)
 

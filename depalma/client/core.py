@@ -37,11 +37,16 @@ class ClientCore:
     """The connections to one cluster, the stream of results, and the work that is sent in the background."""
 
     def __init__(
-        self, settings: ConnectionSettings, *, deadline_s: float = DEADLINE_S, patience_s: float = PATIENCE_S
+        self,
+        settings: ConnectionSettings,
+        *,
+        deadline_s: float = DEADLINE_S,
+        patience_s: float = PATIENCE_S,
+        echo: bool | None = None,
     ) -> None:
         self.endpoints = Endpoints(settings.masters)
         self.connections = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
-        self.stream = ResultStream(self.connections, patience_s=patience_s)
+        self.stream = ResultStream(self.connections, patience_s=patience_s, echo=echo)
         self.executors: lifetime.WeakList[Executor] = lifetime.WeakList()
         self.closed = False
         self.given_up = False  #: the end of the program does not wait for it
@@ -75,6 +80,7 @@ class ClientCore:
                 while not job.flush(_CLOSE_S) and job.pending.unsent() and not in_background():
                     pass
             self.cancellations.wait(_CLOSE_S)
+            self.stream.notices.echo.finish()
             self._end_fetchers()
         finally:
             self._finalizer()

@@ -26,7 +26,7 @@ from depalma.client.executor_job import Call, ExecutorJob
 from depalma.client.functions import Function, Pickled, Reference, Snapshot
 from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.specs import JobOptions, PreparedJob
+from depalma.client.specs import PreparedJob
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
@@ -36,7 +36,7 @@ T = TypeVar("T")
 _INTERRUPTED_S = 2.0
 
 
-class ExecutorOptions(JobOptions, total=False):
+class ExecutorOptions(specs.FunctionOptions, total=False):
     """The options of a job, and those of `ProcessPoolExecutor`."""
 
     initializer: Callable[..., object] | None
@@ -192,9 +192,9 @@ class Executor(StandardExecutor):
 
     # ------------------------------------------------------------ more
 
-    def with_options(self, **options: Unpack[JobOptions]) -> Executor:
+    def with_options(self, **options: Unpack[specs.FunctionOptions]) -> Executor:
         """Returns an executor with these options changed; it ends with this one. Equal options give the same one."""
-        merged: JobOptions = {**self._options, **options}
+        merged: specs.FunctionOptions = {**self._options, **options}
         key = repr(sorted(merged.items()))
         with self._lock:
             if self._job.closed:

@@ -185,6 +185,7 @@ class ExecutorJob:
             core.cancel_soon(self.id)
         self._tasks = _Tasks(core, submitted.id, empty)
         self._tasks.sent(0, batch)
+        core.stream.notices.expect(submitted.id, prepared.echo)
         core.stream.watch(submitted.id, self._tasks, session, submitted.master)
 
     def _close_job(self) -> None:

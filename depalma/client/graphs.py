@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 import msgspec
 
 from depalma.client import calls, functions, specs
-from depalma.client.core import core_of
+from depalma.client.core import ClientCore, core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
+from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
@@ -52,7 +53,7 @@ class JobGraph:
         prepared = specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options_left)
         return self._add(name, prepared, dependencies)
 
-    def map(self, name: str, /, fn: Function, items: Iterable[Any], **options: Unpack[JobOptions]) -> str:
+    def map(self, name: str, /, fn: Function, items: Iterable[Any], **options: Unpack[specs.FunctionOptions]) -> str:
         """Adds a job with one call an item, see `Client.map`; returns its name."""
         dependencies, options_left = _split(name, dict(options))
         calls = functions.one_call_each(items)
@@ -79,10 +80,18 @@ class Graph(JobGraph):
         """
         prepared_jobs = resolved(self._jobs)
         ids = core_of(self._client).run(calls.submit_graph(list(prepared_jobs.values())))
+        expect_notices(core_of(self._client), prepared_jobs.values(), ids)
         return {
             name: JobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
+
+
+def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
+    """Announces the function jobs of a graph. Those that are echoed are watched at once, not only when asked for."""
+    for prepared, job in zip(jobs, ids, strict=True):
+        if prepared.spec.kind == "function" and core.stream.notices.expect(job, prepared.echo):
+            core.stream.watch(job, JobResults(job))
 
 
 class _AlternativeEntry(TypedDict, total=False):

@@ -159,6 +159,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         """Returns this job when it is over. Errors: TimeoutError."""
         if self._view is None or self._view.state not in FINAL_STATES:
             self._view = self._core.run(calls.wait_job(self.id, timeout))
+        self._core.stream.notices.catch_up(self.id)
         return self
 
     # ------------------------------------------------------------ what is known

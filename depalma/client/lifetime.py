@@ -91,6 +91,8 @@ def _at_end() -> None:
         for client in awaited:
             if interrupted:
                 _interrupt(client)
+            else:
+                client.stream.notices.echo.finish()
             if not client.flush(LAST_WORDS_S, close_jobs=True) or not client.cancellations.wait(LAST_WORDS_S):
                 client.given_up = True
     except BaseException as error:

@@ -8,10 +8,10 @@ from typing import Any
 
 from depalma.client import functions, specs
 from depalma.client.functions import Function
-from depalma.client.specs import JobOptions, bad_option
+from depalma.client.specs import FunctionOptions, bad_option
 from depalma.shipping.stored_value import StoredValue
 
-_OPTIONS = frozenset(JobOptions.__annotations__)
+_OPTIONS = frozenset(FunctionOptions.__annotations__)
 _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "int": ((int,), "a whole number"),
     "float": ((int, float), "a number"),
@@ -21,7 +21,7 @@ _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
 _MAY_BE_NEGATIVE = frozenset({"priority", "code_index", "timeout_retries", "lost_retries"})
 
 
-def of_executor(options: JobOptions, max_workers: int | None) -> JobOptions:
+def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOptions:
     """Returns the options of an executor's job, which is made only later. Errors: TypeError, ValueError."""
     given: Any = dict(options)
     if prefix := given.pop("thread_name_prefix", None):
@@ -30,7 +30,9 @@ def of_executor(options: JobOptions, max_workers: int | None) -> JobOptions:
         if not isinstance(most, int) or most < 1:
             raise bad_option("max_tasks_per_child", most, "a whole number from 1 on")
         given["isolate"] = True
-    specs.fields(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
+    values = specs.function_fields(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
+    if "cwd" in values:
+        given["cwd"] = values["cwd"]  # The program may change its directory before the first call.
     for name, value in given.items():
         if value is not None:
             _check(name, value)
@@ -38,12 +40,12 @@ def of_executor(options: JobOptions, max_workers: int | None) -> JobOptions:
         if not hasattr(max_workers, "__index__") or max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, and a whole number; {max_workers!r} given")
         given["max_running"] = int(max_workers)
-    checked: JobOptions = given
+    checked: FunctionOptions = given
     return checked
 
 
 def _check(name: str, value: Any) -> None:
-    annotation = JobOptions.__annotations__[name].__forward_arg__
+    annotation = FunctionOptions.__annotations__[name].__forward_arg__
     if annotation not in _KINDS:
         return
     kinds, allowed = _KINDS[annotation]

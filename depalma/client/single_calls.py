@@ -105,6 +105,7 @@ class SingleCalls:
         """Lets a future wait for its job."""
         future.job_id = submitted.id
         self.pending.add(future)
+        self._stream.notices.expect(submitted.id)
         self._stream.watch(submitted.id, future, session, submitted.master)
         self._stream.follow_here(future.done)
 
@@ -158,6 +159,7 @@ class SingleCalls:
 
     def _watch_all(self, futures: list[LoneFuture], session: str, master: str) -> None:
         for future in futures:
+            self._stream.notices.expect(future.job_id)
             self._stream.watch(future.job_id, future, session, master)
 
 

@@ -22,6 +22,7 @@ from depalma.model.function_names import name_of
 from depalma.model.id_lists import array_bounds
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size
+from depalma.shipping import log_levels
 from depalma.shipping.pickling import Packed
 
 #: What replaces `{}` in the command of one task.
@@ -81,6 +82,13 @@ class JobOptions(TypedDict, total=False):
     after_each: object  #: the same, task by task: each waits for that job's task of equal index
 
 
+class FunctionOptions(JobOptions, total=False):
+    """Options of a job of functions."""
+
+    cwd: str | os.PathLike[str]  #: where tasks run instead of a scratch directory; "." is the caller's directory
+    echo: bool | None  #: whether what tasks print is shown here; by default the client's `echo` decides
+
+
 _OPTIONS = frozenset(JobOptions.__annotations__)
 _SIZES = {"memory": "memory_bytes", "max_output": "max_output_bytes", "scratch": "scratch_bytes"}
 
@@ -97,6 +105,21 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, An
         values["user"] = os.environ.get(JOB_USER, login_name())
     for name, value in values.items():
         _sendable(name, value)
+    return values
+
+
+def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:
+    """Does the same for `FunctionOptions`, and adds the levels of the caller's loggers."""
+    of_any_job = dict(options)
+    cwd, echo = of_any_job.pop("cwd", None), of_any_job.pop("echo", None)
+    if not isinstance(echo, bool | None):
+        raise bad_option("echo", echo, "True, False or None")
+    values = fields(of_any_job, ("cwd", "echo", *also))
+    if cwd:
+        values["cwd"] = os.path.abspath(os.path.expanduser(_path_text("cwd", cwd)))
+    levels = log_levels.variables()
+    if levels:
+        values["env"] = levels | values.get("env", {})
     return values
 
 
@@ -301,6 +324,7 @@ class PreparedJob(Struct, frozen=True):
     arguments: Sequence[bytes] | None = None
     inputs: bytes = b""
     stdin: bytes = b""
+    echo: bool | None = None
 
     @property
     def pickles(self) -> list[bytes]:
@@ -382,7 +406,7 @@ def function_job(
     """Returns a function job with one task per call. Errors: ValueError, pickling errors."""
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
-    values = fields(options)
+    values = function_fields(options)
     inputs = packed_inputs(values)
     values.setdefault("name", functions.display_name(function))
     for_executor = is_open
@@ -397,8 +421,8 @@ def function_job(
         has_bytecode = is_open or any(isinstance(call, Packed) and call.has_bytecode for call in arguments)
         python = functions.python_version() if has_bytecode else ""
         spec = JobSpec(kind="function", function=name_of(function), python=python, **values)
-        return PreparedJob(spec, arguments=_with_their_code(arguments), inputs=inputs)
+        return PreparedJob(spec, arguments=_with_their_code(arguments), inputs=inputs, echo=options.get("echo"))
     spec = JobSpec(kind="function", python=functions.python_version(), **values)
     if not for_executor:  # there each call brings the code of its own moment
         pickled = functions.with_code(pickled, functions.code_of([pickled, *arguments]))
-    return PreparedJob(spec, function=pickled, arguments=arguments, inputs=inputs)
+    return PreparedJob(spec, function=pickled, arguments=arguments, inputs=inputs, echo=options.get("echo"))

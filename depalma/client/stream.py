@@ -18,6 +18,7 @@ from depalma.client import api_call, calls, deadlocks
 from depalma.client.background import start_thread
 from depalma.client.http.connections import FAILURES, ConnectionPool, HttpStream
 from depalma.client.http.transport import new_key
+from depalma.client.notices import Notices
 from depalma.client.result_registry import CursorGap, ResultRegistry, ResultSink
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model.wire import SILENCE_S, BadFrame, FrameReader
@@ -35,7 +36,8 @@ _MAX_JOBS = 100_000
 class ResultStream:
     """Reads results in the background and hands them to their sinks."""
 
-    def __init__(self, connections: ConnectionPool, *, patience_s: float) -> None:
+    def __init__(self, connections: ConnectionPool, *, patience_s: float, echo: bool | None = None) -> None:
+        self.notices = Notices(connections, echo)
         self.registry = ResultRegistry()
         self._connections = connections
         self.patience_s = patience_s
@@ -82,7 +84,7 @@ class ResultStream:
 
     def watch(self, job: int, sink: ResultSink, session: str = "", master: str = "") -> None:
         """Gives the results of a job to `sink`, from its first on."""
-        in_step = self.registry.claim(job, sink)
+        in_step = self.registry.claim(job, self.notices.around(job, sink))
         if job not in self.registry:  # it ended before it was claimed
             return
         with self._changed:
@@ -122,6 +124,7 @@ class ResultStream:
         """Resets the copy in a forked child: the parent's sinks get nothing here, or callbacks would run twice."""
         self._changed = threading.Condition()
         self.registry = ResultRegistry()
+        self.notices = Notices(self._connections, self.notices.echo_by_default)
         self._thread, self._stream = None, None
         self._session, self._generation = "", 0
         self._id = new_key()

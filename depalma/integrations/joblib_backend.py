@@ -13,7 +13,7 @@ from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
 from depalma.client import specs
 from depalma.client.client import Client, newest_open_client
 from depalma.client.executor import Executor
-from depalma.client.specs import JobOptions
+from depalma.client.specs import FunctionOptions
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
 
 #: Options that nested jobs do not inherit: they name files of this machine, or what a parent keeps while it waits.
@@ -36,10 +36,10 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         client: Client | None = None,
         nesting_level: int | None = None,
         inner_max_num_threads: int | None = None,
-        **options: Unpack[JobOptions],
+        **options: Unpack[FunctionOptions],
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
-        specs.fields(options)
+        specs.function_fields(options)
         # Libraries use `Parallel` for small inner loops too: inside a task only those that ask for jobs get them.
         self.default_n_jobs = 1 if nesting_level else -1
         self._client = client
@@ -110,7 +110,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
 
     def _executor_of(self, parallel: Any) -> Executor:
         if parallel not in self._executors:
-            options: JobOptions = {"name": "joblib", **self._options}
+            options: FunctionOptions = {"name": "joblib", **self._options}
             if parallel.n_jobs != -1:
                 options.setdefault("max_running", self.effective_n_jobs(parallel.n_jobs))
             if self.inner_max_num_threads:
