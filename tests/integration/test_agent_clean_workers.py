@@ -326,3 +326,8 @@ async def test_a_setting_of_the_last_of_many_short_tasks_does_not_reach_the_next
     await slot.calls(umask, [(clean,)] * 20 + [(0o777,)])
 
     assert await slot.calls(umask, [(clean,)]) == [clean]
+
+    await slot.calls(
+        JobSpec(kind="function", function="os:putenv", user="gil"), [("OMP_NUM_THREADS", "1")] * 20 + [("LEFT", "1")]
+    )
+    assert await slot.run("it = os.popen('echo -n $LEFT').read()", user="gil") == [""]

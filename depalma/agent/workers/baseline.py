@@ -34,7 +34,7 @@ _THREADS_END_S = 0.005
 #: Comparing all installed modules takes longer than a short task. It is done after each of a job's first tasks, which
 #: catches every function that patches on each call, and from then on within this budget.
 _ALWAYS_CHECKED_TASKS = 8
-_BURST_S, _SHARE = 0.01, 0.02
+_BURST_S, _SHARE = 0.005, 0.01
 #: In a run of tasks as short as this, of which none has changed a setting, only one in so many is checked in full.
 _SHORT_S, _SHORT_IN_A_ROW = 0.0001, 16
 
@@ -75,7 +75,7 @@ class Baseline:
         """Ends what a task has left running, and puts back what its answer depends on."""
         self._tasks_of_job += 1
         try:
-            self._skipped_checks = self._is_in_run_of_short_tasks(took_s) and self._settings.interpreter_is_clean()
+            self._skipped_checks = self._may_skip_checks(took_s)
             setting = None if self._skipped_checks else self._settings.put_back()
             children = self._kill_children()
             faulthandler.cancel_dump_traceback_later()
@@ -88,9 +88,11 @@ class Baseline:
     def restore(self) -> str | None:
         """Cleans up the rest once the task is answered, as far as the next task of the same job needs it."""
         try:
-            self._environment.put_back()
             self._generators.renew()
-            change = None if self._skipped_checks else self._files_leaked() or self._check_libraries_if_due()
+            change = None
+            if not self._skipped_checks:
+                self._environment.put_back()
+                change = self._files_leaked() or self._check_libraries_if_due()
             if change or not self._libraries.of_users:
                 return change
             return self._user_globals.changed()
@@ -103,6 +105,7 @@ class Baseline:
         if not (self._skipped_checks or self._user_globals.skipped_large):
             return None
         try:
+            self._environment.put_back()
             return (
                 self._settings.put_back()
                 or self._files_leaked()
@@ -119,10 +122,11 @@ class Baseline:
         yield
         self._settings.accept_since(before)
 
-    def _is_in_run_of_short_tasks(self, took_s: float) -> bool:
-        if took_s > _SHORT_S or self._settings.were_put_back:
+    def _may_skip_checks(self, took_s: float) -> bool:
+        is_due = self._tasks_of_job <= _ALWAYS_CHECKED_TASKS or self._tasks_of_job % _SHORT_IN_A_ROW == 0
+        if is_due or took_s > _SHORT_S:
             return False
-        return self._tasks_of_job > _ALWAYS_CHECKED_TASKS and self._tasks_of_job % _SHORT_IN_A_ROW != 0
+        return self._settings.seem_clean() and self._environment.seems_clean()
 
     def _files_leaked(self) -> str | None:
         if _free_descriptor() > self._descriptor + _SPARE_DESCRIPTORS:

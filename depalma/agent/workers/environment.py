@@ -32,6 +32,7 @@ class Environment:
     def __init__(self) -> None:
         self._inherited = dict(environb)
         self._clean = current_entries()
+        self._was_put_back = False  #: some task has changed a variable
 
     def set(self, name: bytes, value: bytes | None) -> None:
         """Sets a variable for all later tasks, or removes it. Errors: ValueError, OSError."""
@@ -61,10 +62,15 @@ class Environment:
         for name in _differing(now, before):
             self.set(name, _value(now, name))
 
+    def seems_clean(self) -> bool:
+        """A quick guess: no task has ever changed a variable, and the last one has added or removed none."""
+        return not self._was_put_back and len(environb) == len(self._clean)
+
     def put_back(self) -> None:
         """Undoes what a task has set."""
         if _entry_list() == list(self._clean.values()):
             return
+        self._was_put_back = True
         for name in _differing(current_entries(), self._clean):
             self.set(name, _value(self._clean, name))
         self._clean = current_entries()  # The order may have changed, and the comparison above depends on it.

@@ -41,7 +41,7 @@ class ProcessSettings:
         self._readers: list[Callable[[], Any]] = []
         self._clean: list[Any] = []
         self._not_imported = dict(_OF_LIBRARIES)
-        self.were_put_back = False  #: some task has changed one
+        self._were_put_back = False  #: some task has changed one
         self._add(list(_of_the_kernel()))
         self._without_kernel = slice(len(self._settings), None)
         self._add(list(_of_the_interpreter()))
@@ -81,8 +81,10 @@ class ProcessSettings:
         self._add_libraries()
         return changed_twice
 
-    def interpreter_is_clean(self) -> bool:
-        """Checks all settings but those of the kernel, which take three times as long to read."""
+    def seem_clean(self) -> bool:
+        """A quick guess: no task has ever changed a setting, and all but the kernel's, which are slow, are clean."""
+        if self._were_put_back:
+            return False
         return list(map(call, self._readers[self._without_kernel])) == self._clean[self._without_kernel]
 
     def put_back(self) -> str | None:
@@ -90,7 +92,7 @@ class ProcessSettings:
         values = self.read()
         if values == self._clean:
             return None
-        self.were_put_back = True
+        self._were_put_back = True
         for setting, value, clean in zip(self._settings, values, self._clean, strict=True):
             if value != clean and setting.write is not None:
                 with suppress(OSError, ValueError):  # It is read again below.

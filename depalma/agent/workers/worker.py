@@ -117,6 +117,7 @@ class Worker:
         self._pipes = [OutputPipe(descriptor, self.spool) for descriptor in SUFFIXES]
         self._log_levels = log_levels.CallerLevels()
         self._task_variables: dict[str, str] = {}  #: of the last task
+        self._attempt_and_fence: tuple[int, int] | None = None  #: as the environment has them, if that is known
         self._trashed = 0
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
@@ -303,6 +304,7 @@ class Worker:
             add_python_path(job.python_path, relative=False)
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
+        self._attempt_and_fence = None
         levels = job.environment.get(LOG_LEVELS, "")
         if levels != self._log_levels.applied:
             import logging  # noqa: F401 - The baseline must know the module before its settings change.
@@ -319,8 +321,10 @@ class Worker:
         """Sets the variables and the working directory of a task."""
         environment, variables = self._environment, task.variables
         environment.set(b"DEPALMA_TASK_INDEX", b"%d" % task.task)
-        environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
-        environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
+        if (task.attempt, task.fence) != self._attempt_and_fence:  # Tasks that were assigned together share them.
+            environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
+            environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
+            self._attempt_and_fence = (task.attempt, task.fence) if job.is_cleaned_up else None
         if task.gpus:
             variables.update(CUDA_VISIBLE_DEVICES=task.gpus, DEPALMA_GPUS=task.gpus, CUDA_DEVICE_ORDER="PCI_BUS_ID")
         if variables != self._task_variables:
