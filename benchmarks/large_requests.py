@@ -3,8 +3,9 @@
 
     benchmarks/large_requests.py [--scale 1] [--hosts 100] [--only chain bodies ...]
 
-One real master runs in this process. Times are processor time of its loop's thread, so that other programs count
-little. Prints a JSON line for each step of each shape, and one for the slowest read of the state that the step leaves.
+One real master runs in this process. Times are processor time of all its threads, since each may hold the
+interpreter; other programs count little. Prints a JSON line for each step of each shape, and one for the slowest read
+of the state that the step leaves.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ from depalma.state import commands as c
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 from tests.support.large_commands import AT, SHAPES, Shape, post_for, spec
-from tests.support.one_master import agent, eventually, running_master
+from tests.support.one_master import FACTS, agent, eventually, running_master
 
 GOAL_S = 0.1
+LARGE_HOST = msgspec.structs.replace(FACTS, memory_bytes=1 << 30)
 #: What makes a read as large as it may be.
 QUERIES = {
     "/v1/jobs": ["limit=10000&all=1", "name=" + "*a" * 1000, "name=" + "[" * 2500],
@@ -67,9 +69,9 @@ class Run:
 
         async def watch() -> None:
             while True:
-                before = time.thread_time()
+                before = time.process_time()
                 await asyncio.sleep(0.001)
-                self.longest_s[what] = max(self.longest_s.get(what, 0.0), time.thread_time() - before)
+                self.longest_s[what] = max(self.longest_s.get(what, 0.0), time.process_time() - before)
 
         watcher, began = asyncio.create_task(watch()), time.process_time()
         await asyncio.sleep(0)
@@ -90,6 +92,7 @@ class Run:
     async def request(self, what: str, method: str, path: str, body: object = None) -> bytes:
         """Measures a request, and returns its answer."""
         data = None if body is None else io.BytesIO(msgspec.json.encode(body))
+        gc.collect(1)  # or the master would pay for a look at the client's new objects
         async with self.measuring(what), self.http.request(method, path, data=data) as answer:
             assert answer.status != 500, path
             return await answer.read()
@@ -223,7 +226,7 @@ async def measure(name: str, scale: float, hosts: int) -> None:
         await eventually(lambda: master.state.feature_level >= LEVEL_0_4)
         for number in range(hosts):
             await master.execute(c.AddHost("", f"idle{number}", (), {"room": str(number)}, 0, 0, 0, time.time()))
-            await stack.enter_async_context(agent(master, host=f"idle{number}"))
+            await stack.enter_async_context(agent(master, host=f"idle{number}", facts=LARGE_HOST))
         headers = {"Authorization": f"Bearer {master.secrets.token}"}
         http = aiohttp.ClientSession(master.config.url(master.config.masters[0]), headers=headers)
         run = Run(name, master, await stack.enter_async_context(http))

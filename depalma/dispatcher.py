@@ -48,9 +48,9 @@ from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import AlternativeHosts, JobClass, JobQueue
 from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.queue.user_shares import UserUsage
-from depalma.state.steps import Steps
+from depalma.state.steps import Steps, without_pauses
 
-__all__ = ["Assignment", "HostOffer", "index_hosts", "parts", "plan"]
+__all__ = ["Assignment", "HostOffer", "parts", "plan", "plan_in_steps"]
 
 #: What a round decides.
 Assignment = AssignTasks | AssignGang
@@ -61,7 +61,7 @@ AHEAD_S = 0.25
 _MANY = 500
 
 
-def plan(
+def plan_in_steps(
     state: ClusterState,
     hosts: Mapping[str, HostOffer],
     mean_s: Mapping[int, float],
@@ -71,11 +71,11 @@ def plan(
     *,
     nested: bool = False,
     pauses: Mapping[int, JobPauses] | None = None,
-) -> list[Assignment]:
+) -> Steps[list[Assignment]]:
     """Returns the assignments of one round, at most `limit` tasks; changes nothing.
 
     `hosts`: those that are connected now. `mean_s`: how long tasks of a job take, for jobs where that is known.
-    `nested`: the assignments will be proposed as `AssignNested`.
+    `nested`: the assignments will be proposed as `AssignNested`. The state must not change between the steps.
     """
     if not state.ready or limit <= 0:
         return []
@@ -91,20 +91,12 @@ def plan(
     planning = _Round(state, pool, mean_s, now, limit)
     planning.pauses = pauses or {}
     if waiting:
-        planning.serve_waiting(waiting, uncounted=nested)
-    planning.run(last_short)
+        yield from planning.serve_waiting(waiting, uncounted=nested)
+    yield from planning.run(last_short)
     return [*(gang_command(*gang, now, term) for gang in pool.gangs), *pool.commands(now, term)]
 
 
-def index_hosts(state: ClusterState) -> Steps[None]:
-    """Finds the hosts that fit each job class. Otherwise `plan` does, without a pause, for those that are new."""
-    state.host_index.begin(state.hosts)
-    for job_class in [each for level in state.ready.levels.values() for each in level.classes.values()]:
-        if state.is_half_applied:
-            return  # hosts may have changed without the index knowing yet
-        if job_class.fitting_version != state.host_index.version:
-            state.host_index.of(job_class, state.hosts)
-            yield
+plan = without_pauses(plan_in_steps)
 
 
 def parts(command: Assignment) -> list[tuple[str, tuple[AttemptRef, ...]]]:
@@ -150,7 +142,7 @@ class _Round:
         self.pauses: Mapping[int, JobPauses] = {}
         self.passed: list[QueueCursor] = []  #: at jobs that found free slots only on hosts that they are kept from
 
-    def serve_waiting(self, waiting: list[WaitingTask], *, uncounted: bool) -> None:
+    def serve_waiting(self, waiting: list[WaitingTask], *, uncounted: bool) -> Steps[None]:
         """Places a child of each stalled task. `uncounted`: limits and quotas may leave out the tasks that wait."""
         by_tag: dict[str, Counter[float]] = defaultdict(Counter)
         for task in waiting if uncounted else ():
@@ -159,7 +151,10 @@ class _Round:
                 by_tag[tag][task.slots] += 1
         self.reserves = False
         urgent = highest_preempting(self.state)
-        stalled = [task for task in waiting if not (task.children.on_hosts or self._place_child(task, by_tag, urgent))]
+        stalled = []
+        for task in waiting:
+            if not (task.children.on_hosts or (yield from self._place_child(task, by_tag, urgent))):
+                stalled.append(task)
         self.reserves, self.choices, self.near = True, {}, {}
         self.closed.clear()
         self.shut.clear()
@@ -173,7 +168,7 @@ class _Round:
             if holder[0] != "tag":
                 self.fair_share.recount(holder, task.slots, tasks)
 
-    def _place_child(self, parent: WaitingTask, by_tag: Mapping[str, Counter[float]], urgent: float) -> bool:
+    def _place_child(self, parent: WaitingTask, by_tag: Mapping[str, Counter[float]], urgent: float) -> Steps[bool]:
         """Places one task or gang of a parent's children; returns whether it did. `by_tag`: slots of waiting tasks."""
         if self.left <= 0 or not self.pool.open:
             return False
@@ -189,6 +184,7 @@ class _Round:
             if job.queue in tried or job.request in self.closed or yields:
                 continue
             tried.add(job.queue)
+            yield
             if placed := self._place_before_rival(QueueCursor(self.state, job.queue, (job.id,), {}), 1, inf):
                 self.fair_share.placed_first[job.id] = placed
                 break
@@ -196,17 +192,17 @@ class _Round:
             self.fair_share.recount(holder, slots, tasks)
         return placed > 0
 
-    def run(self, last_short: float | None) -> None:
+    def run(self, last_short: float | None) -> Steps[None]:
         """Fills free slots, then queues ahead down to the last priority for which that may be done."""
         ready, pool = self.state.ready, self.pool
         if pool.open:
             for priority in ready.starved(self.now, self.state.age_s):
                 if priority != ready.highest:
-                    self._serve(priority, 1)
+                    yield from self._serve(priority, 1)
             for priority in ready.priorities():
                 if self.left <= 0 or not pool.open:
                     break
-                self._serve(priority, self.left)
+                yield from self._serve(priority, self.left)
         if last_short is None or self.left <= 0:
             return
         self.ahead, self.choices = True, {}
@@ -216,18 +212,19 @@ class _Round:
         for priority in ready.priorities():
             if priority < last_short or self.left <= 0 or not pool.open:
                 break
-            self._serve(priority, self.left)
+            yield from self._serve(priority, self.left)
             for cursor in self.passed:
                 if cursor.job.spec.priority == priority:
                     self._place_before_rival(cursor, self.left, inf)
 
-    def _serve(self, priority: int, most: int) -> None:
+    def _serve(self, priority: int, most: int) -> Steps[None]:
         """Places up to so many tasks of a priority, in order."""
         queue = PriorityQueue(self.state, priority, self.fair_share, self.cursors, self._admits)
         while most > 0 and self.left > 0 and self.pool.open:
-            cursor = queue.first()
+            cursor = yield from queue.first()
             if cursor is None:
                 return
+            yield
             rival, lone = queue.rival(), queue.is_lone
             most -= self._place_before_rival(cursor, most, rival)
             # What most clusters have: there is nobody to compare with.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -54,12 +54,3 @@ class Slices:
         if time.monotonic() > self._until:
             await asyncio.sleep(0)
             self._until = time.monotonic() + SLICE_S
-
-
-async def list_in_slices(values: Iterable[T]) -> list[T]:
-    """Returns the values of a lazy iterable; others get a turn every SLICE_S."""
-    found, slices = [], Slices()
-    for value in values:
-        found.append(value)
-        await slices.pause_if_due()
-    return found

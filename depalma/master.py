@@ -18,9 +18,11 @@ import resource
 import signal
 import sys
 import time
+import weakref
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from aiohttp import web
 
@@ -44,10 +46,11 @@ from depalma.consensus import (
     ReplicaSettings,
 )
 from depalma.errors import ConfigError, DepalmaError, Rejected
+from depalma.event_loop import in_slices
 from depalma.history.cluster_history import ClusterHistory
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.leader.agent_sessions import AgentSessions
-from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key, between_commands
+from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeNotifier, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
@@ -56,6 +59,7 @@ from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import Trust
+from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import Changes, ClusterState
 from depalma.state.commands import (
     AddTasks,
@@ -69,10 +73,16 @@ from depalma.state.commands import (
 )
 from depalma.state.commands import CommandRejected as RefusedCommand
 from depalma.state.commands.origin import Origin, with_origin
+from depalma.state.completions import SharedOutcome
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.steps import Steps
 
 log = logging.getLogger("depalma.master")
+T = TypeVar("T")
+
+#: Nearly every computation ends within this time, and so keeps nobody waiting for the state.
+_FIRST_SLICE_S = 0.02
 
 #: Errors of `accept` when the system is short of resources, which passes: no reason to stop.
 _SHORTAGES = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
@@ -126,14 +136,23 @@ class Disposal:
         while self._jobs and left > 0:
             job = self._jobs[-1]
             freed = job.done.release(left)
-            while job.histories and freed < left:
-                job.histories.popitem()
-                freed += 1
             if freed < left:
                 self._jobs.pop()
+                if len(job.histories) + len(job.done.table) > self.ROWS:
+                    # Not before the job is gone: a view that is computed in slices may still read these.
+                    weakref.finalize(job, self._free_rest, asyncio.get_running_loop(), job.histories, job.done.table)
             left -= max(1, freed)
         if self._jobs:
             asyncio.get_running_loop().call_soon(self._free)
+
+    def _free_rest(
+        self, loop: asyncio.AbstractEventLoop, histories: dict[int, AttemptHistory], outcomes: list[SharedOutcome]
+    ) -> None:
+        del outcomes[-self.ROWS :]
+        for _ in range(min(self.ROWS, len(histories))):
+            histories.popitem()
+        if (histories or outcomes) and not loop.is_closed():
+            loop.call_soon_threadsafe(self._free_rest, loop, histories, outcomes)
 
 
 class Master:
@@ -227,7 +246,7 @@ class Master:
         )
         if assignments:
             await asyncio.sleep(0)  # lets the agents' connections write the tasks before the caller gets its answer
-        await between_commands(self.machine, self.notifier)
+        await state_at_rest(self.machine, self.notifier)
         if isinstance(outcome, RefusedCommand):
             raise Rejected(outcome.message, code=outcome.code)
         if not isinstance(outcome, Applied):
@@ -245,7 +264,7 @@ class Master:
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         await self.replica.barrier()
-        await between_commands(self.machine, self.notifier)
+        await state_at_rest(self.machine, self.notifier)
 
     async def confirm_leadership(self) -> None:
         """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown.
@@ -255,6 +274,25 @@ class Master:
         if not self.replica.is_leader:
             raise NotLeader(self.replica.leader_id)
         await self.replica.confirm_leadership()
+
+    async def compute(self, work: Steps[T]) -> T:
+        """Returns the result of work that has the state to itself; long work leaves the loop to heartbeats."""
+        await state_at_rest(self.machine, self.notifier)
+        pause_at = time.monotonic() + _FIRST_SLICE_S
+        try:
+            while time.monotonic() < pause_at:
+                next(work)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        state = self.state
+        state.is_in_use = True
+        try:
+            with self.replica.held(), contextlib.closing(work):  # cancelled work must tidy up before the next command
+                return await in_slices(work)
+        finally:
+            state.is_in_use = False
+            self.notifier.wake(AT_REST)
 
     def backup_view(self) -> BackupView:
         """Returns how old this master's newest backup is."""
@@ -288,7 +326,7 @@ class Master:
         if leader is None or contact_s is None or contact_s > 1.0:
             return None
         version = await self.blobs.version_of(leader)
-        await between_commands(self.machine, self.notifier)  # a half-applied command already counts in the version
+        await state_at_rest(self.machine, self.notifier)  # a half-applied command already counts in the version
         return version
 
     async def _current_snapshot(self) -> Path:

@@ -238,12 +238,12 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
     if route.mode is Mode.READ:
         if not stale:
             await api.services.barrier()
-        await api.between_commands()
+        await api.state_at_rest()
         await api.wait_for_index(request)
         if api.caller.may_end:  # by the state that the response will show
             api.access.confirm(api.caller, SERVED.get().token)
     elif route.mode is Mode.WRITE:
-        await api.between_commands()
+        await api.state_at_rest()
     api.access.check_subject(route.permission, request)
     return await handler(request)
 

@@ -20,12 +20,13 @@ from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import LARGE_BODY_BYTES, BodyDecoder, query_integer, query_wait_s, read_body
 from depalma.api.stored_names import as_stored
-from depalma.event_loop import list_in_slices
-from depalma.leader.change_notifier import ANY, LEADER, Key, between_commands
+from depalma.event_loop import in_slices
+from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AddSchedule, AnyCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
 from depalma.state.commands.origin import Origin
+from depalma.state.steps import listed
 
 if TYPE_CHECKING:
     from depalma.api.feature_level import FeatureGate
@@ -194,9 +195,9 @@ class Api:
             return self.state.jobs.get(job_id)
         return None if served is None else self.access.job_in_path(served.request)
 
-    async def between_commands(self) -> None:
+    async def state_at_rest(self) -> None:
         """Returns when no command is half applied, so that a response shows all of its effects or none."""
-        await between_commands(self.services.machine, self.services.notifier)
+        await state_at_rest(self.services.machine, self.services.notifier)
 
     async def wait_until(self, ready: Callable[[], bool], keys: Collection[Key], wait_s: float) -> bool:
         """Waits until a change makes `ready()` true; returns whether it did within `wait_s`.
@@ -215,7 +216,7 @@ class Api:
         if done and not ready():
             why = "is being stopped" if self.stopping else "stopped leading"
             raise Problem("no_leader", f"this master {why} while the request waited; ask again")
-        await self.between_commands()
+        await self.state_at_rest()
         return done
 
     async def wait_for_index(self, request: web.Request) -> None:
@@ -227,7 +228,7 @@ class Api:
     async def rows(self, request: web.Request, views: Iterable[object]) -> list[Any]:
         """Returns a long list for `reply`, with its views already redacted and encoded, in slices."""
         encoder = _msgpack if "msgpack" in request.headers.get("Accept", "") else _json
-        return await list_in_slices(msgspec.Raw(encoder.encode(self.visible(view))) for view in views)
+        return await in_slices(listed(msgspec.Raw(encoder.encode(self.visible(view))) for view in views))
 
     def reply(
         self,

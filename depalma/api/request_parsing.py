@@ -34,8 +34,11 @@ LARGE_BODY_BYTES = 32 * 1024
 #: No valid field has more characters or entries. Most have a far lower limit, which their own check tells.
 _MAX_LENGTH = 16_384
 _MAX_LENGTHS = {
-    "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 1_000_000,
+    "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 131_072,
+    "reports": 131_072,
 }  # fmt: skip
+#: Decoding holds the interpreter even in a thread, for 0.3 s if the body is one map. Commas are counted far sooner.
+_MAX_COMMAS = 300_000
 _NUMBER = re.compile(r"-?\d{1,16}")
 
 
@@ -82,7 +85,8 @@ def check_encoding(request: web.Request) -> None:
 class BodyDecoder:
     """Decodes request bodies to one type, from JSON or msgpack by their Content-Type."""
 
-    def __init__(self, type_: type[T]) -> None:
+    def __init__(self, type_: type[T], *, many_jobs: bool = False) -> None:
+        self._many_jobs = many_jobs  #: it may have more entries than any single job
         self._type = type_
         self._json: msgspec.json.Decoder[Any] = msgspec.json.Decoder(type_)
         self._msgpack: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(type_)
@@ -95,6 +99,8 @@ class BodyDecoder:
     def decode(self, request: web.Request, data: bytes) -> Any:
         """Returns the value. Errors: Problem bad_json, bad_field."""
         packed = request.headers.get("Content-Type") == "application/msgpack"
+        if not (packed or self._many_jobs) and data.count(b",") > _MAX_COMMAS:
+            raise Problem("bad_field", f"body: more than {_MAX_COMMAS} entries given; no field allows so many")
         try:
             value = (self._msgpack if packed else self._json).decode(data)
             if len(data) > LARGE_BODY_BYTES:

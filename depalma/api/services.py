@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.audit.log import AuditArchive
@@ -20,6 +20,9 @@ from depalma.security.trust import Trust
 from depalma.state.commands import AnyCommand, Applied
 from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.steps import Steps
+
+T = TypeVar("T")
 
 
 class Services(Protocol):
@@ -57,6 +60,9 @@ class Services(Protocol):
 
         Errors: Rejected (by the state), NotLeader (not proposed), OutcomeUnknown (ask again, same request id).
         """
+
+    async def compute(self, work: Steps[T]) -> T:
+        """Returns the result of work that has the state to itself; long work leaves the loop to heartbeats."""
 
     async def barrier(self) -> None:
         """Returns when the state here is at least as new as every write acknowledged before the call.

@@ -12,12 +12,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from depalma.event_loop import list_in_slices
+from depalma.event_loop import in_slices
 from depalma.model import JobSpec
 from depalma.model.names import normalised
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.queue.label_constraints import rule_of
+from depalma.state.steps import listed
 
 #: Fields of commands and of specs, and the kind of the names in them.
 _KINDS = {"user": "user", "users": "user", "tags": "tag", "limits": "tag", "labels": "label", "drop_labels": "label"}
@@ -49,7 +50,7 @@ async def as_stored(command: c.AnyCommand, state: ClusterState) -> c.AnyCommand:
         spec = _spec(command.spec, spellings)
         return command if spec is command.spec else replace(command, spec=spec)
     if isinstance(command, c.SubmitGraph):
-        return replace(command, specs=tuple(await list_in_slices(_spec(spec, spellings) for spec in command.specs)))
+        return replace(command, specs=tuple(await in_slices(listed(_spec(spec, spellings) for spec in command.specs))))
     if isinstance(command, c.SetLimit | c.SetQuota):
         return replace(command, name=_spelt(command.name, command.kind, spellings))
     if isinstance(command, _WITH_NAMES):

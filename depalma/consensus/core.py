@@ -174,9 +174,9 @@ class Core:
         return self._applier.applied_index
 
     @property
-    def is_within_command(self) -> bool:
-        """Whether a long command is half applied; the next tick continues it."""
-        return self._applier.is_within_command
+    def is_paused(self) -> bool:
+        """Whether commands wait: for a long one that the next tick continues, or because the engine is held."""
+        return self._applier.is_within_command or self.engine.is_held
 
     @property
     def commit_index(self) -> int:
@@ -188,7 +188,7 @@ class Core:
     @property
     def is_quiet(self) -> bool:
         """Whether this replica leads, and a command proposed now would be the next one to be applied."""
-        return self.leads_term is not None and not self._queue and not self._pending
+        return self.leads_term is not None and not self._queue and not self._pending and not self.engine.is_held
 
     @property
     def due_at(self) -> float:
@@ -301,7 +301,7 @@ class Core:
             self._notify_leadership()
         if self._answers:
             self._run_callbacks()
-        if self.applied_index != self._announced_index and not self.is_within_command:
+        if self.applied_index != self._announced_index and not self.is_paused:
             self._announced_index = self.applied_index
             self.on_applied(self.applied_index)
         if engine.schedule.due_at != due_at or self._snapshot_requests:
@@ -447,7 +447,7 @@ class Core:
             self._send_frame(peer, encode(message))
 
     def _notify_leadership(self) -> None:
-        if self.leads_term is None and self.engine.established and not self.is_within_command:
+        if self.leads_term is None and self.engine.established and not self.is_paused:
             self.leads_term = self.engine.term
             self._leadership_changes.append((True, self.leads_term))
         changes, self._leadership_changes = self._leadership_changes, []
@@ -486,7 +486,7 @@ class Core:
     def _snapshot_due(self) -> bool:
         newest = self._store.newest
         entries = self.engine.applied - (newest.index if newest else FIRST_INDEX)
-        if not entries or self._applier.is_within_entry:
+        if not entries or self._applier.is_within_entry or self.engine.is_held:
             return False
         if self._snapshot_requests:
             return True

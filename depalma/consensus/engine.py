@@ -115,6 +115,8 @@ class Engine:
         #: whether another tick has work to do at once, without a new message or a timeout
         self.needs_tick = False
         self._indexes_seen = (0, 0)
+        #: set by the owner: committed entries wait, and the state machine stays as it is
+        self.is_held = False
         self._paused_entry = 0
         self._grace_given = False
         self._warned_not_joined = False
@@ -501,6 +503,8 @@ class Engine:
 
     def on_commit(self) -> None:
         """Apply committed entries in order, but stop before heartbeats would be late."""
+        if self.is_held:
+            return
         raft, started = self._raft, self._clock.monotonic()
         for index in range(raft.applied + 1, raft.commit_index + 1):
             if self._callbacks.apply_entry(index, self._log.entry(index)[0]):

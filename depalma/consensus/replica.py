@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -156,6 +157,17 @@ class Replica:
     async def confirm_leadership(self, *, timeout_s: float = 10.0) -> None:
         """Like `barrier`, but without waiting until the commands of this replica's own term are applied."""
         await self._ask(self._core.confirm_leadership, timeout_s)
+
+    @contextmanager
+    def held(self) -> Iterator[None]:
+        """Apply nothing and take no snapshot during the block; heartbeats and replication go on. Do not nest it."""
+        self._core.engine.is_held = True
+        try:
+            yield
+        finally:
+            self._core.engine.is_held = False
+            self._core.engine.needs_tick = True
+            self._wake()
 
     @property
     def members(self) -> Members:
@@ -344,7 +356,7 @@ class Replica:
             self._on_fatal(error)
             return
         self._is_ticking = False
-        if self._core.is_within_command:
+        if self._core.is_paused:
             # Callers wait for work that goes on, not for a majority. After a timeout they would only ask again.
             self._deadlines.postpone(_AFTER_LONG_COMMAND_S)
         if more:

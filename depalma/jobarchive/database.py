@@ -172,7 +172,7 @@ class Database(Connection):
             _remove(db, ids)
             self._note(db, Dropped(max(ids), old[-1][1], reason))
         # As a script, which runs to its end: on Python 3.11 `execute` stops this pragma after the first page.
-        self._db.executescript("PRAGMA incremental_vacuum")
+        self._db.executescript("PRAGMA incremental_vacuum(2000)")
         return True
 
     def note_dropped(self, dropped: Dropped) -> None:

@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.accounting import HostUse, JobUse
+from depalma.jobarchive import detail as details
 from depalma.jobarchive.usage import asked_for, host_uses, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.jobs import Alternative
@@ -27,8 +28,6 @@ from depalma.state.queries.views import command_of, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
 from depalma.state.task_states import CANCELLED, FAILED, FINAL_CODES, LOST, SUCCEEDED, TIMED_OUT, WORDS
 
-#: Increased when older releases cannot read what this one writes.
-FORMAT = 1
 #: The last characters of an error that are kept, for the first LONG_ERRORS tasks; the others keep LINE_CHARACTERS.
 ERROR_CHARACTERS = 1_000
 LONG_ERRORS = 100
@@ -95,7 +94,6 @@ class RawRecord(Struct, frozen=True, gc=False):
 
 _encode = msgspec.msgpack.Encoder().encode
 _head = msgspec.msgpack.Decoder(Head)
-_image = msgspec.msgpack.Decoder(JobRecord)
 
 
 def parts(jobs: Iterable[Job], at_most: int) -> Iterator[list[Job]]:
@@ -124,9 +122,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
             yield
     histories: list[tuple[int, AttemptHistory]] = []
     for number, position in enumerate(list(job.histories), 1):
-        history = job.histories.get(position)
-        if history is None:
-            return None  # the job was forgotten and freed meanwhile
+        history = job.histories[position]
         attempts = [replace(past, reason=past.reason[-LINE_CHARACTERS:], tail=None) for past in history.attempts]
         histories.append((position, replace(history, attempts=attempts)))
         if number % _HISTORIES == 0:
@@ -148,7 +144,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
 
 
 def pack(raw: RawRecord) -> Record:
-    """Returns the record of a job. Takes long for a large one: do not call it on the event loop."""
+    """Returns the record of a job, and uses `raw` up. Takes long for a large one: do not call it on the event loop."""
     stored = raw.stored
     if raw.done:
         stored.done = replace(
@@ -160,8 +156,10 @@ def pack(raw: RawRecord) -> Record:
             table=_shortened([outcome for part in raw.done for outcome in part.table]),
             usage=b"".join(part.usage for part in raw.done),
         )
-    compressor = zlib.compressobj(2)
-    detail = compressor.compress(bytes([FORMAT])) + compressor.compress(_encode(stored)) + compressor.flush()
+    detail = details.encode(stored)
+    for copies in (stored.histories, stored.done.table if stored.done else []):
+        while copies:  # freeing millions at once would hold the interpreter too
+            del copies[-_HISTORIES:]
     return Record(
         raw.id, raw.name, raw.user, raw.state, stored.submitted_at, stored.started_at, raw.finished_at,
         len(stored.states), raw.head.tags, _encode(raw.head), detail,
@@ -206,10 +204,7 @@ def _in_order(data: bytes, size: int) -> bytes:
 def unpack(detail: bytes) -> Job:
     """Returns the job for the views of the state, without its arguments and results. Errors: BadRecord."""
     try:
-        data = zlib.decompress(detail)
-        if data[:1] != bytes([FORMAT]):
-            raise BadRecord(f"it has format {data[:1].hex()}; this release reads format {FORMAT}: upgrade it")
-        stored = _image.decode(memoryview(data)[1:])
+        stored = details.decode(detail)
         if stored.done is not None:
             done = stored.done
             rows = len(done.tasks) // 8
@@ -224,7 +219,7 @@ def unpack(detail: bytes) -> Job:
         job = job_of(stored, {})
         if len(job.done) != sum(job.tally):
             job.done.recount(lambda index: job.states[index - job.first] in FINAL_CODES)
-    except (zlib.error, msgspec.MsgspecError, ValueError, IndexError, KeyError) as error:
+    except (zlib.error, msgspec.MsgspecError, ValueError, TypeError, IndexError, KeyError) as error:
         raise BadRecord(f"{type(error).__name__}: {error}") from error
     return job
 

@@ -18,6 +18,8 @@ ANY: Key = ("any",)
 HOSTS: Key = ("hosts",)
 CODE: Key = ("code",)
 LEADER: Key = ("leader",)
+#: No change: a long computation has left the state to others again.
+AT_REST: Key = ("at rest",)
 
 
 class ChangeNotifier:
@@ -51,8 +53,13 @@ class ChangeNotifier:
         for watcher in self._watchers:
             watcher(keys)
         for key in (*keys, ANY):
-            for callback in tuple(self._callbacks.get(key, {}).values()):
-                callback()
+            if key in self._callbacks:
+                self.wake(key)
+
+    def wake(self, key: Key) -> None:
+        """Notifies the subscribers of this key alone."""
+        for callback in tuple(self._callbacks.get(key, {}).values()):
+            callback()
 
     async def wait(self, keys: Collection[Key], timeout_s: float) -> bool:
         """Returns True at the next change of one of `keys`, False after the timeout."""
@@ -85,7 +92,7 @@ class ChangeNotifier:
                 unsubscribe()
 
 
-async def between_commands(machine: ClusterStateMachine, notifier: ChangeNotifier) -> None:
-    """Returns when no command is half applied; that holds until the caller next awaits something."""
-    while machine.state.is_half_applied:
-        await notifier.wait((ANY,), timeout_s=60.0)
+async def state_at_rest(machine: ClusterStateMachine, notifier: ChangeNotifier) -> None:
+    """Returns when no long command or computation is using the state; that holds until the caller's next await."""
+    while machine.state.is_in_use:
+        await notifier.wait((ANY, AT_REST), timeout_s=60.0)

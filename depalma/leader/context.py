@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
 from depalma.leader.rates import Rates
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AnyCommand, Applied
+from depalma.state.steps import Steps
+
+T = TypeVar("T")
 
 
 class ArchiveOfJobs(Protocol):
@@ -55,6 +58,9 @@ class LeaderContext(Protocol):
 
     async def execute(self, command: AnyCommand) -> Applied:
         """Proposes the command and waits until it is applied. Errors: Rejected, NotLeader, OutcomeUnknown."""
+
+    async def compute(self, work: Steps[T]) -> T:
+        """Returns the result of work that has the state to itself; long work leaves the loop to heartbeats."""
 
     async def barrier(self) -> None:
         """Returns once it is certain that this master led after the call began. Errors: NotLeader, OutcomeUnknown."""

@@ -14,7 +14,6 @@ from collections.abc import Mapping
 from depalma import dispatcher
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
-from depalma.event_loop import SLICE_S
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.leader.host_capacity import HostCapacity
@@ -24,6 +23,7 @@ from depalma.scheduler.first_tasks import FirstTasks
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
 from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, SubmitJob
+from depalma.state.steps import Steps
 
 log = logging.getLogger(__name__)
 
@@ -38,8 +38,6 @@ PAUSE_S = 0.2
 LEAST_PAUSE_S = 1e-3
 #: How often to check whether a host is still busy with other programs.
 RETRY_S = 1.0
-#: So many new job classes, or changes of hosts, are left for a round to compare with each other.
-_UNINDEXED = 20
 
 
 class DispatchLoop:
@@ -53,7 +51,6 @@ class DispatchLoop:
         self._waiting = WaitingTasks(context, sessions)
         self._first_tasks = FirstTasks()
         self._wake = asyncio.Event()
-        self._indexed = 0  #: job classes and changes of hosts that there had been at the last round
 
     def wake(self) -> None:
         """Starts a round: jobs, hosts or capacity have changed."""
@@ -79,26 +76,8 @@ class DispatchLoop:
         context = self._context
         while True:
             await self._wait_for_change()
-            await self._index_hosts()
-            if context.state.is_half_applied:
-                continue  # the end of the command wakes this loop again
             began_s, spent_s = context.clock(), context.spent()
-            hosts = self._host_capacity.now()
-            self._hosts_busy = self._host_capacity.busy
-            self._waiting.look(hosts)
-            nested = self._waiting.are_uncounted
-            commands = dispatcher.plan(
-                context.state,
-                hosts,
-                context.rates.mean_s,
-                context.wall(),
-                context.term,
-                ROUND_LIMIT,
-                nested=nested,
-                pauses=self._sessions.review.pauses.by_job,
-            )
-            if not commands and context.state.ready.preempting:
-                self._preempt(hosts)
+            commands = await context.compute(self._plan())
             tasks = sum(len(refs) for command in commands for _, refs in dispatcher.parts(command))
             wasted_s = context.spent() - spent_s - TASK_S * tasks
             if commands and await self._commit(commands):
@@ -109,19 +88,26 @@ class DispatchLoop:
                 self._wake.set()
             await self._pause(began_s + SHARE * wasted_s)
 
-    async def _index_hosts(self) -> None:
-        """Prepares a round in slices after a large change: one graph may bring 10,000 job classes."""
-        state = self._context.state
-        changes = state.ready.classes_made + state.host_index.version
-        if changes - self._indexed > _UNINDEXED:
-            # By the context's clock, not by `in_slices`: a simulated leader must not depend on real time.
-            pause_at = self._context.clock() + SLICE_S
-            for _ in dispatcher.index_hosts(state):
-                if self._context.clock() > pause_at:
-                    await asyncio.sleep(0)
-                    pause_at = self._context.clock() + SLICE_S
-        if not state.is_half_applied:
-            self._indexed = changes
+    def _plan(self) -> Steps[list[dispatcher.Assignment]]:
+        """Returns the assignments of one round; if there are none, makes room for jobs that preempt."""
+        context = self._context
+        hosts = self._host_capacity.now()
+        self._hosts_busy = self._host_capacity.busy
+        self._waiting.look(hosts)
+        nested = self._waiting.are_uncounted
+        commands = yield from dispatcher.plan_in_steps(
+            context.state,
+            hosts,
+            context.rates.mean_s,
+            context.wall(),
+            context.term,
+            ROUND_LIMIT,
+            nested=nested,
+            pauses=self._sessions.review.pauses.by_job,
+        )
+        if not commands and context.state.ready.preempting:
+            self._preempt(hosts)
+        return commands
 
     async def _pause(self, until_s: float) -> None:
         """Waits after a round that took long for what it assigned, so that the next one covers more changes. Otherwise

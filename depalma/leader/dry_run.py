@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from math import inf
 
-from depalma.dispatcher import HostOffer, parts, plan
+from depalma.dispatcher import HostOffer, parts, plan_in_steps
 from depalma.model import JobSpec
 from depalma.model.policy_views import TrialView
 from depalma.scheduler.backfill import latest_start
@@ -19,7 +19,7 @@ from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.quotas import holders_of
-from depalma.state.steps import Steps, at_once
+from depalma.state.steps import Steps, without_pauses
 from depalma.state.task_states import BLOCKED, FINAL_CODES, QUEUED
 
 #: Most tasks that a dry run places, as in one round of dispatch.
@@ -29,29 +29,29 @@ _OF_WAITER = bytes(QUEUED if code in FINAL_CODES else BLOCKED for code in range(
 _TASKS_AT_ONCE = 100_000
 
 
-def trial(
+def trial_in_steps(
     state: ClusterState,
     hosts: Mapping[str, HostOffer],
     mean_s: Mapping[int, float],
     spec: JobSpec,
     now: float,
-    states: bytearray | None = None,
-) -> TrialView:
+) -> Steps[TrialView]:
     """Returns what the dispatcher would do with the job, and leaves the state as it was. Its dependencies must
-    exist. `states`: the result of `first_states`, if the caller has computed it in slices."""
+    exist. Between the steps the job is in the state, which nobody else may use."""
     if never := doomed(state, spec):
         why = f"{never}, so it would be cancelled at once"
         return TrialView(tasks=spec.count, starting={}, waiting=0, starts_by=None, lines=[], forecast=why)
     job = Job(state.next_job, spec, state.code_index_for(spec), now)
     known = spec.user in state.shares.by_user
     job.unmet = dict.fromkeys(one for one in spec.after if not state.jobs[one.job].is_final)
-    job.states = at_once(first_states(state, spec)) if states is None else states
+    job.states = yield from first_states(state, spec)
     job.blocked = job.states.count(BLOCKED)
     state.jobs[job.id] = job
     try:
         state.ready.refresh(job, now)
         starting: Counter[str] = Counter()
-        for command in plan(state, hosts, mean_s, now, 0, ROUND):
+        commands = yield from plan_in_steps(state, hosts, mean_s, now, 0, ROUND)
+        for command in commands:
             for host, refs in parts(command):
                 count = sum(ref[0] == job.id for ref in refs)
                 if count:
@@ -59,6 +59,7 @@ def trial(
         waiting = job.queued - sum(starting.values())
         starts_by = now if starting else _starts_by(state, hosts, job, now)
         about = Forecast(now, "") if starting else Forecaster(state, hosts, mean_s, now).start(job)
+        yield
         lines = explain(state, job, None) if waiting else []
         return TrialView(
             tasks=job.total,
@@ -77,10 +78,13 @@ def trial(
             state.shares.forget(spec.user)
 
 
+trial = without_pauses(trial_in_steps)
+
+
 def first_states(state: ClusterState, spec: JobSpec) -> Steps[bytearray]:
     """Returns the states of a new job's tasks: blocked where a task that they wait for has not ended, else queued."""
     states, first = bytearray(spec.count), spec.first_index
-    for source in [state.jobs[one.job] for one in spec.after if one.each and one.job in state.jobs]:
+    for source in [state.jobs[one.job] for one in spec.after if one.each]:
         common = range(max(first, source.first), min(first + spec.count, source.first + source.total))
         for start in common[::_TASKS_AT_ONCE]:
             stop = min(start + _TASKS_AT_ONCE, common.stop)

@@ -20,6 +20,7 @@ from depalma.state.queue.quotas import Amounts, Holder, add, holders_of
 from depalma.state.queue.ready_jobs import JobClass, JobQueue
 from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.queue.user_shares import UserUsage
+from depalma.state.steps import Steps
 
 #: What a task is taken to need that nobody knows anything about.
 UNKNOWN_S = 1.0
@@ -177,7 +178,7 @@ class PriorityQueue:
         self._users: list[tuple[float, int]] = []  #: heap of those who were, by key and number
         self._read: dict[int, _UserCursors] = {}
 
-    def first(self) -> QueueCursor | None:
+    def first(self) -> Steps[QueueCursor | None]:
         """Returns the queue that comes first; None when there is none left."""
         users, order, key_of = self._users, self._order, self._fair_share.key
         queues_by_user, may_have_more = self._level.queues_by_user, self._fair_share.may_have_more
@@ -196,7 +197,11 @@ class PriorityQueue:
                 heapreplace(users, (now, number))
                 continue
             # A user at a limit reserves nothing, so their jobs are not even looked at.
-            cursor = self._cursor_of(self._read[number]) if may_have_more(queues_by_user[number].usage) else None
+            cursor = (
+                (yield from self._cursor_of(self._read[number]))
+                if may_have_more(queues_by_user[number].usage)
+                else None
+            )
             if cursor is not None:
                 return cursor
             heappop(users)
@@ -214,7 +219,7 @@ class PriorityQueue:
         read = self._read[self._users[0][1]]
         return read.at == len(read.heads) and len(read.cursors) == 1
 
-    def _cursor_of(self, read: _UserCursors) -> QueueCursor | None:
+    def _cursor_of(self, read: _UserCursors) -> Steps[QueueCursor | None]:
         """Returns the queue of a user that has their oldest job; None when there is none left."""
         heads, cursors, admits = read.heads, read.cursors, self._admits
         while True:
@@ -227,6 +232,7 @@ class PriorityQueue:
                         placed = self._fair_share.placed_first
                         cursor = self._cursors[queue] = QueueCursor(self._state, queue, queue.jobs, placed)
                     heappush(cursors, (cursor.job.id, read.at, cursor))
+                yield
             if not cursors:
                 return None
             job, each, cursor = cursors[0]

@@ -20,7 +20,16 @@ from msgspec import Struct
 from depalma.model import MAX_TASKS
 from depalma.scheduler.capacity_timeline import CapacityTimeline, Takes, level
 from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of
-from depalma.scheduler.queue_ahead import Before, LimitedWork, QueuedWork, TaskDurations, before, bounds, held_apart
+from depalma.scheduler.queue_ahead import (
+    Before,
+    LimitedWork,
+    QueuedWork,
+    TaskDurations,
+    before,
+    bounds,
+    held_apart,
+    typical,
+)
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
@@ -31,6 +40,8 @@ from depalma.state.queue.quotas import Holder, amount, holders_of, in_units
 #: How far a chain of jobs that wait for each other is followed, and how many of them are looked at in all.
 _MOST_LINKS = 20
 _MOST_SOURCES = 20
+#: Each of them costs a look at the queue, so no further one is followed after so many queued jobs.
+_MOST_QUEUED = 5_000
 #: Jobs that are named one by one.
 _NAMED = 3
 
@@ -75,6 +86,8 @@ class Forecaster:
         self._fits: dict[Job, list[HostCandidate]] = {}
         self._known: dict[int, tuple[list[QueuedWork], list[LimitedWork]]] = {}  #: what comes before a job
         self._ends: dict[tuple[int, bool], float] = {}  #: of jobs that are waited for, see `_end`
+        #: jobs of the queue that were looked at, and about as many as the job that is asked about will add
+        self._queued = sum(len(each.classes) for each in state.ready.levels.values())
         state.host_index.begin(state.hosts)
 
     def start(self, job: Job) -> Forecast:
@@ -120,6 +133,8 @@ class Forecaster:
             source = self._state.jobs.get(one.job)
             if source is not None and not (one.each and job.queued > job.blocked):
                 at = max(at, self._end(source, links - 1, first=one.each))
+        if at == inf or (links < _MOST_LINKS and self._queued > _MOST_QUEUED):
+            return inf
         fitting = self._fitting(job)
         at = max([at, *(level(timeline, self._now) for timeline in self._timelines(job, fitting))])
         if job.request.gang:
@@ -231,7 +246,9 @@ class Forecaster:
         if known is not None:
             return known
         found = [*before(self._state, job, self._durations, self._now), *self._at_own_limit(job)]
-        work = [QueuedWork(each, tasks, self._durations.of(each)) for each, tasks in found if each.id != job.id]
+        self._queued += len(found)
+        others = typical([(each, tasks) for each, tasks in found if each.id != job.id])
+        work = [QueuedWork(each, tasks, self._durations.of(each)) for each, tasks in others]
         known = self._known[job.id] = held_apart(self._state, work)
         return known
 

@@ -59,10 +59,10 @@ def preemptions(
     left = MOST
     for priority in state.ready.priorities():
         level = state.ready.levels[priority]
-        if _is_held_up(state, level, freed_hosts):
+        if left <= 0 or _is_held_up(state, level, freed_hosts):
             return
         for job_class in level.classes.values():
-            if job_class.request.preempts:
+            if left > 0 and job_class.request.preempts and any(_wanted(state, job_class, left)):
                 requests = job_class.request.variants
                 fitting = [
                     (request, freed)
@@ -223,15 +223,17 @@ class _FreedHost:
 
 def _is_held_up(state: ClusterState, level: PriorityLevel, freed_hosts: list[_FreedHost]) -> bool:
     """Returns whether a job of the level would take any room that is made, and does not preempt."""
+    widest = max((freed.slots for freed in freed_hosts), default=0)
     return any(
-        not job_class.request.preempts
-        and any(
+        any(
             not misfit(request, freed.host, freed.slots)
             for freed in freed_hosts
             for request in job_class.request.variants
         )
         for job_class in level.classes.values()
-        if state.host_index.of(job_class, state.hosts)  # most job classes of a long queue fit no host at all
+        if not job_class.request.preempts
+        and any(request.slots <= widest for request in job_class.request.variants)
+        and state.host_index.of(job_class, state.hosts)  # most job classes of a long queue fit no host at all
         and all(state.limits.room(gate) > 0 for gate in job_class.gates)
         and any(_room_of_user(state, job_class, queue.usage) > 0 for queue in job_class.queues.values())
     )

@@ -21,6 +21,7 @@ _LATEST = 20
 #: Jobs of a queue that are looked at: all of those of a short queue, one of each queue when there are very many.
 _OF_A_QUEUE = 20
 _MANY_QUEUES = 500
+_TYPICAL_JOBS = 200
 #: A task that runs for longer than the others did is taken to need so much of their mean still.
 _LEAST_LEFT = 0.1
 #: So many tasks of a job (it need not be whole) come first.
@@ -83,6 +84,15 @@ def before(state: ClusterState, job: Job, durations: TaskDurations, now: float) 
                 yield from _waiting(state, user_queues, most, inf)
         else:
             yield from _shared(state, level, job, durations, most, now)
+
+
+def typical(waiting: list[Before]) -> list[Before]:
+    """Returns the same tasks; of very many jobs, as those of fewer jobs that each stand for their neighbours."""
+    if len(waiting) <= _MANY_QUEUES:
+        return waiting
+    size = ceil(len(waiting) / _TYPICAL_JOBS)
+    groups = (waiting[start : start + size] for start in range(0, len(waiting), size))
+    return [(max(group, key=lambda each: each[1])[0], sum(tasks for _, tasks in group)) for group in groups]
 
 
 def bounds(state: ClusterState, job: Job) -> Iterator[tuple[tuple[str, str], int]]:

@@ -57,7 +57,7 @@ class ClusterState:
 
     __slots__ = (
         "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
-        "feature_level", "host_index", "hosts", "invitations", "is_half_applied", "jobs", "limits", "masters", "nested",
+        "feature_level", "host_index", "hosts", "invitations", "is_in_use", "jobs", "limits", "masters", "nested",
         "next_job", "origin", "people", "quotas", "ready", "removed", "revocations", "schedules", "shares", "term",
         "timers", "version", "webhooks",
     )  # fmt: skip
@@ -80,7 +80,7 @@ class ClusterState:
         self.people = Users()
         self.audit: deque[AuditEntry] = deque(maxlen=KEEP_ENTRIES)
         self.origin: Origin | None = None  #: of the command that is being applied
-        self.is_half_applied = False  #: a long command has paused; see DESIGN.md
+        self.is_in_use = False  #: a long command or computation has paused, and readers wait; see DESIGN.md
         self.webhooks = Webhooks()
         self.limits = ConcurrencyLimits()
         self.quotas = Quotas()

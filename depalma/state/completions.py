@@ -332,6 +332,11 @@ class Completions(Sequence[int]):
         return self._ordinals[self._tasks[place] - self._first] == place + 1
 
     @property
+    def table(self) -> list[SharedOutcome]:
+        """Returns the list of outcomes itself, for whoever frees it."""
+        return self._table
+
+    @property
     def rows(self) -> int:
         """Returns how many records there are in the columns, those that count no more included."""
         return len(self._tasks)
@@ -384,7 +389,6 @@ class Completions(Sequence[int]):
         count = min(count, len(self._results))
         del self._results[len(self._results) - count :]
         del self._tails[len(self._results) :]
-        del self._table[len(self._results) :]
         return count
 
     def blobs(self) -> Iterator[str]:

@@ -76,8 +76,8 @@ class Job:
     """A job. Only commands change it, by its methods; `index` is a task's index, `position` counts from 0."""
 
     __slots__ = (
-        "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "cancelling", "chunks",
-        "code_index", "counted",
+        "__weakref__", "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "cancelling",
+        "chunks", "code_index", "counted",
         "cursor", "delayed", "done", "exit_code_seen", "finished_at", "first", "first_bad", "gangs", "held",
         "histories", "id", "masks", "open", "queue", "ready", "request", "requeued", "running", "spec", "started_at",
         "states", "submitted_at", "submitted_by", "suspension", "tally", "unmet",

@@ -168,7 +168,7 @@ def apply(
 
 
 def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | None) -> Steps[Outcome]:
-    state.is_half_applied = True
+    state.is_in_use = True
     state.origin, first_event = origin, state.events.next_index
     state.dedup.now = state.version = state.version + 1
     outcome: Applied | CommandRejected
@@ -186,7 +186,7 @@ def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | N
         state.host_index.note(state.changes.hosts, state.hosts)
     if state.events.fresh:
         yield from collect(state)
-    state.is_half_applied = False
+    state.is_in_use = False
     return outcome
 
 

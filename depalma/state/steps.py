@@ -5,10 +5,11 @@ The result never depends on where, or whether, it is paused. DESIGN.md says what
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
-from typing import TypeAlias, TypeVar
+from typing import ParamSpec, TypeAlias, TypeVar
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 #: Work that returns a T. Nothing happens until it is run: by `yield from`, `at_once` or `event_loop.in_slices`.
@@ -29,8 +30,22 @@ def at_once(steps: Steps[T]) -> T:
         return result
 
 
+def without_pauses(work: Callable[P, Steps[T]]) -> Callable[P, T]:
+    """Returns a plain function that does the same work at once."""
+    return lambda *arguments, **options: at_once(work(*arguments, **options))
+
+
 def batches(values: Iterable[T]) -> Iterator[list[T]]:
     """Yields the values in lists of one step each."""
     remaining = iter(values)
     while batch := list(islice(remaining, BATCH)):
         yield batch
+
+
+def listed(values: Iterable[T]) -> Steps[list[T]]:
+    """Returns the values of a lazy iterable, one a step."""
+    found = []
+    for value in values:
+        found.append(value)
+        yield
+    return found

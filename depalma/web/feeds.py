@@ -141,7 +141,7 @@ class _Feed:
 
     async def _refresh(self) -> None:
         api, watch = self._api, self._first
-        await api.between_commands()
+        await api.state_at_rest()
         try:
             api.access.authorise(watch.caller, watch.route.permission, watch.request)
             response = await watch.route.handler(api, watch.request)

@@ -20,13 +20,13 @@ from tests.support.one_master import agent, beating_until, running_master, submi
 def rounds(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """When each round began."""
     begun: list[float] = []
-    plan = dispatcher.plan
+    plan = dispatcher.plan_in_steps
 
     def noted(*arguments: object, **options: object) -> object:
         begun.append(time.monotonic())
         return plan(*arguments, **options)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(dispatcher, "plan", noted)
+    monkeypatch.setattr(dispatcher, "plan_in_steps", noted)
     return begun
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import AsyncIterator
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -12,10 +13,12 @@ import aiohttp
 import msgspec
 import pytest
 
-from depalma.master import Master
+from depalma.leader.dry_run import trial_in_steps
+from depalma.master import Disposal, Master
 from depalma.model import MAX_TASKS, Load
 from depalma.model.protocol import Heartbeat, HeartbeatAnswer, Welcome
 from depalma.state import commands as c
+from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
 from tests.support.large_commands import AT, graph, spec
 from tests.support.one_master import agent, eventually, running_master
@@ -108,8 +111,56 @@ async def test_a_repeated_graph_goes_into_the_log_once(slow: Slow, monkeypatch: 
 async def test_what_no_master_could_hold_or_check_in_time_is_refused_by_name(slow: Slow) -> None:
     for path, body, said in (
         ("/v1/graphs", {"jobs": [spec(count=MAX_TASKS)] * 11}, "up to 100000000 in one graph"),
+        ("/v1/jobs/hold", {"jobs": [1] * 400_000}, "more than 300000 entries"),
         ("/v1/jobs", spec(tags=("ü",) * 20_000), "tags: 20000 entries given"),
         ("/v1/schedules", {"name": "a", "cron": "1-0 " * 10_000, "job": spec()}, "cron: 40000 characters given"),
     ):
         assert said in (await slow.call("POST", path, body))["detail"]
     assert await slow.call("POST", "/v1/jobs", spec(env={"LONG": "x" * 130_000})) == {"id": 1}
+
+
+async def test_a_long_dry_run_is_seen_by_nobody_and_leaves_nothing_when_cancelled(slow: Slow) -> None:
+    master = slow.master
+
+    def endless_dry_run():
+        with closing(trial_in_steps(master.state, {}, {}, spec(name="tried"), AT)) as steps:
+            while not master.state.jobs:
+                next(steps)
+            while True:
+                yield
+
+    async with agent(master) as host:
+        await host.next(Welcome)
+        dry_run = asyncio.create_task(master.compute(endless_dry_run()))
+        await eventually(lambda: master.state.is_in_use)
+        submitted = asyncio.create_task(master.execute(graph([spec(name="real")])))
+        read = asyncio.create_task(slow.call("GET", "/v1/jobs?consistency=stale&name=tried"))
+        snapshot = asyncio.create_task(master.replica.snapshot())
+
+        for sequence in range(5):
+            await host.say(Heartbeat(sequence, 0.0, Load(), 1))
+            await host.next(HeartbeatAnswer)
+        assert master.replica.commit_index > master.replica.applied_index
+        assert not any(each.done() for each in (submitted, read, snapshot))
+        dry_run.cancel()
+
+        assert (await submitted).value == (1,)
+        assert (await read)["jobs"] == []
+        await snapshot
+        master.state.check_invariants()
+
+
+async def test_outcomes_of_a_forgotten_job_are_freed_gradually_once_nobody_reads_it() -> None:
+    job = Job(1, spec(count=5_000), 0, AT)
+    for position in range(job.total):
+        job.cancel_waiting([position], AT, f"reason {position}")
+    outcomes = job.done.table
+
+    Disposal().take([job])
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert len(outcomes) == 5_000
+    del job
+
+    assert outcomes
+    await eventually(lambda: not outcomes)

@@ -171,6 +171,15 @@ def unlike_jobs(scale: float) -> Commands:
     yield "cancel", c.CancelJobs("", jobs, AT)
 
 
+def unlike_sizes(scale: float) -> Commands:
+    """Jobs of all sizes fit every host and find no room; one more waits for twenty of them."""
+    count = int(MAX_GRAPH * scale) - 1
+    fields = {"on_host": "", "cpus": 1.5, "timeout_s": 60, "preempt": True, "count": 4, "max_running": 2}
+    sized = (spec(memory_bytes=count - each, gang=2 * (each % 2), **fields) for each in range(count))
+    jobs = yield "submit", graph([*sized, spec(*(Dependency(each - count) for each in range(20)), on_host="")])
+    yield "cancel", c.CancelJobs("", jobs, AT)
+
+
 def many_jobs(scale: float) -> Commands:
     """A limit and a quota are set for the tag of a very long queue."""
     for _ in range(10):
@@ -183,4 +192,5 @@ def many_jobs(scale: float) -> Commands:
 CLIENT_SHAPES: tuple[Shape, ...] = (
     chain, dense_graph, fan_of_tasks, paired_arrays, unpaired_array, scattered_tasks, gangs, unlike_jobs,
 )  # fmt: skip
-SHAPES: tuple[Shape, ...] = (*CLIENT_SHAPES, lost_chain, failed_array, start_deadlines, many_jobs)
+SHAPES: tuple[Shape, ...] = (*CLIENT_SHAPES, lost_chain, failed_array, start_deadlines, unlike_sizes, many_jobs)
+WITH_HUGE_ARRAYS = (fan_of_tasks, paired_arrays, unpaired_array, scattered_tasks, gangs, failed_array)

@@ -23,6 +23,7 @@ from depalma.model.lease import DRIFT
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.steps import Steps, at_once
 from depalma.testing.clock import ManualClock, SkewedClock
 from depalma.testing.cluster import Answer, SimCluster
 from depalma.testing.node import SimNode
@@ -141,6 +142,10 @@ class SimMaster:
     async def confirm_leadership(self) -> None:
         """See LeaderContext; no command pauses here."""
         await self.barrier()
+
+    async def compute(self, work: Steps[Any]) -> Any:
+        """See LeaderContext."""
+        return at_once(work)
 
     async def barrier(self) -> None:
         """See LeaderContext."""

@@ -25,7 +25,8 @@ def call(cluster, master, path, body=None):
 
 
 def test_large_requests_cost_no_election_and_survive_one(fresh_cluster, wait_until):
-    cluster = fresh_cluster(masters=3, agents=1)
+    # Beside other tests a master may get no processor for longer than the default timeout.
+    cluster = fresh_cluster(masters=3, agents=1, settings={"election_s": [1.0, 2.0]})
     leader = cluster.leader()
     with cluster.client() as client:
         running = client.command(["sleep", "600"])

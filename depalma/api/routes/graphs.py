@@ -28,7 +28,7 @@ class GraphCreated(Struct, frozen=True):
     ids: list[int]  #: in the order of the jobs
 
 
-_GRAPH = BodyDecoder(GraphToSubmit)
+_GRAPH = BodyDecoder(GraphToSubmit, many_jobs=True)
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:

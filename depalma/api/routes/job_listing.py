@@ -20,7 +20,6 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_flag, query_integer, query_moment
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import JobList
-from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.search import JobQuery
 from depalma.jobarchive.usage import host_uses, job_use
@@ -46,9 +45,8 @@ async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
     since, until = query_moment(request, "since"), query_moment(request, "until")
     with_archive = query_flag(request, "all") or since is not None
     wanted = _wanted(request, ended_since=since if with_archive else now() - RECENT_S, submitted_before=until)
-    state = api.state
-    version = state.version
-    live = await _live(api, wanted, before, limit + 1, lambda job: job_view(state, job))
+    live = await _live(api, wanted, before, limit + 1, lambda job: job_view(api.state, job))
+    version = api.state.version
     if not with_archive:
         last = live[limit - 1].id if len(live) > limit else None
         return api.reply(
@@ -108,15 +106,15 @@ async def _live(api: Api, wanted: JobQuery, before: int, limit: int, show: Calla
         jobs, found = api.state.jobs, []
         ids = list(jobs)
         for place in reversed(range(bisect_left(ids, before))):
-            job = jobs.get(ids[place])  # it may have been forgotten between two slices
-            if job is not None and fits(job):
+            job = jobs[ids[place]]
+            if fits(job):
                 found.append(show(job))
                 if len(found) == limit:
                     break
             yield
         return found
 
-    return await in_slices(search())
+    return await api.services.compute(search())
 
 
 async def _use(job: Job) -> JobUse:

@@ -14,9 +14,7 @@ from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import prepare_items, prepare_spec
-from depalma.dispatcher import index_hosts
-from depalma.event_loop import in_slices
-from depalma.leader.dry_run import first_states, trial
+from depalma.leader.dry_run import trial_in_steps
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.policy_views import TrialView
@@ -83,13 +81,11 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
     await services.barrier()
-    states = await in_slices(first_states(api.state, spec))
-    await in_slices(index_hosts(api.state))
-    await api.between_commands()
     spec = spec_as_stored(spec, api.state)
     if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
-    return api.reply(request, trial(api.state, services.free_capacity(), services.rates.mean_s, spec, now(), states))
+    work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now())
+    return api.reply(request, await services.compute(work))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:

@@ -16,7 +16,6 @@ from depalma.api.routes.blobs import send_file
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.api.routes.jobs import find_job
 from depalma.api.schemas import Lines, TaskList
-from depalma.event_loop import list_in_slices
 from depalma.leader.task_failures import with_failures
 from depalma.model import TaskState, TaskView
 from depalma.scheduler.preemption import ending_lines
@@ -24,6 +23,7 @@ from depalma.state.jobs import Job
 from depalma.state.queries.explanation import why as explain_waiting
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import task_view, task_views
+from depalma.state.steps import listed
 
 
 def find_task(api: Api, text: str) -> tuple[Job, int]:
@@ -53,9 +53,9 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     state = cast(TaskState | None, query_choice(request, "state", STATES) or None)
     after = query_integer(request, "after", -1, least=-1)
     limit = query_integer(request, "limit", 1000, least=1, most=MAX_PAGE)
-    version = api.state.version
     views = task_views(api.state, job, state, after, limit + 1)
-    found = await list_in_slices(_with_outage(api, job, view) for view in views)
+    found = await api.services.compute(listed(_with_outage(api, job, view) for view in views))
+    version = api.state.version
     tasks = await with_failures(api.state, api.services.blobs, found[:limit])
     return api.reply(request, TaskList(await api.rows(request, tasks), len(found) > limit), version=version)
 

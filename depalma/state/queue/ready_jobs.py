@@ -143,7 +143,6 @@ class ReadyJobs:
         self.levels: dict[int, PriorityLevel] = {}
         self.fed_at: dict[int, float] = {}
         self.jobs = 0
-        self.classes_made = 0  #: only ever grows
         self.preempting = 0  #: job classes of jobs that preempt
         self._priorities: list[int] = []  #: negated, so that the highest is first
         self._queues_by_user: dict[int, dict[UserQueues, None]] = {}  #: ordered sets, by the number of the user
@@ -176,7 +175,6 @@ class ReadyJobs:
         job_class = level.classes.get((job.request, gates))
         if job_class is None:
             job_class = level.classes[job.request, gates] = JobClass(priority, job.request, gates)
-            self.classes_made += 1
             self.preempting += job.request.preempts
         usage = self._shares.usage(job.spec.user)
         queue = job_class.queues.get(usage.number)

@@ -55,6 +55,7 @@ from depalma.state.commands import (
 from depalma.state.commands import CommandRejected as RefusedCommand
 from depalma.state.commands.origin import Origin, with_origin
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.steps import Steps, at_once
 
 SECRETS = Secrets(token="u" * 40, agent_token="a" * 40, raft_secret=b"r" * 40, folder=Path("secrets"))
 FACTS = HostFacts(slots=4, cpus=4, memory_bytes=2**33, gpus=0, version="0.4.0", python="3.11", address="127.0.0.1")
@@ -156,6 +157,10 @@ class OneMaster:
     async def confirm_leadership(self) -> None:
         """See LeaderContext; no command pauses here."""
         await self.barrier()
+
+    async def compute(self, work: Steps[Any]) -> Any:
+        """See LeaderContext."""
+        return at_once(work)
 
     async def barrier(self) -> None:
         if not self.replica.is_leader:

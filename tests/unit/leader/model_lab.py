@@ -20,6 +20,7 @@ from depalma.model.health import HealthReport, HostProblem
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.steps import Steps, at_once
 from tests.unit.leader.test_dispatching import StubLeader
 
 #: How long an attempt takes, and the fields of its report.
@@ -135,6 +136,10 @@ class Lab(StubLeader):
     async def confirm_leadership(self) -> None:
         """See LeaderContext; no command pauses here."""
         await self.barrier()
+
+    async def compute(self, work: Steps[Any]) -> Any:
+        """See LeaderContext."""
+        return at_once(work)
 
     async def barrier(self) -> None:
         await asyncio.sleep(0)

@@ -26,6 +26,7 @@ from depalma.model.protocol import Assign
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.steps import Steps, at_once
 
 FACTS = HostFacts(4, 4, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.11")
 FAR_AWAY = Payload(digest="ab" * 32, size_bytes=100_000)
@@ -49,6 +50,9 @@ class StubLeader:
     @property
     def state(self) -> ClusterState:
         return self.machine.state
+
+    async def compute(self, work: Steps[object]) -> object:
+        return at_once(work)
 
     async def execute(self, command: c.AnyCommand) -> c.Applied:
         await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""The work of a command grows with its size and no faster, and the longest step does not grow at all."""
+"""The work of a command grows with its size and no faster, and is done in short steps."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from collections import Counter
 
 import pytest
 
-from depalma.model import Dependency
+from depalma.dispatcher import HostOffer, plan_in_steps
+from depalma.model import Dependency, Load
 from depalma.model.features import LEVEL_0_4
 from depalma.state import commands as c
 from depalma.state import completions, steps
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.queries.events import events_after
 from depalma.state.queries.views import job_view, task_views
-from tests.support.large_commands import SHAPES
+from tests.support.large_commands import AT, SHAPES, WITH_HUGE_ARRAYS, unlike_sizes
 
 
 def set_batch(monkeypatch, size):
@@ -26,11 +27,13 @@ def set_batch(monkeypatch, size):
 class Lines:
     """Counts the lines of Python that the commands of a shape run: in all, and in the longest step of each."""
 
-    def __init__(self, shape, scale):
+    def __init__(self):
         self.total, self.longest = Counter(), Counter()
         self._count = 0
         self._machine = ClusterStateMachine()
         self._machine.state.feature_level = LEVEL_0_4
+
+    def play(self, shape, scale):
         commands, answer = shape(scale), None
         while True:
             try:
@@ -39,6 +42,7 @@ class Lines:
                 break
             answer = self._apply(what, c.encode(command)).value
         self._machine.state.check_invariants()
+        return self
 
     def _trace(self, frame, event, argument):
         self._count += 1
@@ -47,7 +51,10 @@ class Lines:
     def _apply(self, what, data):
         if not what:
             return self._machine.apply(data, 1)
-        work, earlier_trace = self._machine.apply_in_steps(data, 1), sys.gettrace()
+        return self.run(what, self._machine.apply_in_steps(data, 1))
+
+    def run(self, what, work):
+        earlier_trace = sys.gettrace()
         while True:
             self._count = 0
             sys.settrace(self._trace)
@@ -65,22 +72,26 @@ class Lines:
 @pytest.mark.parametrize("shape", SHAPES)
 def test_ten_times_the_size_is_ten_times_the_work_in_short_steps(shape, monkeypatch):
     set_batch(monkeypatch, 20)
-    has_huge_array = shape.__name__ not in (
-        "chain",
-        "lost_chain",
-        "dense_graph",
-        "start_deadlines",
-        "unlike_jobs",
-        "many_jobs",
-    )
-    scale = 0.0005 if has_huge_array else 0.005
+    scale = 0.0005 if shape in WITH_HUGE_ARRAYS else 0.005
 
-    small, large = Lines(shape, scale), Lines(shape, 10 * scale)
+    small, large = Lines().play(shape, scale), Lines().play(shape, 10 * scale)
 
     assert large.total
     for what in large.total:
         assert large.total[what] <= 13 * small.total[what], what
         assert large.longest[what] <= 5_000, what
+
+
+def test_a_round_over_ten_times_the_job_classes_is_ten_times_the_work_in_short_steps(make_bench):
+    lines = Lines()
+    for scale in (0.005, 0.05):
+        bench = make_bench()
+        offers = {name: HostOffer(bench.host(name).incarnation, 2, 0, Load()) for name in "abcde"}
+        bench.ok(next(unlike_sizes(scale))[1])
+        assert lines.run(scale, plan_in_steps(bench.state, offers, {}, AT, 1, 2_000))
+
+    assert lines.total[0.05] <= 13 * lines.total[0.005]
+    assert lines.longest[0.05] <= 5_000
 
 
 def shown(state):
@@ -99,9 +110,9 @@ def test_jobs_can_be_shown_at_every_pause_and_batches_change_nothing(seed, make_
 
     for index, data in enumerate(bench.log, 1):
         for _ in paused.apply_in_steps(data, index):
-            assert paused.state.is_half_applied
+            assert paused.state.is_in_use
             shown(paused.state)
-        assert not paused.state.is_half_applied
+        assert not paused.state.is_in_use
 
     assert paused.state_hash == bench.machine.state_hash
     assert shown(paused.state) == shown(bench.state)

@@ -182,7 +182,7 @@ def test_the_queue_is_read_by_priority_then_share_then_age(make_bench):
         state.ready.put_in_order()
         for priority in state.ready.priorities():
             queue = PriorityQueue(state, priority, shares, {}, lambda *_: True)
-            while (cursor := queue.first()) is not None:
+            while (cursor := at_once(queue.first())) is not None:
                 read.append(cursor.job.id)
                 cursor.next_job(state)
 

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from depalma.accounting import JobUse
+from depalma.jobarchive import detail as details
 from depalma.jobarchive import record as records
 from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
@@ -23,6 +24,7 @@ from depalma.state.completions import Completions
 from depalma.state.jobs import Job
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view, task_views
+from depalma.state.snapshot.records import JobRecord
 from depalma.state.task_states import SUCCEEDED
 
 T = TypeVar("T")
@@ -222,3 +224,21 @@ def test_damaged_details_are_refused(bench):
     newer = zlib.compress(b"\x09" + zlib.decompress(record.detail)[1:])
     with pytest.raises(BadRecord, match="upgrade"):
         records.unpack(newer)
+
+
+def test_a_detail_in_pieces_is_the_msgpack_that_every_release_reads_and_writes(bench, monkeypatch):
+    bench.host()
+    job = bench.submit(7, retries=1)
+    for attempt in (1, 2):
+        refs = [(job.id, index, attempt) for index in range(7)]
+        bench.assign(*refs)
+        bench.finish(*refs, outcome="failed", error="no")
+    whole = archived(job).detail
+    monkeypatch.setattr(details, "_PIECE_ENTRIES", 2)
+    monkeypatch.setattr(details, "_PIECE_BYTES", 10)
+    in_pieces = archived(job).detail
+
+    expected = msgspec.msgpack.decode(zlib.decompress(whole)[1:], type=JobRecord)
+    assert in_pieces != whole
+    assert msgspec.msgpack.decode(zlib.decompress(in_pieces)[1:], type=JobRecord) == expected
+    assert details.decode(whole) == details.decode(in_pieces) == expected
