@@ -16,6 +16,7 @@ No cluster yet? `with LocalCluster() as cluster, cluster.client() as client:` st
     JobHandle, TaskHandle   results, state and output
     JobOptions              what a job may ask for: cpus, memory, gpus, retries, timeout_s and more
     progress                a progress bar for a job or futures, also in notebooks
+    checkpoint, should_stop inside a long task: save its state, and learn when it has to leave its host
     DepalmaError            the base of all errors; JobFailed has the remote exception as its cause
 """
 
@@ -38,12 +39,15 @@ if TYPE_CHECKING:
     from depalma.client.futures import TaskFuture
     from depalma.client.graphs import Graph as Graph
     from depalma.client.graphs import GraphError
+    from depalma.client.in_task import checkpoint as checkpoint
+    from depalma.client.in_task import should_stop as should_stop
     from depalma.client.job import JobHandle as JobHandle
     from depalma.client.job import TaskHandle as TaskHandle
     from depalma.client.methods.cluster import CodeVersion as CodeVersion
     from depalma.client.progress import progress
     from depalma.client.specs import JobOptions
     from depalma.errors import (
+        CheckpointFailed,
         ConfigError,
         DepalmaError,
         HostMismatch,
@@ -73,6 +77,9 @@ _HOME = {
     "JobHandle": "depalma.client.job",
     "TaskHandle": "depalma.client.job",
     "progress": "depalma.client.progress",
+    "checkpoint": "depalma.client.in_task",
+    "should_stop": "depalma.client.in_task",
+    "CheckpointFailed": "depalma.errors",
     "JobOptions": "depalma.client.specs",
     "Graph": "depalma.client.graphs",
     "AsyncGraph": "depalma.client.aio",
@@ -99,6 +106,7 @@ __all__ = [
     "ArchiveError",
     "AsyncClient",
     "BadRequirements",
+    "CheckpointFailed",
     "Client",
     "ConfigError",
     "DepalmaError",

@@ -261,6 +261,7 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
     seen: dict[str, bool] = {}  #: folded path → is a directory
     link_texts: dict[str, str] = {}
     aliases: dict[str, str] = {}
+    times: dict[str, float] = {}  #: only the members of a checkpoint have one
     count = size_bytes = 0
     with tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
         while (member := tar.next()) is not None:
@@ -278,6 +279,8 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
                 link_texts[member.name] = member.linkname
                 continue
             _write(tar, member, target / member.name, limits)
+            if member.mtime and not limits.plain:
+                times[member.name] = member.mtime
             if ALIAS_HEADER in member.pax_headers and "/" not in member.name and not limits.plain:
                 aliases[member.name] = member.pax_headers[ALIAS_HEADER]
     reader.finish()
@@ -296,6 +299,8 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
             _copy(target / name, target / alias)
     for name, text in link_texts.items():  # last, so that nothing is written through a link
         links.make(target, name, text)
+    for name, modified_at in times.items():  # a directory only once it is filled
+        os.utime(target / name, (modified_at, modified_at))
 
 
 def _copy(source: Path, target: Path) -> None:

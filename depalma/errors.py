@@ -67,3 +67,7 @@ class HostMismatch(DepalmaError):
 
 class ConfigError(DepalmaError):
     """The configuration is invalid; the message names the file, the field and what is allowed."""
+
+
+class CheckpointFailed(DepalmaError):
+    """A checkpoint was not committed. The version before it still holds."""

@@ -31,7 +31,7 @@ from typing import Any, NoReturn
 if __name__ == "__main__":  # started isolated (-I -S): the package is found beside this file
     sys.path.insert(0, os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
-from depalma.agent.monitor import namespaces, process_tree, sandbox
+from depalma.agent.monitor import namespaces, process_tree, sandbox, task_signals
 from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
@@ -149,6 +149,8 @@ class Monitor:
             "recall": self._recall,
             "kill": self._kill,
             "signal": self._signal,
+            "signal_task": self._signal_task,
+            "let_save": self._let_save,
             "suspend": self._suspend,
             "resume": self._resume,
             "lower": self.suspender.lower,
@@ -410,6 +412,15 @@ class Monitor:
             process.kill_at = boottime() + _SANDBOX_ENDS_S
         else:
             process.end(boottime() + grace_s, polite=grace_s > 0)
+
+    def _signal_task(self, key: int, name: str) -> None:
+        if key in self.by_key and self.by_key[key].status is None:
+            task_signals.send(self.by_key[key], name)
+
+    def _let_save(self, key: int, _: None) -> None:
+        if key in self.by_key:
+            self.by_key[key].is_saving = True
+            self.by_key[key].signal(signal.SIGCONT)
 
     def _suspend(self, key: int | None, reason: str) -> None:
         if key is None or key in self.by_key:

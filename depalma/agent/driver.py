@@ -17,6 +17,8 @@ import aiohttp
 import msgspec
 
 from depalma.agent import known_masters
+from depalma.agent.checkpoints.committer import Committer
+from depalma.agent.checkpoints.task_requests import TaskRequests
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.host_commands import HostCommands
@@ -62,6 +64,7 @@ from depalma.model import AttemptRef
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
     AskLeases,
+    CheckpointAnswer,
     MastersChanged,
     Question,
     Refused,
@@ -233,6 +236,8 @@ class Agent:
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
+        self._committer = Committer(core, runner, self._staging, self._blobs, session.send)
+        self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
 
     async def _start_local_parts(self) -> None:
@@ -255,6 +260,7 @@ class Agent:
             *certificate_loops,
             credentials.watch(),
             self._task_access.serve(),
+            self._task_requests.serve(self._runner.socket_name),
             self._tick_forever(),
             self._clean_up_forever(),
             self._session.send_heartbeats(),
@@ -462,6 +468,8 @@ class Agent:
         return {
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
             ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
+            ev.Signal: lambda a: self._runner.tell_monitor("signal_task", a.attempt, a.name),
+            ev.LetSave: lambda a: self._runner.tell_monitor("let_save", a.attempt, None),
             ev.StartWorker: lambda a: self._runner.start_worker(
                 a.worker, a.key, self._code_reconciler.sync.folder.digest(a.key.code_index)
             ),
@@ -525,7 +533,8 @@ class Agent:
 
     async def _upload(self, action: ev.Upload) -> None:
         try:
-            await self._task_data.upload(action)
+            problem = await self._committer.at_exit(action.attempt) if action.checkpoint else ""
+            await self._task_data.upload(action, problem)
         finally:
             self._uploads.pop(action.attempt, None)
 
@@ -614,6 +623,8 @@ class Agent:
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
             self._exec_sessions.take(frame)
+        elif isinstance(frame, CheckpointAnswer):
+            self._committer.take_answer(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these
             if isinstance(frame, Refused):
                 log.warning("%s refuses: %s", url, frame.reason)
@@ -648,6 +659,7 @@ class Agent:
             if now >= upkeep_s:
                 upkeep_s = now + _UPKEEP_S
                 self._runner.cut_output()
+                self._committer.upkeep(self._spawn)
                 self._check_monitor()
                 # Not at each commit: writing the file costs more than that saves.
                 self._journal.committed((*self._core.pending.values(), *self._core.provisional.values()))

@@ -9,6 +9,7 @@ import os
 import secrets
 import signal
 import sys
+import sysconfig
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -54,7 +55,8 @@ from depalma.agent.workers.worker_handle import (
     task_variables,
 )
 from depalma.model import AttemptRef, JobSpec, Report
-from depalma.model.jobs import JOB_SLOT
+from depalma.model.checkpoints import CHECKPOINT_VARIABLE
+from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER
 from depalma.model.working_directory import KILLED_AT_END, DirectoryReport
@@ -164,7 +166,7 @@ class Runner:
         """Returns the directory of an attempt's inputs, if any, and where its scratch directory goes unless it is
         empty."""
         spec, directory = attempt.job.spec, f"{place.path}/staged/{name_of_attempt(attempt.ref)}"
-        return directory if spec.inputs is not None else "", f"{directory}.done"
+        return directory if has_staged_files(spec) else "", f"{directory}.done"
 
     def code_dir(self, index: int) -> str:
         """Returns the directory of the tree at a code index."""
@@ -209,6 +211,8 @@ class Runner:
             self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
             extra = task_variables(attempt, f"{directory.path}/scratch/{slot}")
+            if job.spec.checkpoint:
+                extra[CHECKPOINT_VARIABLE.encode()] = os.fsencode(_checkpoint_path(job, directory, str(slot)))
             if job_slot:
                 extra[JOB_SLOT.encode()] = b"%d" % job_slot
             limits = encode(limits_of(job.spec))
@@ -260,6 +264,9 @@ class Runner:
             if environment is not None:
                 path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
                 variables = {**variables, "VIRTUAL_ENV": str(environment), "PATH": f"{environment}/bin:{path}"}
+        if job.spec.checkpoint:  # for `depalmactl checkpoint`; last, so that it hides none of the host's programs
+            path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
+            variables["PATH"] = f"{path}:{sysconfig.get_path('scripts')}"
         return variables
 
     def _argv(self, attempt: LocalAttempt) -> list[bytes]:
@@ -400,7 +407,10 @@ class Runner:
                     pickled = job.spec.function_pickle
                     path = directory.blob(pickled.digest) if pickled is not None and pickled.digest else ""
                     imports = handle.worker_key.user_code, self.fork_servers.unforkable(handle.worker_key)
-                    message = job_message(job, path, self.job_environment(job), directory.given, *imports)
+                    variables = self.job_environment(job)
+                    if job.spec.checkpoint:
+                        variables[CHECKPOINT_VARIABLE] = _checkpoint_path(job, directory, f"w{number}")
+                    message = job_message(job, path, variables, directory.given, *imports)
                 argument = self._argument(attempt, directory)
                 directory.hand_over(attempt)
             except OSError as error:
@@ -598,6 +608,17 @@ class Runner:
         """Returns the worker that runs an attempt, as far as is known."""
         return next((handle for handle in self.workers.values() if next(iter(handle.sent), None) == ref), None)
 
+    def scratch_of(self, attempt: LocalAttempt) -> str:
+        """Returns where the agent reaches the scratch directory of an attempt; empty if it does not run."""
+        reached, _ = self._scratch_directories().get(attempt.ref, ("", ""))
+        return reached
+
+    def tell_monitor(self, name: str, ref: AttemptRef, value: object) -> None:
+        """Sends a message about the process of an attempt, if it runs."""
+        process = self.commands.get(ref) or self.worker_of(ref)
+        if process is not None:
+            self.link.send((name, process.key, value))
+
     def tasks_of(self, trees: list[tuple[int, list[int]]]) -> list[tuple[str, list[int]]]:
         """Returns the process ids by task, from the monitor's answer."""
         found = []
@@ -628,6 +649,10 @@ class Runner:
             return self.directories.of(running.worker_key.person).spool / f"w{running.number}"
         command = self.commands[next(iter(self.queues[running].refs))]
         return self.directories.of(command.attempt.job.template.person).spool / str(running)
+
+
+def _checkpoint_path(job: LocalJob, directory: TaskDirectory, slot: str) -> str:
+    return f"{directory.path}/scratch/{slot}/{job.spec.checkpoint}"
 
 
 def stdin_of(spec: JobSpec, blob_path: Callable[[str], str]) -> bytes | str:

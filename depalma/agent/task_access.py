@@ -42,6 +42,7 @@ class TaskAccessServer:
         self._masters = masters
         self._trust = trust
         self._trees: asyncio.Future[Trees] | None = None
+        self._one_question = asyncio.Lock()
 
     async def serve(self) -> None:
         """Runs until cancelled. Those who ask at the same time share one question to the monitor."""
@@ -69,23 +70,28 @@ class TaskAccessServer:
                     peers.append(stack.enter_context(listener.accept()[0]))
             ca = self._trust.pem if self._trust is not None else ""
             inherited = {name: os.environ[name] for name in CLUSTER_VARIABLES if name in os.environ}
-            jobs = await self._jobs_by_process()
+            tasks = await self.tasks_by_process()
             for peer in peers:
-                pid, _, _ = _CREDENTIALS.unpack(
-                    peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-                )
-                if job := self._core.jobs.get(jobs.get(pid, 0)):
+                job_id, _, _ = tasks.get(peer_pid(peer), "0").partition(".")
+                if job := self._core.jobs.get(int(job_id)):
                     access = TaskAccess(tuple(self._masters()), job.template.token, ca, inherited)
                     with contextlib.suppress(ConnectionError):
                         peer.send(msgspec.json.encode(access), socket.MSG_DONTWAIT)
 
-    async def _jobs_by_process(self) -> dict[int, int]:
+    async def tasks_by_process(self) -> dict[int, str]:
+        """Returns the task, such as `42.7`, of each process. Errors: TimeoutError."""
         runner = self._runner
-        self._trees = asyncio.get_running_loop().create_future()
-        runner.link.send(("trees", TREES_REQUEST))
-        runner.link.flush()
-        async with asyncio.timeout(_MONITOR_S):
+        async with asyncio.timeout(_MONITOR_S), self._one_question:
+            self._trees = asyncio.get_running_loop().create_future()
+            runner.link.send(("trees", TREES_REQUEST))
+            runner.link.flush()
             trees = await self._trees
         for worker in list(runner.workers.values()):
             runner.read_answers(worker)  # it may have gone on to a task of another job
-        return {pid: int(task.partition(".")[0]) for task, pids in runner.tasks_of(trees) for pid in pids}
+        return {pid: task for task, pids in runner.tasks_of(trees) for pid in pids}
+
+
+def peer_pid(peer: socket.socket) -> int:
+    """Returns the process at the other end of a Unix socket."""
+    pid, _, _ = _CREDENTIALS.unpack(peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+    return int(pid)

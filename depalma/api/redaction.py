@@ -78,14 +78,14 @@ class Redaction:
     def _job(self, view: JobView) -> JobView:
         if self._caller.is_reader(view.user, view.submitted_by):
             return view
-        return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None)
+        return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None, checkpoint=None)
 
     def _task(self, view: TaskView) -> TaskView:
         if self._may_read(view.job):
             return view
         attempts = tuple(replace(each, reason=_hidden(each.reason)) for each in view.attempts)
         reason = _without_quotes(view.reason)
-        view = replace(view, folder=_hidden(view.folder), left_files=None)
+        view = replace(view, folder=_hidden(view.folder), left_files=None, checkpoint=None)
         return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None, failure=None)
 
     def _lines(self, view: Lines) -> Lines:

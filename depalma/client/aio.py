@@ -364,6 +364,10 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         self._first = first
         self._waiters: set[asyncio.Future[None]] = set()
 
+    async def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> Path:
+        """Returns a directory with the newest checkpoint of a task. See `JobHandle.checkpoint`."""
+        return await _in_thread(unpack_outputs, await self._run(self._checkpoint_files(index)), directory)
+
     async def results(self, *, return_errors: bool = False) -> AsyncIterator[Any]:
         """Yields the values of all tasks in order of index. Errors: see `JobHandle.results`."""
         results = self._watch()

@@ -162,6 +162,13 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         self._core.stream.notices.catch_up(self.id)
         return self
 
+    def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> Path:
+        """Returns a directory with the newest checkpoint of a task (default: the first), whatever its state is.
+
+        `directory` must be new or empty. Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
+        """
+        return unpack_outputs(self._run(self._checkpoint_files(index)), directory)
+
     # ------------------------------------------------------------ what is known
 
     @property

@@ -8,7 +8,9 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
+from enum import Enum
 from functools import lru_cache
+from pathlib import Path
 from typing import Any, TypedDict
 
 from msgspec import Struct
@@ -21,7 +23,8 @@ from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.function_names import name_of
 from depalma.model.id_lists import array_bounds
 from depalma.model.nesting import JOB_USER, parent_variables
-from depalma.model.quantities import Ambiguous, parse_size
+from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
+from depalma.model.signals import parse_signal_option
 from depalma.shipping import log_levels
 from depalma.shipping.pickling import Packed
 
@@ -41,7 +44,7 @@ class JobOptions(TypedDict, total=False):
     on_host: str  #: only this host
     env: Mapping[str, str]
     cpus: float
-    memory: int | str  #: bytes, or like "2G": what a task needs, and may use
+    memory: int | str  #: bytes, or like "2G": what a task needs, and may use; "4G..32G" doubles it on demand
     cpu_time_s: float  #: of all processes of a task
     max_processes: int
     max_files: int  #: open at once in a process
@@ -72,6 +75,11 @@ class JobOptions(TypedDict, total=False):
     grace_s: float  #: between SIGTERM and SIGKILL
     restartable: bool
     survive_s: float  #: how long an attempt may go on without a leader (a quarter of the time that it has run)
+    checkpoint: str | os.PathLike[str]  #: a directory in the scratch directory that follows the task
+    checkpoint_every_s: float  #: commit it so often, as soon as its files have stopped changing
+    checkpoint_exit_code: int  #: a command that exits with it has its checkpoint committed and runs again
+    signal: str  #: like "USR1@120": the warning before an eviction or the time limit, and how long before
+    resume_on_timeout: int  #: so many times, a task is queued again at its time limit
     hold: bool
     code_index: int
     stdout: str
@@ -132,6 +140,7 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
         meant = "".join(f"; did you mean {name!r}?" for name in get_close_matches(unknown[0], allowed, 1, 0.7))
         raise TypeError(f"unknown option {unknown[0]!r}; allowed: {', '.join(allowed)}{meant}")
     values = {name: value for name, value in options.items() if value is not None}
+    _convert_long_job_options(values)
     for name, field in _SIZES.items():
         if name in values:
             values[field] = size_bytes(values.pop(name), name)
@@ -159,6 +168,23 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
     if after:
         values["after"] = after
     return values
+
+
+def _convert_long_job_options(values: dict[str, Any]) -> None:
+    """Replaces `checkpoint`, `signal` and a range of `memory` by fields of a JobSpec. Errors: ValueError."""
+    if "checkpoint" in values:
+        values["checkpoint"] = Path(_path_text("checkpoint", values["checkpoint"])).as_posix()
+    if "signal" in values:
+        given = values.pop("signal")
+        try:
+            values |= parse_signal_option(given.name if isinstance(given, Enum) else str(given))._asdict()
+        except ValueError as error:
+            raise ValueError(f"signal: {error}") from None
+    if isinstance(values.get("memory"), str) and ".." in values["memory"]:
+        try:
+            values["memory"], values["memory_max_bytes"] = parse_size_range(values["memory"])
+        except ValueError as error:
+            raise ValueError(f"memory: {error}") from None
 
 
 def _sendable(name: str, value: object) -> None:

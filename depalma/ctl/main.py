@@ -24,6 +24,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "map": ("map.command:map_command", "Submit a job with one task an argument"),
         "cron": ("commands.cron:cron", "Submit jobs on a schedule: add, ls, show, rm"),
         "run": ("commands.run:run", "Submit a command, stream its output, exit with its code"),
+        "checkpoint": ("commands.checkpoint:checkpoint", "Inside a task: commit its checkpoint"),
     },
     "Watch and control jobs": {
         "jobs": ("commands.jobs:jobs", "List jobs"),
@@ -69,7 +70,7 @@ COMMANDS: dict[str, dict[str, tuple[str, str]]] = {
         "load": ("commands.load:load", "Show the load of hosts, now or over the last hour"),
         "host": (
             "commands.host_changes:host",
-            "Hosts: ls, show, add, remove, drain, undrain, lost, set, pause, unpause",
+            "Hosts: ls, show, add, set, remove, drain, pause and more",
         ),
         "group": ("commands.host_changes:group", "Groups of hosts: ls, set, add, remove"),
         "order": ("commands.order:order", "Order of jobs: limits, quotas, shares of users, ageing"),

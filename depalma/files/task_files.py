@@ -68,16 +68,20 @@ class _Hashed:
         self._file.flush()
 
 
-def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int, within: str = "") -> tuple[str, int]:
+def pack(
+    members: Iterable[Member], target: IO[bytes], limit_bytes: int, within: str = "", *, as_checkpoint: bool = False
+) -> tuple[str, int]:
     """Writes an archive of files and directories; returns its SHA-256 and size. Equal members give equal bytes.
 
     `within`: the real path of a directory that no member may leave by a link that is put on its way meanwhile.
+    `as_checkpoint`: times of change are kept, since programs resume from their newest file; and nothing is compressed,
+    since a task waits, and weights hardly shrink.
     Errors: ArchiveError that names the file; OSError.
     """
     out = _Hashed(target, limit_bytes)
     total = 0
     with (
-        gzip.GzipFile(fileobj=out, mode="wb", compresslevel=1, mtime=0, filename="") as packed,
+        gzip.GzipFile(fileobj=out, mode="wb", compresslevel=0 if as_checkpoint else 1, mtime=0, filename="") as packed,
         tarfile.open(fileobj=packed, mode="w|", format=tarfile.PAX_FORMAT) as tar,
     ):
         for number, (name, source) in enumerate(sorted(members)):
@@ -86,13 +90,13 @@ def pack(members: Iterable[Member], target: IO[bytes], limit_bytes: int, within:
             problem = archive.name_problem(name, LIMITS.depth)
             if problem:
                 raise ArchiveError(f"{name[:200]!r}: {problem}")
-            total += _add(tar, name, source, within)
+            total += _add(tar, name, source, within, with_time=as_checkpoint)
             if total > LIMITS.size_bytes:
                 raise ArchiveError(f"the files have more than {LIMITS.size_bytes} bytes")
     return out.sha.hexdigest(), out.size_bytes
 
 
-def _add(tar: tarfile.TarFile, name: str, source: Source, within: str) -> int:
+def _add(tar: tarfile.TarFile, name: str, source: Source, within: str, *, with_time: bool) -> int:
     """Adds a member, and returns its size."""
     info = tarfile.TarInfo(name)
     if isinstance(source, Aliased):
@@ -111,6 +115,8 @@ def _add(tar: tarfile.TarFile, name: str, source: Source, within: str) -> int:
         try:
             if within and not os.readlink(f"/proc/self/fd/{fd}").startswith(f"{within}/"):
                 raise ArchiveError(f"{name!r}: it is not in the scratch directory")
+            if with_time:
+                info.mtime = os.fstat(fd).st_mtime
             _add_opened(tar, info, fd)
         finally:
             os.close(fd)

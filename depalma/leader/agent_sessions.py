@@ -19,6 +19,7 @@ from depalma.errors import Rejected
 from depalma.leader.admission import Admission, receive_hello, stranger
 from depalma.leader.agent_queries import AgentQueries
 from depalma.leader.agent_session import AgentSession, NotAdmitted
+from depalma.leader.checkpoints import commit_checkpoint
 from depalma.leader.context import LeaderContext
 from depalma.leader.exec_sessions import ExecSessions
 from depalma.leader.failure_review import FailureReview
@@ -27,12 +28,13 @@ from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
 from depalma.leader.suspensions import Suspensions
-from depalma.leader.task_messages import TaskMessages, frames_of
+from depalma.leader.task_messages import TaskMessages, frames_of, warns_gangs
 from depalma.model import AttemptRef, Load, Report, protocol
 from depalma.model.features import LEVEL_0_4
 from depalma.model.lease import RENEWALS
 from depalma.model.protocol import (
     AskLeases,
+    CheckpointStored,
     CodeAcknowledged,
     CodeLog,
     CodeProblem,
@@ -215,7 +217,6 @@ class AgentSessions:
         if hello.host not in self._context.state.hosts:
             raise NotAdmitted(stranger(hello.host))
         session = AgentSession(hello.host, hello.incarnation, hello.facts, websocket)
-        session.supports_exec = hello.takes_exec_sessions
         self.welcome(session)
         # No await from here on: an earlier commit is in the state that _reconcile reads, a later one finds the session.
         earlier = self.by_host.get(hello.host)
@@ -283,10 +284,13 @@ class AgentSessions:
         self.orders.kill(session, sorted(doomed), outcome="cancelled", reason="job cancelled")
         for job in sorted({ref[0] for ref in counted}):
             self.orders.kill_cancelled_tasks(state.jobs[job], {session.host: session})
+            self.orders.kill_requeued_tasks(state.jobs[job], {session.host: session})
         for job in {ref[0] for ref in counted if state.jobs[ref[0]].gangs}:
             for (host, reason), refs in rest_of_gangs(state.jobs[job]).items():
                 if host == session.host:
-                    self.orders.kill(session, refs, outcome="cancelled", reason=reason)
+                    self.orders.kill(
+                        session, refs, outcome="cancelled", reason=reason, warn=warns_gangs(state.jobs[job])
+                    )
         # Entries that the agent has applied without a recorded acknowledgement are sent again, to be acknowledged
         # again.
         session.code_sent = min(hello.code_index, state.hosts[session.host].code_index)
@@ -346,6 +350,8 @@ class AgentSessions:
                 self._spawn(self._propose(session, command))
             case AskLeases() if self._context.state.feature_level >= LEVEL_0_4:
                 self._spawn(self._extend_leases(session, frame))
+            case CheckpointStored():
+                self._spawn(commit_checkpoint(self._context, session, frame))
             case CodeAcknowledged():
                 self._code_acknowledged(session, frame)
             case CodeProblem():

@@ -140,7 +140,7 @@ class DispatchLoop:
             session = sessions.get(each.host)
             if session is not None:
                 log.info("%d tasks on host %s: %s", len(each.refs), each.host, each.reason)
-                self._sessions.orders.kill(session, list(each.refs), outcome="moved", reason=each.reason)
+                self._sessions.orders.kill(session, list(each.refs), outcome="moved", reason=each.reason, warn=True)
 
     async def _commit(self, commands: list[dispatcher.Assignment]) -> bool:
         """Proposes a round's assignments and sends the accepted ones. Returns whether there were any."""

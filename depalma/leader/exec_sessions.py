@@ -106,14 +106,16 @@ class ExecSessions:
         agent = self._by_host.get(host)
         if agent is None:
             raise Rejected(f"host {host} is not connected to the leader now; ask again", code="host_away")
-        if not agent.supports_exec:
-            raise Rejected(f"the agent of host {host} is of a version that lets nobody in", code="host_too_old")
         self._forget_late()
         hosts = [one.agent.host for one in self._open.values()] + [one.host for one in self._requests.values()]
         if hosts.count(host) >= PER_HOST:
-            raise Rejected(f"there are {PER_HOST} visits on host {host} already, the most at once", code="too_many")
+            raise Rejected(
+                f"there are {PER_HOST} exec sessions on host {host} already, the most at once", code="too_many"
+            )
         if len(hosts) >= PER_LEADER:
-            raise Rejected(f"there are {PER_LEADER} visits in the cluster already, the most at once", code="too_many")
+            raise Rejected(
+                f"there are {PER_LEADER} exec sessions in the cluster already, the most at once", code="too_many"
+            )
 
     def expect(self, key: str, request: ExecRequest) -> None:
         """Accepts one connection with this key."""

@@ -66,7 +66,7 @@ class HostReconciler:
         waiting = [ref for ref, attempt in host.attempts.items() if attempt.started_at is None]
         orders.kill(session, waiting, outcome="returned", reason=reason)
         if drain.deadline_at is not None and self._context.wall() >= drain.deadline_at:
-            orders.kill(session, list(host.attempts), outcome="moved", reason=reason)
+            orders.kill(session, list(host.attempts), outcome="moved", reason=reason, warn=True)
 
     def _log_change(self, name: str) -> None:
         host = self._context.state.hosts.get(name)

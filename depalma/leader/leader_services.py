@@ -23,6 +23,7 @@ from depalma.leader.host_reconciler import HostReconciler
 from depalma.leader.idle_jobs import IdleJobs
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
+from depalma.leader.task_messages import warns_gangs
 from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries
 from depalma.model import AttemptRef
@@ -66,6 +67,7 @@ class LeaderServices:
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
+        self._requeued_tasks: dict[int, object] = {}  #: likewise its `requeuing`
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
@@ -128,6 +130,7 @@ class LeaderServices:
                 self._context.rates.forget_job(job_id)
                 self._killed.discard(job_id)
                 self._killed_tasks.pop(job_id, None)
+                self._requeued_tasks.pop(job_id, None)
                 if job is not None:
                     self._job_retention.note_ended()
             elif job.cancelled and job.running:
@@ -141,6 +144,8 @@ class LeaderServices:
             elif job.cancelling and self._killed_tasks.get(job_id) is not job.cancelling:
                 self._killed_tasks[job_id] = job.cancelling
                 self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
+            if job is not None and job.running:
+                self._kill_requeued(job)
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
         if changes.feature_level:
             for session in self.sessions.connected():
@@ -165,12 +170,17 @@ class LeaderServices:
             if session is not None:
                 self.sessions.orders.kill(session, refs, outcome="cancelled", reason="job cancelled")
 
+    def _kill_requeued(self, job: Job) -> None:
+        if job.resumption is not None and self._requeued_tasks.get(job.id) is not job.resumption.requeuing:
+            self._requeued_tasks[job.id] = job.resumption.requeuing
+            self.sessions.orders.kill_requeued_tasks(job, self.sessions.by_host)
+
     def _end_gangs(self, job: Job) -> None:
         """Ends the remaining members of gangs of which one has failed."""
         for (host, reason), refs in rest_of_gangs(job).items():
             session = self.sessions.by_host.get(host)
             if session is not None:
-                self.sessions.orders.kill(session, refs, outcome="cancelled", reason=reason)
+                self.sessions.orders.kill(session, refs, outcome="cancelled", reason=reason, warn=warns_gangs(job))
 
     # ------------------------------------------------------------ hosts
 

@@ -93,22 +93,34 @@ class TaskMessages:
         self._send(session, templates, [assignment])
         return True
 
-    def kill(self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str) -> None:
+    def kill(
+        self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str, warn: bool = False
+    ) -> None:
         """Tells the agent to end attempts, each only once for an outcome."""
         new = [ref for ref in refs if (ref, outcome) not in session.killed]
         if new:
             session.killed.update(((ref, outcome), reason) for ref in new)
-            session.send(Kill(self.next_order(), self._context.term, tuple(new), outcome, reason))
+            session.send(Kill(self.next_order(), self._context.term, tuple(new), outcome, reason, warn))
 
     def kill_cancelled_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
         """Tells the agents of these hosts to end the single tasks of a job that were cancelled."""
+        self._kill_tasks(job, job.cancelling, "cancelled", sessions)
+
+    def kill_requeued_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
+        """Does the same for the tasks that are to be queued again."""
+        if job.resumption is not None:
+            self._kill_tasks(job, job.resumption.requeuing, "moved", sessions)
+
+    def _kill_tasks(
+        self, job: Job, reasons: dict[int, str], outcome: str, sessions: Mapping[str, AgentSession]
+    ) -> None:
         doomed: dict[tuple[str, str], list[AttemptRef]] = {}
-        for index, reason in job.cancelling.items():
+        for index, reason in reasons.items():
             attempt = job.running[index]
             if attempt.host in sessions:
                 doomed.setdefault((attempt.host, reason), []).append((job.id, index, attempt.number))
         for (host, reason), refs in doomed.items():
-            self.kill(sessions[host], refs, outcome="cancelled", reason=reason)
+            self.kill(sessions[host], refs, outcome=outcome, reason=reason)
 
     def _send_live(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         # While arguments were awaited, an attempt may have been returned and its task given to another host.
@@ -181,9 +193,18 @@ class TaskMessages:
         return replace(bare, argument_blob=payload.digest, argument_item=position)
 
 
+def warns_gangs(job: Job) -> bool:
+    """Returns whether the rest of a gang is warned before it is ended: the checkpoint of an evicted member counts only
+    if the others save theirs too."""
+    return bool(job.spec.checkpoint) and not job.cancelled and not job.cancelling
+
+
 def _bare(job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
-    return Assignment(*ref, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative)
+    checkpoint = job.resumption.digest_for(ref[1]) if job.resumption else ""
+    return Assignment(
+        *ref, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative, checkpoint=checkpoint
+    )
 
 
 def _inline_table(payload: Payload | None) -> Table:

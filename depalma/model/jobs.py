@@ -138,6 +138,13 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     # Since 0.4; see `spec_level`.
     #: how long an attempt may go on without a leader; -1 = in proportion to the time that it has run
     survive_s: float = -1.0
+    checkpoint: str = ""  #: a directory below the scratch directory, whose committed versions follow the task
+    checkpoint_exit_code: int = 0  #: a command that exits with it has its checkpoint committed and runs again; 0 = none
+    checkpoint_every_s: float = 0.0  #: the agent commits so often, when the files have stopped changing; 0 = never
+    warn_signal: str = ""  #: sent before an eviction or the time limit, such as `USR1`; empty = none
+    warn_before_s: float = 0.0  #: so long before; 0 = a minute
+    resume_on_timeout: int = 0  #: so many time limits only queue the task again, and cost no retry
+    memory_max_bytes: int = 0  #: a task that is killed for memory runs again with twice as much, up to this
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
@@ -161,11 +168,29 @@ def shown_argv(spec: JobSpec) -> tuple[str, ...]:
     return spec.argv[len(SCRIPT_START) :] if spec.argv[: len(SCRIPT_START)] == SCRIPT_START else spec.argv
 
 
+def has_staged_files(spec: JobSpec) -> bool:
+    """Returns whether the scratch directory of each task is prepared for it, instead of being empty."""
+    return spec.inputs is not None or bool(spec.checkpoint)
+
+
+def further_requests(spec: JobSpec) -> tuple[Alternative, ...]:
+    """Returns what an attempt may have instead of the job's first request; its `alternative` counts these from 1.
+
+    They are the job's alternatives, or else the steps of its range of memory. A job cannot have both.
+    """
+    steps = []
+    memory_bytes = spec.memory_bytes
+    while 0 < memory_bytes < spec.memory_max_bytes:
+        memory_bytes = min(2 * memory_bytes, spec.memory_max_bytes)
+        steps.append(Alternative(cpus=spec.cpus, memory_bytes=memory_bytes, gpus=spec.gpus, resources=spec.resources))
+    return spec.alternatives or tuple(steps)
+
+
 def spec_as(spec: JobSpec, number: int) -> JobSpec:
     """Returns the specification of a task that runs with this alternative; 0: with the job's first request."""
     if not number:
         return spec
-    one = spec.alternatives[number - 1]
+    one = further_requests(spec)[number - 1]
     return replace(
         spec, cpus=one.cpus, memory_bytes=one.memory_bytes, gpus=one.gpus, resources=one.resources, alternatives=()
     )

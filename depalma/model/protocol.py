@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
+from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import CodeEntry
 from depalma.model.features import (
     LEVEL_0_1,
@@ -143,6 +144,14 @@ class OwnerReport(Frame, frozen=True, tag="owner"):
     suspended: bool = False  #: what was not told to end stands still
 
 
+class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
+    """The masters have this archive: commit it. Sent again until it is answered."""
+
+    attempt: AttemptRef
+    fence: int
+    checkpoint: Checkpoint
+
+
 class ExecEnded(Frame, frozen=True, tag="visit_over"):
     """An exec session is over, and no message of it follows."""
 
@@ -211,6 +220,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     #: digests of the bundles that it imports from, in this order (model/attachments.py)
     user_code: tuple[str, ...] = ()
     attached: tuple[str, ...] = ()  #: digests of the blobs with its large data
+    checkpoint: str = ""  #: digest of the checkpoint that it resumes from; empty = none
 
 
 class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
@@ -242,6 +252,23 @@ class Kill(Frame, frozen=True, tag="kill"):
     tasks: tuple[AttemptRef, ...]
     outcome: str
     reason: str
+    warn: bool = False  #: they will run again, so those that want a warning get it first
+
+
+class CheckpointAnswer(Frame, frozen=True, tag="checkpoint_answer"):
+    """A majority has the commit on disk, unless there is a `problem`."""
+
+    attempt: AttemptRef
+    taken_ns: int
+    problem: str = ""
+    upload_again: bool = False  #: the masters have deleted the archive meanwhile, since nothing referred to it
+
+
+class SendSignal(Frame, frozen=True, tag="signal"):
+    """Send a signal, such as `USR1`, to those of these attempts that run. Only for agents since 0.4."""
+
+    tasks: tuple[AttemptRef, ...]
+    signal: str
 
 
 class Forget(Frame, frozen=True, tag="forget"):
@@ -358,13 +385,14 @@ FromAgent = (
     | Reports
     | CodeAcknowledged
     | CodeProblem
+    | CheckpointStored
     | OwnerReport
     | Answer
     | FromExecSession
 )
 ToAgent = (
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
-    CodeLog | Waiting | LeasesGranted | Question | ToExecSession )  # fmt: skip
+    CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question | ToExecSession )  # fmt: skip
 
 _encoder = msgspec.msgpack.Encoder()
 _from_agent: msgspec.msgpack.Decoder[FromAgent] = msgspec.msgpack.Decoder(FromAgent)

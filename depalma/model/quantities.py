@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
 MAX_DURATION_S = 1_000_000_000  #: what the cluster takes as well: 31 years
 _LONGEST_TEXT = 100
@@ -40,6 +41,28 @@ def parse_size(text: str) -> int:
     if factor == 1 and re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}", number):
         raise Ambiguous(text, number.replace(".", ""), f"{float(number):g} with a unit")
     return int(float(number) * factor)
+
+
+class SizeRange(NamedTuple):
+    """A size, or a range of sizes."""
+
+    least_bytes: int
+    most_bytes: int = 0  #: 0 = it is a single size
+
+
+def parse_size_range(text: str) -> SizeRange:
+    """Reads `4G` or `4G..32G`. Errors: ValueError."""
+    low, is_range, high = text.partition("..")
+    if not is_range:
+        return SizeRange(parse_size(text))
+    if not low.strip() or not high.strip() or high.startswith("."):
+        raise ValueError(f"{text!r} is not a range of sizes (such as 4G..32G)")
+    if low.strip()[-1].isdigit() and not high.strip()[-1].isdigit():
+        raise ValueError(f"{text!r} needs a unit at both ends (such as 4G..32G)")
+    found = SizeRange(parse_size(low), parse_size(high))
+    if not 0 < found.least_bytes <= found.most_bytes:
+        raise ValueError(f"{text!r} must go from a size above 0 to a larger one (such as 4G..32G)")
+    return found
 
 
 def parse_duration(text: str, *, unit_s: float = 1.0) -> float:

@@ -9,6 +9,7 @@ from typing import Literal
 
 from msgspec import Struct, field
 
+from depalma.model.checkpoints import CheckpointView
 from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import JobSpec, Payload, TaskState
@@ -62,6 +63,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     archived: bool = False  #: the masters have it in their archives only: its results and its output are gone
     submitted_by: str = ""  #: the user whose token submitted it; empty = `user` is unauthenticated
     failure: TaskFailure | None = None  #: of its first task that failed; not in lists of jobs
+    checkpoint: CheckpointView | None = None  #: of its first task
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):
@@ -110,6 +112,8 @@ class TaskView(Struct, frozen=True, kw_only=True):
     folder: str = ""  #: where it ran, once it has ended; empty = in its scratch directory
     left_files: LeftoverFiles | None = None
     outage: Outage | None = None
+    checkpoint: CheckpointView | None = None
+    memory_bytes: int | None = None  #: in a job with a range of memory: the limit of its running or final attempt
 
 
 class HostView(Struct, frozen=True, kw_only=True):

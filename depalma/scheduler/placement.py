@@ -104,12 +104,12 @@ class HostCandidate:
 
     def request_of(self, ref: AttemptRef, job: Job) -> ResourceRequest:
         """Returns what an attempt that runs or was placed here takes."""
-        if not job.request.alternatives:
+        if not job.requests_differ:
             return job.request
         attempt = self.host.attempts.get(ref)
-        return job.request.variants[
-            attempt.alternative if attempt is not None else (self.alternatives or {}).get(ref, 0)
-        ]
+        if attempt is not None:
+            return job.request_of(attempt)
+        return job.request.variants[(self.alternatives or {}).get(ref, 0)]
 
     def note_alternative(self, ref: AttemptRef, alternative: int) -> None:
         """Notes that what was placed here runs as an alternative."""

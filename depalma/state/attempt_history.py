@@ -37,6 +37,7 @@ class AttemptHistory(Struct, gc=False, array_like=True):
     attempts: list[PastAttempt]  #: the latest ones
     timeouts: int = 0  #: those that timed out, where these count apart
     losses: int = 0  #: those whose host was lost
+    resumes: int = 0  #: time limits that were covered by the job's `resume_on_timeout`
 
     def add(self, past: PastAttempt) -> None:
         """Appends an attempt; one is forgotten for it, and the output of one before that."""

@@ -23,6 +23,7 @@ from depalma.state.outbox import Webhooks
 from depalma.state.queue.concurrency_limits import ConcurrencyLimits
 from depalma.state.queue.dependencies import Dependents, follow
 from depalma.state.queue.host_index import HostIndex
+from depalma.state.queue.memory_ranges import follow_queued_tasks
 from depalma.state.queue.nested_jobs import NestedJobs
 from depalma.state.queue.quotas import Quotas
 from depalma.state.queue.ready_jobs import ReadyJobs
@@ -161,6 +162,8 @@ class ClusterState:
                 self.dependents.drop(job)
             self.events.add("job.finished", at, job=job.id, detail={"state": job.state(), "exit_code": job.exit_code})
         self.count(job, at)
+        if job.resumption is not None:
+            follow_queued_tasks(job, job.resumption, self.ready)
         self.ready.refresh(job, at)
         self.nested.refresh(job)
         self.changes.jobs.add(job.id)
@@ -174,7 +177,7 @@ class ClusterState:
         usage = self.shares.usage(job.spec.user)
         self.shares.accrue(usage, at)
         usage.tasks += tasks
-        if job.request.alternatives:
+        if job.requests_differ:
             self._count_alternatives(job, usage)
         else:
             usage.slots += tasks * job.request.slots

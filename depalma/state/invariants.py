@@ -204,7 +204,7 @@ def _check_counts(state: ClusterState) -> None:
     for job in state.jobs.values():
         live = len(job.running)
         _must(job.counted == live, f"job {job.id}: {live} live, {job.counted} counted")
-        if job.request.alternatives:
+        if job.requests_differ:
             known = state.counted_requests.get(job.id, [])
             _must(known == job.on_hosts(), f"job {job.id}: {job.on_hosts()} are on hosts, {known} counted")
         if live:

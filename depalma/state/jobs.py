@@ -8,6 +8,7 @@ handed out) and a sorted list of those that came back.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
@@ -16,10 +17,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
+from depalma.model.jobs import spec_as
 from depalma.model.output_tail import OutputTail
 from depalma.state.attempt_history import AttemptHistory, PastAttempt
 from depalma.state.completions import Completions, FinishedTask, shared
 from depalma.state.queue.resource_requests import ResourceRequest, request_of
+from depalma.state.resumption import Resumption
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import (
     ASSIGNED,
@@ -60,7 +63,7 @@ class Attempt(Struct, gc=False, array_like=True):
     fence: int
     reason: str  #: why it was placed there
     gpus: tuple[int, ...] = ()  #: those of its host that it has, or has a part of
-    alternative: int = 0  #: as which of its job's alternatives it runs; 0 = as the job says first
+    alternative: int = 0  #: which of its job's `further_requests` it has; 0 = the first request
     lease_s: float = 0.0  #: how long it may go on without a leader, if that is longer than its host's lease
 
 
@@ -79,8 +82,8 @@ class Job:
         "__weakref__", "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "cancelling",
         "chunks", "code_index", "counted",
         "cursor", "delayed", "done", "exit_code_seen", "finished_at", "first", "first_bad", "gangs", "held",
-        "histories", "id", "masks", "open", "queue", "ready", "request", "requeued", "running", "spec", "started_at",
-        "states", "submitted_at", "submitted_by", "suspension", "tally", "unmet",
+        "histories", "id", "masks", "open", "queue", "ready", "request", "requeued", "resumption", "running", "spec",
+        "started_at", "states", "submitted_at", "submitted_by", "suspension", "tally", "unmet",
     )  # fmt: skip
 
     def __init__(self, job_id: int, spec: JobSpec, code_index: int, submitted_at: float) -> None:
@@ -117,6 +120,7 @@ class Job:
         self.requeued: list[int] = []  #: sorted positions below the cursor
         self.running: dict[int, Attempt] = {}
         self.histories: dict[int, AttemptHistory] = {}  #: by position
+        self.resumption: Resumption | None = None
         self.done = NOTHING_DONE
         self.tally = [0] * len(WORDS)  #: finished tasks by state
         self.exit_code_seen = 0  #: first exit code in order of completion that is not 0
@@ -269,16 +273,32 @@ class Job:
 
     def request_of(self, attempt: Attempt) -> ResourceRequest:
         """Returns what an attempt takes."""
+        if self.spec.memory_max_bytes:
+            return self.request_at(attempt.alternative)
         return self.request.alternatives[attempt.alternative - 1] if attempt.alternative else self.request
 
+    def request_at(self, memory_step: int) -> ResourceRequest:
+        """Returns what a task takes at a step of the job's range of memory."""
+        return request_of(spec_as(self.spec, memory_step), self.code_index)
+
+    @property
+    def memory_step(self) -> int:
+        """Returns the step of its range of memory that `request` stands for."""
+        return self.resumption.memory_step if self.resumption else 0
+
+    @property
+    def requests_differ(self) -> bool:
+        """Returns whether its attempts may take something else than `request`."""
+        return bool(self.request.alternatives or self.spec.memory_max_bytes)
+
     def on_hosts(self) -> list[tuple[ResourceRequest, int]]:
-        """Returns how many tasks are on hosts, by what they take: a look at each, if the job has alternatives."""
-        if not self.request.alternatives:
+        """Returns how many tasks are on hosts, by what they take; this looks at each if their requests differ."""
+        if not self.requests_differ:
             return [(self.request, len(self.running))]
-        counts = [0] * len(self.request.variants)
-        for attempt in self.running.values():
-            counts[attempt.alternative] += 1
-        return [(request, count) for request, count in zip(self.request.variants, counts, strict=True) if count]
+        counts = sorted(Counter(attempt.alternative for attempt in self.running.values()).items())
+        if self.spec.memory_max_bytes:
+            return [(self.request_at(step), count) for step, count in counts]
+        return [(self.request.variants[number], count) for number, count in counts]
 
     def positions_of(self, *codes: int, start: int = 0, stop: int | None = None) -> Iterator[int]:
         """Yields the positions of tasks in these states, state by state, at the cost of a byte search."""
@@ -302,6 +322,12 @@ class Job:
     def change_spec(self, changes: Mapping[str, object]) -> None:
         """Replaces fields of the spec that say nothing about what a task takes."""
         self.spec = replace(self.spec, **changes)
+
+    def ensure_resumption(self) -> Resumption:
+        """Returns `resumption`, which is made at its first use."""
+        if self.resumption is None:
+            self.resumption = Resumption()
+        return self.resumption
 
     def close(self) -> None:
         """Lets no further tasks be added."""
@@ -349,7 +375,7 @@ class Job:
                 self.reopen_task(position)
                 history = self.histories.get(position)
                 if history is not None:
-                    history.failures = history.timeouts = history.losses = 0
+                    history.failures = history.timeouts = history.losses = history.resumes = 0
             count += len(batch)
             yield
         return count

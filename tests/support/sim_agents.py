@@ -459,5 +459,7 @@ class SimAgent:
             self._welcome = frame
         if isinstance(frame, protocol.LeasesGranted):
             self.granted_s.update(frame.leases)
-        if not isinstance(frame, protocol.MastersChanged | protocol.Question | protocol.ToExecSession):
+        if not isinstance(
+            frame, protocol.CheckpointAnswer | protocol.MastersChanged | protocol.Question | protocol.ToExecSession
+        ):
             self._deliver(frame)

@@ -16,11 +16,13 @@ from typing import Any
 import msgspec
 
 from depalma.agent.core import events as ev
+from depalma.agent.core import warnings
 from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import AttemptRef, HostFacts, Payload, Report
+from depalma.model.jobs import has_staged_files
 from depalma.model.lease import SurvivalRule, outlives_agent
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
@@ -35,6 +37,7 @@ from depalma.model.protocol import (
     LeasesGranted,
     Refused,
     ReportsCommitted,
+    SendSignal,
     Suspended,
     Waiting,
     Welcome,
@@ -126,6 +129,8 @@ class AgentCore:
             ev.OwnerChanged: self._on_owner_changed,
             ev.LeaseLost: self._on_lease_lost,
             ev.Rejoined: self._on_rejoined,
+            ev.Polled: self._on_polled,
+            SendSignal: self._on_send_signal,
             ev.Stopping: self._on_stopping,
             ev.TookOver: self._on_took_over,
             LeasesGranted: self._on_leases_granted,
@@ -179,11 +184,17 @@ class AgentCore:
         return any(
             digest in a.job.needs
             or digest == a.argument.argument_blob
+            or (digest == a.argument.checkpoint and a.state == "preparing")
             or digest in a.argument.attached
             or digest in a.argument.user_code
             or (a.job.spec.inputs is not None and digest == a.job.spec.inputs.digest)
             for a in self.attempts.values()
         )
+
+    def is_running(self, attempt: LocalAttempt) -> bool:
+        """Returns whether an attempt has started and, as far as is known, not ended."""
+        executor = self.executors.by_id.get(attempt.executor)
+        return executor is not None and executor.ready and bool(executor.queue) and executor.queue[0] is attempt
 
     def suspended_tasks(self) -> dict[str, str]:
         """Returns the tasks that are suspended, such as `42.7`, and why each is."""
@@ -410,7 +421,9 @@ class AgentCore:
             return
         for ref in frame.tasks:
             attempt = self.attempts.get(ref)
-            if attempt is not None:
+            if attempt is not None and frame.warn:
+                self._evict(attempt, frame.outcome, frame.reason, warnings.lead_time_s(attempt), now)
+            elif attempt is not None:
                 self._end(attempt, frame.outcome, frame.reason)
             elif ref not in self.pending and ref not in self._remembered:
                 # It never came here. This is reported, and unless it may be assigned here again it will never start.
@@ -459,9 +472,10 @@ class AgentCore:
         blobs = given.user_code + given.attached + ((given.argument_blob,) if given.argument_blob else ())
         for need in dict.fromkeys(attempt.job.needs + blobs) if blobs else attempt.job.needs:
             self._await_need(need, attempt)
-        inputs = attempt.job.spec.inputs
-        if inputs is not None:
-            self._await_need(f"stage:{'.'.join(map(str, attempt.ref))}:{inputs.digest}", attempt)
+        spec = attempt.job.spec
+        if has_staged_files(spec):
+            name, inputs = ".".join(map(str, attempt.ref)), spec.inputs.digest if spec.inputs else ""
+            self._await_need(f"stage:{name}:{inputs}:{given.checkpoint}:{spec.checkpoint}", attempt)
         if not attempt.missing_needs:
             self._ready(attempt)
 
@@ -606,6 +620,7 @@ class AgentCore:
         tail, directory = event.tail, event.folder
         for attempt in worker.queue:
             _note_expiry(attempt, event.error_code)
+            warnings.note_end(attempt)
             if attempt.forced_outcome == "forget":
                 self._drop(attempt)
             else:
@@ -642,6 +657,36 @@ class AgentCore:
                 self._dropped.append(attempt)
                 self._report_unstarted(attempt, "failed", f"no worker process could be started: {reason}")
                 break
+
+    # ------------------------------------------------------------ warnings and signals
+
+    def _evict(self, attempt: LocalAttempt, outcome: str, reason: str, lead_s: float, now: float) -> None:
+        """Ends an attempt that is to run elsewhere, `lead_s` after a warning."""
+        if not lead_s or not self.is_running(attempt) or attempt.forced_outcome not in ("", "returned"):
+            self._end(attempt, outcome, reason)
+        elif attempt.notice is None or now + lead_s < attempt.notice.end_s:
+            self._warn(attempt, ev.Notice(outcome, reason, now + lead_s))
+            self._actions.append(ev.LetSave(attempt.ref))
+
+    def _warn(self, attempt: LocalAttempt, notice: ev.Notice) -> None:
+        executor, signal = self.executors.by_id[attempt.executor], attempt.job.spec.warn_signal
+        heard_before = attempt.notice is not None and attempt.notice.heard
+        attempt.notice = msgspec.structs.replace(notice, heard=heard_before or bool(signal))
+        executor.outdated |= executor.is_worker  # after `LetSave`, its next task could not be suspended
+        self._keep(executor)  # first: the next agent must not take the exit that follows for a success
+        if signal and not heard_before:  # a second one could interrupt the saving
+            self._actions.append(ev.Signal(attempt.ref, signal))
+
+    def _on_polled(self, event: ev.Polled, now: float) -> None:
+        attempt = self.attempts.get(event.attempt)
+        if attempt is not None and self.is_running(attempt):
+            attempt.polls = True
+            if attempt.notice is not None:
+                attempt.notice = msgspec.structs.replace(attempt.notice, heard=True)
+            self._keep(self.executors.by_id[attempt.executor])
+
+    def _on_send_signal(self, frame: SendSignal, now: float) -> None:
+        self._actions += [ev.Signal(ref, frame.signal) for ref in frame.tasks]
 
     # ------------------------------------------------------------ ends of attempts
 
@@ -703,13 +748,16 @@ class AgentCore:
         if attempt.forced_outcome == "forget":
             self._drop(attempt)
             return
+        warnings.note_end(attempt)
         # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
-        was_signalled = executor.stopping or not attempt.job.is_function
+        was_signalled = executor.stopping or not attempt.job.is_function or attempt.polls or attempt.notice is not None
+        attempt.commits_at_exit = was_signalled and warnings.commits_at_exit(attempt, report)
         if attempt.forced_outcome not in ("", "returned") and was_signalled:
             code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
             if report.error_code == STUCK:
                 error = f"{error}; {report.error}"
             report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
+            report = warnings.with_exit_note(attempt, report)
         elif report.error_code == STUCK:
             report = msgspec.structs.replace(report, error_code="")
         self._report_or_upload(attempt, report)
@@ -760,6 +808,8 @@ class AgentCore:
             forced_outcome="" if attempt.forced_outcome == "returned" else attempt.forced_outcome,
             reason=attempt.reason,
             grace_s=attempt.grace_s,
+            polls=attempt.polls,
+            notice=attempt.notice,
         )
         if command != attempt.kept:
             attempt.kept = command
@@ -786,6 +836,7 @@ class AgentCore:
         job.attempt_count += 1
         attempt = self.attempts[command.ref] = LocalAttempt(command.ref, job, command.assignment, now)
         attempt.kept, attempt.grace_s = command, command.grace_s
+        attempt.polls, attempt.notice = command.polls, command.notice
         executor = self.executors.adopt(attempt, command.slot)
         executor.head_since_s = command.since_s
         for reason in command.suspended:
@@ -819,14 +870,16 @@ class AgentCore:
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
         directory = report.folder if report.folder is not None and report.folder.is_due else None
-        if not (result.digest or outputs or due or directory):
+        if not (result.digest or outputs or due or directory or attempt.commits_at_exit):
             self._drop(attempt)
             self.ready_reports.append(report)
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
-        self._actions.append(ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory))
-        if not (result.digest or outputs):
+        self._actions.append(
+            ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory, attempt.commits_at_exit)
+        )
+        if not (result.digest or outputs or attempt.commits_at_exit):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
             provisional = self.provisional[attempt.ref] = msgspec.structs.replace(report, tail=tail)
@@ -837,6 +890,8 @@ class AgentCore:
         if attempt is not None and attempt.state == "uploading":
             report = self.uploading.pop(event.attempt)
             self.provisional.pop(event.attempt, None)
+            if attempt.commits_at_exit:
+                report = warnings.after_commit(attempt, report, event.checkpoint_problem)
             if event.error:
                 report = msgspec.structs.replace(
                     report, outcome="failed", error=event.error, error_code=event.error_code, result=None
@@ -876,10 +931,10 @@ class AgentCore:
             for executor in self.executors.by_id.values():
                 (executor.suspend if event.suspend else executor.resume)(OWNER, now)
             self._actions.append((ev.Suspend if event.suspend else ev.Resume)(None, OWNER))
-        self._end_for_owner()
+        self._end_for_owner(now)
         self._finish_event(now)
 
-    def _end_for_owner(self) -> None:
+    def _end_for_owner(self, now: float) -> None:
         """Ends what has been in the owner's way for long enough. What may not run elsewhere stays suspended."""
         owner = self.owner
         if not owner.end:
@@ -887,13 +942,15 @@ class AgentCore:
         for attempt in list(self.attempts.values()):
             may_move = attempt.job.spec.restartable or owner.end_all
             if attempt.state == "sent" and not attempt.forced_outcome and may_move:
-                attempt.grace_s = owner.grace_s
-                self._end(attempt, "moved", self._closed)
+                # The owner's policy says how long all of it may take, whatever the job asks for.
+                lead_s = min(warnings.lead_time_s(attempt), owner.grace_s)
+                attempt.grace_s = owner.grace_s - lead_s
+                self._evict(attempt, "moved", self._closed, lead_s, now)
 
     # ------------------------------------------------------------ time
 
     def _on_tick(self, event: ev.Tick, now: float) -> None:
-        self._end_for_owner()
+        self._end_for_owner(now)
         started: list[tuple[int, int, int, float]] = []
         stalled_s = STALLED_AFTER_S / 2 if self.executors.free_slots else STALLED_AFTER_S
         for executor in list(self.executors.by_id.values()):
@@ -905,6 +962,8 @@ class AgentCore:
                 started.append((*head.ref, age_s))
             if age_s >= ANNOUNCE_AFTER_S:
                 self._keep(executor)
+            if head.notice is not None and now >= head.notice.end_s and not head.forced_outcome:
+                self._end(head, head.notice.outcome, head.notice.reason)
             if executor.suspended:
                 continue
             if not executor.ready:
@@ -928,6 +987,8 @@ class AgentCore:
         limit_s = attempt.job.spec.timeout_s
         if limit_s and age_s >= max(limit_s, ANNOUNCE_AFTER_S) and not attempt.forced_outcome:
             self._end(attempt, "timed_out", f"ran longer than its limit of {limit_s:g} s")
+        elif limit_s and not attempt.should_stop and warnings.is_near_time_limit(attempt, age_s):
+            self._warn(attempt, ev.Notice("timed_out", f"stopped at the warning of its limit of {limit_s:g} s"))
 
     def _give_back(self, now: float) -> None:
         for attempt in self.executors.waiting:

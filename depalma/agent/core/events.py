@@ -6,6 +6,8 @@ reports.
 
 from __future__ import annotations
 
+from math import inf
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -25,6 +27,7 @@ from depalma.model.protocol import (
     LeasesGranted,
     Refused,
     ReportsCommitted,
+    SendSignal,
     Suspended,
     Waiting,
     Welcome,
@@ -66,6 +69,7 @@ class Uploaded(Event, frozen=True):
     error_code: str = ""
     tail: OutputTail | None = None  #: where the end of its output is, or why it is lost
     folder: DirectoryReport | None = None
+    checkpoint_problem: str = ""  #: why the checkpoint that it left was not committed
 
 
 class Recalled(Event, frozen=True):
@@ -95,8 +99,8 @@ class WorkerEnded(Event, frozen=True):
 
 
 class Prepared(Event, frozen=True):
-    """A blob (its digest), a code tree (`tree:N`) or the inputs of an attempt (`stage:JOB.TASK.ATTEMPT:DIGEST`) are on
-    this disk; `digest` is the tree's."""
+    """A blob (its digest), a code tree (`tree:N`) or the inputs of an attempt
+    (`stage:JOB.TASK.ATTEMPT:INPUTS:CHECKPOINT:DIRECTORY`) are on this disk; `digest` is the tree's."""
 
     need: str
     digest: str = ""
@@ -159,6 +163,21 @@ class Stopping(Event, frozen=True):
     hands_over: bool = False  #: its commands go on, for the next agent
 
 
+class Polled(Event, frozen=True):
+    """A task has asked `should_stop()`."""
+
+    attempt: AttemptRef
+
+
+class Notice(Struct, frozen=True):
+    """How an attempt that was warned is going to be ended (`warnings.py`)."""
+
+    outcome: str
+    reason: str
+    end_s: float = inf  #: when; a time limit has its own clock, which stops while the task is suspended
+    heard: bool = False  #: it was sent its signal, or has asked since
+
+
 class KeptCommand(Struct, frozen=True):
     """What the next agent has to know of a running command. It may be of the next release: only add fields."""
 
@@ -171,6 +190,8 @@ class KeptCommand(Struct, frozen=True):
     forced_outcome: str
     reason: str
     grace_s: float
+    polls: bool = False
+    notice: Notice | None = None
 
     @property
     def ref(self) -> AttemptRef:
@@ -224,6 +245,8 @@ AnyEvent = (
     | WorkersOutdated
     | LeaseLost
     | Rejoined
+    | Polled
+    | SendSignal
     | Stopping
     | TookOver
     | LeasesGranted
@@ -292,12 +315,15 @@ class LocalAttempt:
         "argument",
         "asked_lease_s",
         "assigned_s",
+        "commits_at_exit",
         "executor",
         "forced_outcome",
         "grace_s",
         "job",
         "kept",
         "missing_needs",
+        "notice",
+        "polls",
         "reason",
         "ref",
         "state",
@@ -321,6 +347,14 @@ class LocalAttempt:
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
+        self.polls = False  #: it has asked `should_stop()`
+        self.notice: Notice | None = None
+        self.commits_at_exit = False  #: it has exited, and left a checkpoint
+
+    @property
+    def should_stop(self) -> bool:
+        """Whether it is about to be ended."""
+        return self.notice is not None or self.forced_outcome not in ("", "returned")
 
 
 class Action(Struct, frozen=True, gc=False):
@@ -340,6 +374,19 @@ class StopCommand(Action, frozen=True):
 
     attempt: AttemptRef
     grace_s: float
+
+
+class Signal(Action, frozen=True):
+    """Send a signal, named as in model/signals.py, to a running attempt."""
+
+    attempt: AttemptRef
+    name: str
+
+
+class LetSave(Action, frozen=True):
+    """Let an attempt that is about to be evicted run until its end, even if it is suspended."""
+
+    attempt: AttemptRef
 
 
 class StartWorker(Action, frozen=True):
@@ -409,6 +456,7 @@ class Upload(Action, frozen=True):
     outputs: tuple[str, ...] = ()
     tail: bool = False
     folder: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
+    checkpoint: bool = False  #: commit its checkpoint directory first
 
 
 class KeepReports(Action, frozen=True):
@@ -486,6 +534,8 @@ class Leave(Action, frozen=True):
 AnyAction = (
     Launch
     | StopCommand
+    | Signal
+    | LetSave
     | StartWorker
     | SendTasks
     | Recall

@@ -73,7 +73,7 @@ def is_isolated(spec: JobSpec) -> bool:
     """Returns whether each task of a function job runs in a process of its own, below its worker.
 
     A task with limits does, because a worker cannot change its limits from task to task. So does a task with GPUs,
-    because libraries keep those that they saw first.
+    because libraries keep those that they saw first, and one that is warned by a signal.
     """
     sizes = spec.memory_bytes, spec.max_output_bytes, spec.scratch_bytes
-    return any((spec.isolate, spec.gpus, spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes))
+    return any((spec.isolate, spec.warn_signal, spec.gpus, spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes))

@@ -204,13 +204,17 @@ class BlobTransfer:
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
         return problem
 
-    async def _upload_once(self, path: Path, digest: str, connect_s: float) -> bool:
+    async def offer_file(self, path: Path, digest: str, size_bytes: int, connect_s: float = _SLOW_CONNECT_S) -> str:
+        """Asks each master once to store a file on a majority. Returns the problem; empty when they have it."""
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=15 * connect_s)
+        return await self._put(digest, size_bytes, lambda: _chunks(path), timeout)
+
+    async def _upload_once(self, path: Path, digest: str, connect_s: float) -> bool:
         try:
             size_bytes = path.stat().st_size
         except FileNotFoundError:
             return True  # another task has just uploaded the same
-        return not await self._put(digest, size_bytes, lambda: _chunks(path), timeout)
+        return not await self.offer_file(path, digest, size_bytes, connect_s)
 
     async def _put(
         self,
@@ -236,7 +240,7 @@ class BlobTransfer:
                     if 200 <= answer.status < 300:
                         return ""
                     leader = answer.headers.get("Depalma-Leader", "").rstrip("/")
-                    problem = f"{url} answers HTTP {answer.status}"
+                    problem = f"{url} answers HTTP {answer.status} ({answer.reason})"
                     if answer.status == 421 and leader and leader not in urls:
                         urls.append(leader)
             except (aiohttp.ClientError, OSError, TimeoutError) as error:

@@ -12,13 +12,15 @@ import contextlib
 import os
 import re
 import time
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from depalma.agent.checkpoints.directory import FileState
 from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import remove_tree
+from depalma.archive import ArchiveError
 from depalma.files import task_files
 from depalma.model import AttemptRef, Payload
 from depalma.model.working_directory import DirectoryReport
@@ -35,6 +37,7 @@ class StagingDirectory:
             f"({re.escape(str(root))}|{re.escape(os.path.realpath(root))})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
         )
         self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
+        self._committed: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of its last checkpoint
         self._rests: dict[AttemptRef, DirectoryReport] = {}  #: what `collect` has found besides the outputs
         self.kept_bytes = 0  #: of all files that attempts have left
         self._out = root / "blobs" / "out"
@@ -55,9 +58,38 @@ class StagingDirectory:
             os.utime(entry.path, (before, before), follow_symlinks=False)
             inputs.add(_version(entry.name, os.lstat(entry.path)))
 
+    def place_checkpoint(self, archive: Path | None, ref: AttemptRef, name: str) -> None:
+        """Makes the checkpoint directory, after the inputs. Errors: ArchiveError, OSError.
+
+        Inputs of the same name are what the task begins with; a committed version replaces them.
+        """
+        scratch = self._root / name_of(ref)
+        scratch.mkdir(mode=0o700, exist_ok=True)
+        target = scratch / name
+        if target.resolve() != scratch.resolve() / name or any(path.is_file() for path in (target, *target.parents)):
+            raise ArchiveError(f"the checkpoint directory {name!r} cannot be made: an input is in its way")
+        target.mkdir(parents=True, exist_ok=True)
+        if archive is not None:
+            remove_tree(target)
+            task_files.unpack(archive, target)
+            found = leftover_files.entries(str(target), str(target), f"{name}/")
+            self._committed[ref] = {_version(entry.name, entry.status) for entry in found}
+
+    def note_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> None:
+        """Notes the files of the last checkpoint, which need not be kept as leftover files."""
+        self._committed[ref] = _versions(name, files)
+
+    def is_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
+        """Returns whether these are the files of the version that an attempt has got, or has committed last."""
+        return self._committed.get(ref) == _versions(name, files)
+
+    def ended(self, ref: AttemptRef) -> Path:
+        """Returns the scratch directory of an attempt that has ended."""
+        return self._root / f"{name_of(ref)}.done"
+
     def collect(self, ref: AttemptRef, globs: tuple[str, ...]) -> Payload | None:
         """Packs the outputs of an attempt, to be uploaded; None if nothing matches. Errors: ArchiveError, OSError."""
-        directory = self._root / f"{name_of(ref)}.done"
+        directory = self.ended(ref)
         directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
         part = self._out / f"{name_of(ref)}.part"
         try:
@@ -81,7 +113,8 @@ class StagingDirectory:
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
 
     def _clear(self, ref: AttemptRef) -> DirectoryReport:
-        directory, elsewhere = self._root / f"{name_of(ref)}.done", self._elsewhere.pop(ref, set())
+        directory = self.ended(ref)
+        elsewhere = self._elsewhere.pop(ref, set()) | self._committed.pop(ref, set())
         target = leftover_files.directory_of(self._output, ref)
         found = leftover_files.keep(
             str(directory), target, lambda entry: _version(entry.name, entry.status) in elsewhere, self._scratch
@@ -95,9 +128,10 @@ class StagingDirectory:
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
-        for ref in [*self._elsewhere, *self._rests]:
+        for ref in [*self._elsewhere, *self._committed, *self._rests]:
             if ref not in live:
                 self._elsewhere.pop(ref, None)
+                self._committed.pop(ref, None)
                 self._rests.pop(ref, None)
         try:
             directories = list(self._root.iterdir())
@@ -119,6 +153,10 @@ def _remove(directory: Path) -> None:
 
 def _version(name: str, status: os.stat_result) -> tuple[str, int, int]:
     return name, status.st_size, status.st_mtime_ns
+
+
+def _versions(directory: str, files: Iterable[FileState]) -> set[tuple[str, int, int]]:
+    return {(f"{directory}/{file.name}", file.size_bytes, file.modified_ns) for file in files}
 
 
 def name_of(ref: AttemptRef) -> str:

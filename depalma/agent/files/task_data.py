@@ -64,18 +64,23 @@ class TaskData:
             self._deliver(ev.Evicted(evicted))
 
     async def _place(self, need: str) -> bool:
-        """Unpacks the inputs of an attempt. Returns whether they are sound."""
-        _, name, digest = need.split(":")
+        """Unpacks the inputs and the checkpoint of an attempt. Returns whether they are sound."""
+        _, name, inputs, checkpoint, directory = need.split(":", 4)
         job, task, attempt = map(int, name.split("."))
-        path = await self._blobs.have(digest, _FETCH_FOR_S)
+        ref, what = (job, task, attempt), "the input files"
         try:
-            await asyncio.to_thread(self._staging.place, path, (job, task, attempt))
+            if inputs:
+                await asyncio.to_thread(self._staging.place, await self._blobs.have(inputs, _FETCH_FOR_S), ref)
+            if directory:
+                what = "the checkpoint"
+                archive = await self._blobs.have(checkpoint, _FETCH_FOR_S) if checkpoint else None
+                await asyncio.to_thread(self._staging.place_checkpoint, archive, ref, directory)
         except ArchiveError as error:
-            self._deliver(ev.Unprepared(need, printable(f"the input files cannot be used: {error}"), for_good=True))
+            self._deliver(ev.Unprepared(need, printable(f"{what} cannot be used: {error}"), for_good=True))
             return False
         return True
 
-    async def upload(self, action: ev.Upload) -> None:
+    async def upload(self, action: ev.Upload, checkpoint_problem: str = "") -> None:
         """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
         problem, code = "", ""
         outputs: Payload | None = None
@@ -90,4 +95,6 @@ class TaskData:
             problem = f"the result was lost: {error}"
         directory = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
         tail = await self._tails.keep(action.attempt) if action.tail else None
-        self._deliver(ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory))
+        self._deliver(
+            ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem)
+        )

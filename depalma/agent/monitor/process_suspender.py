@@ -107,7 +107,7 @@ class ProcessSuspender:
             self._of_keys.pop(key, None)
 
     def _is_suspended(self, process: SpawnedProcess) -> bool:
-        if process.kill_at is not None or process.cause is not None or process.status is not None:
+        if process.is_saving or process.kill_at is not None or process.cause is not None or process.status is not None:
             return False
         # Programs beside the tasks (their keys are negative) and fork servers go on.
         everything = bool(self._reasons) and process.key > 0 and process.slot != FORK_SERVER

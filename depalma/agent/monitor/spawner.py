@@ -66,9 +66,32 @@ class SpawnedProcess:
     """A process that the monitor started, and what is known to belong to it."""
 
     __slots__ = (
-        "cause", "ended_at", "exec_processes", "exec_task", "in_submit_dir", "keep_scratch", "key", "kill_at", "leaf",
-        "left_files", "left_running", "lifeline", "limit_watch", "messages", "orphans", "output_paths", "pid", "pipes",
-        "relay", "slot", "started_at", "status", "stuck", "usage", "wrote",
+        "cause",
+        "ended_at",
+        "exec_processes",
+        "exec_task",
+        "in_submit_dir",
+        "is_saving",
+        "keep_scratch",
+        "key",
+        "kill_at",
+        "leaf",
+        "left_files",
+        "left_running",
+        "lifeline",
+        "limit_watch",
+        "messages",
+        "orphans",
+        "output_paths",
+        "pid",
+        "pipes",
+        "relay",
+        "slot",
+        "started_at",
+        "status",
+        "stuck",
+        "usage",
+        "wrote",
     )  # fmt: skip
 
     def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
@@ -82,6 +105,7 @@ class SpawnedProcess:
         self.status: int | None = None  #: wait status, once the main process is reaped
         self.orphans: set[int] = set()  #: descendants that have become children of the monitor
         self.kill_at: float | None = None  #: the end of its grace time (CLOCK_BOOTTIME), once it was told to end
+        self.is_saving = False  #: it was warned of its eviction, and is not suspended any more
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
         self.wrote = False  #: there is output of it

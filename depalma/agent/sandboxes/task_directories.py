@@ -27,6 +27,7 @@ from depalma.agent.files.agent_directory import move, opened_directory, remove_t
 from depalma.agent.files.staging import name_of
 from depalma.agent.sandboxes.leftover_output import keep_left_output
 from depalma.model import AttemptRef
+from depalma.model.jobs import has_staged_files
 
 log = logging.getLogger(__name__)
 
@@ -96,7 +97,7 @@ class UserDirectory(TaskDirectory):
             self._jobs.add(attempt.job.id)
         for digest in (*attempt.argument.user_code, *attempt.argument.attached):
             self.blob(digest)
-        if attempt.job.spec.inputs is not None:
+        if has_staged_files(attempt.job.spec):
             name = name_of(attempt.ref)
             with contextlib.suppress(FileNotFoundError):  # it was handed over before, and taken back from its slot
                 os.rename(f"{self._root}/staged/{name}", f"{self._parts['staged']}/{name}")

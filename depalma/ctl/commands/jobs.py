@@ -12,6 +12,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
+from depalma.ctl.commands.checkpoint import checkpoint_text
 from depalma.ctl.option_values import Parsed, Whole
 from depalma.ctl.render import working_directories
 from depalma.ctl.render.failed_tasks import failure_details, failure_line, failure_report, with_failure_groups
@@ -249,6 +250,7 @@ def _job_lines(job: Row) -> list[tuple[str, object]]:
         ("Started", moment(job["started_at"])),
         ("Finished", moment(job["finished_at"])),
         ("Time", running_time(job)),
+        ("Checkpoint" if tasks["total"] == 1 else "First task's checkpoint", checkpoint_text(job)),
         ("Archived", "yes: its results and its output are no longer kept" if job.get("archived") else None),
     ]
     return [line for line in lines if line[1] not in (None, "", "-")]
@@ -273,6 +275,8 @@ def _show_task(session: CliSession, task: dict[str, Any]) -> None:
         ("Attempt", task["attempt"]),
         ("Exit", _how(task)),
         ("Outputs", _outputs(task)),
+        ("Checkpoint", checkpoint_text(task)),
+        ("Memory limit", size(task.get("memory_bytes"))),
         ("Code", f"{task['code_index']} {task['code_digest'][:12]}".strip()),
         ("Started", moment(task["started_at"])),
         ("Finished", moment(task["finished_at"])),

@@ -13,6 +13,7 @@ import click
 
 from depalma.ctl import failures, ids, leftover_files
 from depalma.ctl.command import command
+from depalma.ctl.commands.checkpoint import fetch_checkpoints
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, print_document, print_json, show_rows
@@ -31,28 +32,41 @@ from depalma.errors import Rejected
         "depalmactl result last -o json",
         "depalmactl result 42.7 --raw > value.pickle",
         "depalmactl result 42 --output results/",
+        "depalmactl result 42 --checkpoint",
     ),
 )
 @click.option("--raw", is_flag=True, help="Write the result's bytes (a pickle) as they are; one task only.")
 @click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this new directory.")
 @click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
+@click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
 def result(
-    session: CliSession, target: ids.Target, raw: bool, folder: str | None, everything: bool, attempt: int | None
+    session: CliSession,
+    target: ids.Target,
+    raw: bool,
+    folder: str | None,
+    everything: bool,
+    attempt: int | None,
+    checkpoint: bool,
 ) -> None:
     """Print what a function returned, one line a task (its repr; for programs, JSON where it can be JSON).
 
     With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch
-    directories:
-    those of one task into DIR, those of several into DIR/INDEX. Nothing is unpickled then.
+    directories: those of one task into DIR, those of several into DIR/INDEX. Nothing is unpickled then.
 
     Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
     in the current directory too.
     """
     job, index = target
     number = ids.job_id(session, job)
+    if checkpoint:
+        if raw or everything or attempt:
+            raise click.UsageError("--checkpoint does not go with --raw, --all or --attempt")
+        name = f"checkpoint-{number}" if index is None else f"checkpoint-{number}.{index}"
+        fetch_checkpoints(session, number, index, Path(checked_output(folder or name)))
+        return
     if folder is not None:
         _get_files(session, number, index, Path(checked_output(folder)), everything=everything, attempt=attempt)
         return

@@ -20,6 +20,7 @@ from depalma.ctl.option_values import (
     GPUS,
     SIZE,
     Number,
+    Parsed,
     TaskRange,
     Whole,
     parse_counts,
@@ -32,6 +33,7 @@ from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.time_options import MOMENT
 from depalma.files import whole_files
 from depalma.model.nesting import JOB_USER, parent_variables
+from depalma.model.quantities import parse_size_range
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -44,9 +46,10 @@ _COMMON = (
     click.option("--cpus", type=Number(0, min_open=True), metavar="N", help="CPUs a task needs (1)."),
     click.option(
         "--memory",
-        type=SIZE,
-        metavar="SIZE",
-        help="Memory a task needs, such as 500M or 2G; it is killed if it uses more.",
+        type=Parsed("size", parse_size_range),
+        metavar="SIZE[..MAX]",
+        help="Memory a task needs, such as 500M or 2G; it is killed if it uses more. "
+        "With 4G..32G it then runs again with twice as much, up to 32G.",
     ),
     click.option("--gpus", type=GPUS, metavar="N", help="GPUs for each task alone; 0.5: half of a shared one."),
     click.option(
@@ -218,7 +221,9 @@ def build_spec(
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
         raise click.UsageError("--cwd or --in-scratch, not both")
-    has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
+    has_directory = any(
+        options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch", "checkpoint")
+    )
     if not has_directory and (script or submit_directory.is_program_here(argv)):
         env |= submit_directory.variables()
     env |= mail_options.mail_variables(options)
@@ -232,7 +237,6 @@ def build_spec(
         "group": options.get("group"),
         "on_host": options.get("on_host"),
         "cpus": options.get("cpus"),
-        "memory_bytes": options.get("memory"),
         "retries": options.get("retries"),
         "timeout_s": options.get("time_limit"),
         "grace_s": options.get("grace"),

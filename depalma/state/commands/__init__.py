@@ -54,7 +54,16 @@ from depalma.state.commands.masters import ChangeMasters, RaiseFeatureLevel
 from depalma.state.commands.outcomes import Applied, AssignOutcome, CommandRejected, FinishOutcome
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
-from depalma.state.commands.tasks import AssignGang, AssignNested, AssignTasks, ExecTask, FinishTasks, StartTasks
+from depalma.state.commands.tasks import (
+    AssignGang,
+    AssignNested,
+    AssignTasks,
+    CommitCheckpoint,
+    ExecTask,
+    FinishTasks,
+    RequeueTasks,
+    StartTasks,
+)
 from depalma.state.commands.users import (
     AddToken,
     AddUser,
@@ -100,6 +109,7 @@ __all__ = [
     "CloseJob",
     "Command",
     "CommandRejected",
+    "CommitCheckpoint",
     "DeliverWebhooks",
     "DrainHost",
     "ExecTask",
@@ -130,6 +140,7 @@ __all__ = [
     "RemoveUser",
     "RemoveWebhook",
     "ReplayWebhook",
+    "RequeueTasks",
     "ResumeJobs",
     "RetryJobs",
     "RetryWithDependents",
@@ -201,6 +212,8 @@ AnyCommand = (
     | AddToGroup
     | RemoveGroup
     | ChangeMasters
+    | RequeueTasks
+    | CommitCheckpoint
     | RaiseFeatureLevel
     | AddUser
     | SetUser

@@ -5,8 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from depalma.model import AttemptRef, Report
+from depalma.model.checkpoints import Checkpoint
 from depalma.model.features import (
     LEVEL_0_2,
+    LEVEL_0_4,
 )
 from depalma.state.commands.base import Command
 
@@ -78,3 +80,29 @@ class ExecTask(Command, frozen=True, tag="task.visit"):
     at: float
     by: str = ""
     tty: bool = False
+
+
+class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
+    """Records a checkpoint whose archive a majority has. Refused unless the attempt with this fence lives on the host.
+    Repeating it changes nothing."""
+
+    since = LEVEL_0_4
+
+    host: str
+    attempt: AttemptRef
+    fence: int
+    checkpoint: Checkpoint
+    at: float
+
+
+class RequeueTasks(Command, frozen=True, tag="task.requeue"):
+    """These tasks of a job (None: all) are to be ended and queued again if they are on a host, at no cost in retries.
+    Answers Applied(how many are)."""
+
+    since = LEVEL_0_4
+
+    request: str
+    job: int
+    indices: tuple[int, ...] | None
+    at: float
+    by: str = ""

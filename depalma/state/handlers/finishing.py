@@ -9,12 +9,16 @@ from __future__ import annotations
 from itertools import filterfalse
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from depalma.model import AttemptRef, Report
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, FinishOutcome, FinishTasks
 from depalma.state.event_log import MOVED, RETURNED
+from depalma.state.handlers import checkpoints
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
+from depalma.state.queue import memory_ranges
 from depalma.state.queue.gangs import GangRun, gang_of, members
 from depalma.state.steps import Steps
 from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, SUCCEEDED, TIMED_OUT, WORDS
@@ -97,14 +101,18 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
         job = touched.get(job_id)
         if job is None:
             job = touched[job_id] = state.jobs[job_id]
-        host.release(job_id, attempt, job.request_of(attempt) if attempt.alternative else job.request)
+        host.release(job_id, attempt, job.request_of(attempt))
         recorded.append(ref)
+        if job.resumption is not None and report.task in job.resumption.requeuing:
+            # A program that asks to be queued again often exits at once, before its agent has heard of that.
+            reason = job.resumption.requeuing[report.task]
+            report = replace(report, outcome="moved", error=reason, error_code="", result=None, outputs=None)
         if report.outcome == "succeeded" and not job.gangs:  # by far the most
             job.finish_task(report.task, SUCCEEDED, attempt, report, at)
             ended.append(ref)
             words.append(SUCCEEDED)
         else:
-            _end_attempt(state, job, attempt, report, _decide(job, attempt, report), at, endings)
+            _end_attempt(state, job, attempt, report, _decide(state, job, attempt, report), at, endings)
             yield
     yield from endings.publish(state, host, at)
     return Applied(FinishOutcome(tuple(recorded), tuple(stale)), state.version)
@@ -130,8 +138,8 @@ def lose_attempts(
     return len(gone)
 
 
-def _decide(job: Job, attempt: Attempt, report: Report) -> _Decision:
-    """Returns what a report means."""
+def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> _Decision:
+    """Returns what a report means. A task that may have more memory gets it here."""
     outcome, cancelled = report.outcome, job.is_cancelled(report.task)
     if outcome == "succeeded":
         return _Decision(SUCCEEDED, False, False, outcome)
@@ -145,6 +153,9 @@ def _decide(job: Job, attempt: Attempt, report: Report) -> _Decision:
     if outcome == "lost":  # its lease ended while others of its host went on; only agents since 0.4 report that
         again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
         return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
+    lacked_memory = report.error_code == "memory_limit" and not cancelled
+    if lacked_memory and memory_ranges.grow(job, report.task, attempt, state.hosts.values()):
+        return _Decision(FAILED, True, False, WORDS[FAILED])
     # An outcome that this version does not know is a failure: the attempt is over in any case.
     code = OUTCOMES.get(outcome, FAILED)
     counts = code in (FAILED, TIMED_OUT)
@@ -165,6 +176,8 @@ def _may_retry(job: Job, index: int, code: int, exit_code: int | None) -> bool:
     failures, timeouts, losses = (history.failures, history.timeouts, history.losses) if history else (0, 0, 0)
     if code == LOST:
         return spec.lost_retries < 0 or losses < spec.lost_retries
+    if code == TIMED_OUT and (history.resumes if history else 0) < spec.resume_on_timeout:
+        return True
     if code == TIMED_OUT and spec.timeout_retries >= 0:
         return timeouts < spec.timeout_retries
     if code == FAILED and spec.retry_exit_codes and exit_code not in spec.retry_exit_codes:
@@ -177,6 +190,10 @@ def _end_attempt(
 ) -> None:
     """Ends an attempt that has left its host: the task ends with it, or goes back to the queue."""
     index, again = report.task, decision.again
+    if job.resumption is not None:
+        job.resumption.requeuing.pop(index, None)
+        if decision.code == FAILED and decision.counts:
+            checkpoints.note_failure(job, index, attempt, report)
     if job.gangs:
         again = _end_member(state, job, attempt, report, decision, at)
     elif again:
@@ -192,6 +209,9 @@ def _end_attempt(
 
 def _use_retry(state: ClusterState, job: Job, position: int, code: int, at: float) -> None:
     """Counts a retry of a task that came back. After a failure it waits, twice as long each time."""
+    if code == TIMED_OUT and job.histories[position].resumes < job.spec.resume_on_timeout:
+        job.histories[position].resumes += 1
+        return
     history = job.use_retry(position, code)
     if code != LOST and job.spec.backoff_s > 0:
         # Counted up to 50 only: beyond that it is the longest pause for any back-off, and no float is so large.

@@ -15,6 +15,7 @@ from depalma import items
 from depalma.model import MAX_TASKS, JobSpec, Payload
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.jobs import MAX_ALTERNATIVES
+from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
 from depalma.state.printable_text import is_plain, shown
 from depalma.state.queue.label_constraints import ALLOWED, rule_of
@@ -136,7 +137,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
-    if (wrong := wrong or _alternatives_problem(spec)) is None:
+    if (wrong := wrong or _alternatives_problem(spec) or _resumption_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
 
@@ -153,6 +154,34 @@ def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
         wrong = wrong or _gpus_problem(one.gpus) or resources_problem(one.resources or {})
         if wrong:
             return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
+    return None
+
+
+def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
+    """Refuses options of checkpoints, warnings and memory that could have no effect, or a wrong one."""
+    for part in spec.checkpoint.split("/") if spec.checkpoint else ():
+        if part in ("", ".", "..", ".depalma") or not is_plain(part) or len(spec.checkpoint.encode()) > 255:
+            return bad_field("checkpoint", spec.checkpoint, "a directory below the working directory, such as ckpt")
+    for field in ("checkpoint_exit_code", "checkpoint_every_s"):
+        if getattr(spec, field) and not spec.checkpoint:
+            return bad_field(field, getattr(spec, field), "only together with a checkpoint directory")
+    for field in ("checkpoint_exit_code", "resume_on_timeout", "memory_max_bytes"):
+        if getattr(spec, field) and not spec.restartable:
+            return bad_field(field, getattr(spec, field), "only in a restartable job, since it makes tasks run again")
+    if spec.checkpoint_exit_code and spec.kind == "function":
+        allowed = "only for commands; a function calls depalma.checkpoint()"
+        return bad_field("checkpoint_exit_code", spec.checkpoint_exit_code, allowed)
+    if spec.checkpoint_every_s and spec.gang:
+        allowed = "not in a gang, where only the members know which of their files belong together"
+        return bad_field("checkpoint_every_s", spec.checkpoint_every_s, allowed)
+    if spec.warn_signal and not is_warning_signal(spec.warn_signal):
+        return bad_field("warn_signal", spec.warn_signal, ", ".join(WARNING_SIGNALS))
+    if spec.resume_on_timeout and not spec.timeout_s:
+        return bad_field("resume_on_timeout", spec.resume_on_timeout, "only together with a time limit")
+    if spec.memory_max_bytes and not 0 < spec.memory_bytes <= spec.memory_max_bytes:
+        return bad_field("memory_max_bytes", spec.memory_max_bytes, "at least memory_bytes, which must be above 0")
+    if spec.memory_max_bytes and spec.alternatives:
+        return bad_field("memory_max_bytes", spec.memory_max_bytes, "a range of memory or alternatives, not both")
     return None
 
 
@@ -233,6 +262,11 @@ def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
         ("task_start_within_s", spec.task_start_within_s, 0, 1e9),
         ("timeout_s", spec.timeout_s, 0, 1e9),
         ("grace_s", spec.grace_s, 0, 86_400),
+        ("checkpoint_exit_code", spec.checkpoint_exit_code, 0, 255),
+        ("checkpoint_every_s", spec.checkpoint_every_s, 0, 1e9),
+        ("warn_before_s", spec.warn_before_s, 0, 86_400),
+        ("resume_on_timeout", spec.resume_on_timeout, 0, MAX_RETRIES),
+        ("memory_max_bytes", spec.memory_max_bytes, 0, MAX_MEMORY_BYTES),
         ("first_index", spec.first_index, 0, MAX_FIRST_INDEX),
         ("count", spec.count, 0, MAX_TASKS),
     ):

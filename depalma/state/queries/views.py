@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from msgspec.structs import replace
+
 from depalma.model import (
     FINAL_STATES,
     AttemptView,
@@ -16,6 +18,7 @@ from depalma.model import (
     TaskState,
     TaskView,
 )
+from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
 from depalma.model.jobs import shown_argv, spec_as
 from depalma.model.submit_directory import SUBMIT_DIR
@@ -56,6 +59,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         open=job.open,
         command=command_of(spec),
         submitted_by=job.submitted_by,
+        checkpoint=_checkpoint_view(job, job.first),
     )
 
 
@@ -97,6 +101,20 @@ def _last_line(text: str) -> str:
 
 def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
     """Returns one task with its attempts. Errors: IndexError when the job has none of this index."""
+    view = _task_view(state, job, index)
+    if job.spec.memory_max_bytes and view.host:
+        view = replace(view, alternative=0, memory_bytes=spec_as(job.spec, view.alternative).memory_bytes)
+    if job.resumption is not None:
+        view = replace(view, checkpoint=_checkpoint_view(job, index))
+    return view
+
+
+def _checkpoint_view(job: Job, index: int) -> CheckpointView | None:
+    kept = job.resumption.checkpoints.get(index) if job.resumption else None
+    return kept.view() if kept else None
+
+
+def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
     word = job.state_of(index)
     record = job.outcome(index)
     history = job.histories.get(index - job.first) if job.histories else None

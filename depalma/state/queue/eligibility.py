@@ -50,13 +50,17 @@ def no_host_has_python(request: ResourceRequest, hosts: Iterable[Host]) -> bool:
     Its tasks then go to other hosts, whose agents fail them with a message that names both versions.
     """
     return bool(request.python) and not any(
-        host.facts is not None
-        and host.facts.python == request.python
-        and request.on_host in ("", host.name)
+        host.facts is not None and host.facts.python == request.python and suits(request, host) for host in hosts
+    )
+
+
+def suits(request: ResourceRequest, host: Host) -> bool:
+    """Returns whether the host is of the kind and size that the request asks for, whatever its state is now."""
+    return (
+        request.on_host in ("", host.name)
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
         and any(host.slots >= each.slots and not host.lacks(each.needs) for each in request.variants)
-        for host in hosts
     )
 
 

@@ -75,6 +75,8 @@ def blobs_of_job(job: Job) -> Iterator[str]:
     for _, _, payload in job.chunks:
         yield payload.digest
     yield from job.done.blobs()
+    if job.resumption is not None:
+        yield from job.resumption.blobs()
     for history in list(job.histories.values()):  # a copy: the caller may let others run meanwhile
         yield from (past.tail.digest if past.tail is not None else "" for past in history.attempts)
 

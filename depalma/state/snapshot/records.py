@@ -16,6 +16,7 @@ from depalma.state.hosts import CodeLag, CodeRun, Drain, Host, OwnerPresence
 from depalma.state.jobs import NOTHING_ADDED, Attempt, Chunk, Job, Suspension
 from depalma.state.queue.gangs import GangRun
 from depalma.state.queue.user_shares import UserUsageRecord
+from depalma.state.resumption import Resumption
 from depalma.state.task_states import BLOCKED, FINAL_CODES
 
 
@@ -51,6 +52,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     added: list[tuple[int, float]] = []
     submitted_by: str = ""
     cancelling: list[tuple[int, str]] = []
+    resumption: Resumption | None = None
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -132,6 +134,7 @@ def job_record(
         job.added,
         job.submitted_by,
         list(job.cancelling.items()),
+        job.resumption,
     )
 
 
@@ -154,6 +157,9 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
         job.unmet = dict.fromkeys(record.unmet)
     job.masks, job.cancel_reason = bytearray(record.masks), record.cancel_reason
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
+    job.resumption = record.resumption
+    if job.memory_step:
+        job.request = job.request_at(job.memory_step)
     if record.cancelling:
         job.cancelling = dict(record.cancelling)
     if record.gangs:
@@ -245,7 +251,7 @@ def recount(state: ClusterState, job: Job) -> None:
         for request, tasks in job.on_hosts():
             usage.slots += tasks * request.slots
             state.quotas.count(job, request, tasks)
-        if job.request.alternatives:
+        if job.requests_differ:
             state.counted_requests[job.id] = job.on_hosts()
 
 

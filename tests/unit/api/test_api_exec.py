@@ -40,12 +40,12 @@ class Host:
 
 
 @asynccontextmanager
-async def connected(bench: Bench, name: str = "h1", *, takes_exec_sessions: bool = True) -> AsyncIterator[Host]:
+async def connected(bench: Bench, name: str = "h1") -> AsyncIterator[Host]:
     headers = {"Authorization": f"Bearer {'a' * 40}", protocol.HOST_HEADER: name}
     async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=headers) as websocket:
         facts = bench.master.state.hosts[name].facts
         assert facts is not None
-        hello = Hello(1, name, f"{name}-1", facts, 0, ((1, 0, 1),), (), takes_exec_sessions=takes_exec_sessions)
+        hello = Hello(1, name, f"{name}-1", facts, 0, ((1, 0, 1),), ())
         await websocket.send_bytes(protocol.encode(hello))
         host = Host(websocket)
         assert isinstance(protocol.decode_to_agent((await websocket.receive()).data), protocol.Welcome)
@@ -153,12 +153,10 @@ async def test_a_key_that_cannot_be_part_of_a_path_is_refused(bench: Bench, host
     assert problem["detail"].startswith("Idempotency-Key: 'a/b' given; allowed: letters and digits")
 
 
-async def test_a_host_that_is_disconnected_or_too_old_is_named(bench: Bench, host: Host, wait_until: Wait) -> None:
+async def test_a_host_that_is_disconnected_is_named(bench: Bench, host: Host, wait_until: Wait) -> None:
     await host.websocket.close()
     await wait_until(lambda: not bench.master.sessions.by_host)
     assert (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["code"] == "host_away"
-    async with connected(bench, takes_exec_sessions=False):
-        assert (await bench.post("/v1/jobs/1/exec", {"task": 0}, 409))["code"] == "host_too_old"
 
 
 async def test_the_number_of_sessions_is_limited(bench: Bench, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,7 +164,7 @@ async def test_the_number_of_sessions_is_limited(bench: Bench, host: Host, monke
         await bench.post("/v1/jobs/1/exec", {"task": 0})
     problem = await bench.post("/v1/jobs/1/exec", {"task": 0}, 409)
     assert (problem["code"], problem["detail"]) == (
-        "too_many", f"there are {PER_HOST} visits on host h1 already, the most at once",
+        "too_many", f"there are {PER_HOST} exec sessions on host h1 already, the most at once",
     )  # fmt: skip
     assert PER_HOST < PER_LEADER
     monkeypatch.setattr(exec_sessions, "PER_LEADER", PER_HOST)

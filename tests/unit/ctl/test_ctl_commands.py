@@ -137,6 +137,7 @@ ALONE = {
     "master recover",
     "snapshot inspect",
     "snapshot restore",
+    "checkpoint",
     "slurm install",
     "completion",
     "version",

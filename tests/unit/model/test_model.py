@@ -9,6 +9,7 @@ import pytest
 
 from depalma import model
 from depalma.model import FINAL_STATES, JobSpec, JobView, MasterAddress, Payload, Report, TaskCounts, TaskState
+from depalma.model.checkpoints import Checkpoint
 from depalma.state import commands
 
 
@@ -120,6 +121,8 @@ def every_command() -> list[commands.AnyCommand]:
         commands.ResumeJobs("r", (1,), 1.0, "ann"),
         commands.RetryWithDependents("r", (1,), 1.0, "ann"),
         commands.QueueMail(1.0),
+        commands.CommitCheckpoint("h1", (1, 0, 1), 7, Checkpoint("a" * 64, 9, 1), 1.0),
+        commands.RequeueTasks("r", 1, (0,), 1.0),
         commands.RaiseFeatureLevel(4, ("m1",), 1.0),
         commands.RetryJobs("r", (1,), 1.0, "ann"),
         commands.SetJobs("r", (1,), 1.0, "ann", 3, "n", ("t",)),
@@ -175,7 +178,8 @@ def test_tags_of_commands_never_change():
         "job.submit_graph", "job.suspend", "mail.queue", "master.change",
         "order.limit", "order.quota", "order.set", "order.share", "schedule.add",
         "schedule.remove", "schedule.tick", "task.assign", "task.assign_gang", "task.assign_nested",
-        "task.cancel", "task.extend_leases", "task.finish", "task.lose", "task.start",
+        "task.cancel", "task.checkpoint", "task.extend_leases", "task.finish", "task.lose",
+        "task.requeue", "task.start",
         "task.visit", "time.pass",
         "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.token",
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",

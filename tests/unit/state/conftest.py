@@ -12,6 +12,7 @@ import pytest
 from depalma import items
 from depalma.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
+from depalma.model.checkpoints import Checkpoint
 from depalma.model.output_tail import OutputTail
 from depalma.state import commands as c
 from depalma.state.hosts import Host
@@ -271,7 +272,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.start, self.start, self.start, self.finish, self.finish, self.add_host, self.host_up, self.host_up,
             self.order, self.host_change, self.add_code, self.ack_code, self.ack_code, self.forget, self.change_masters,
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
-            self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry,
+            self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
         ]  # fmt: skip
@@ -314,6 +315,8 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             "code_index": rng.choice([-1, 0]),
             **self.more(),
         } | some_needs(rng)
+        if values["restartable"] and not values.get("alternatives") and rng.random() < 0.3:
+            values |= {"checkpoint": "ckpt", "memory_bytes": 1 << 30, "memory_max_bytes": 6 << 30}
         if rng.random() < 0.2:
             values |= rng.choice(
                 [*BAD_SPECS, {"arguments": self.packed(count + 1)}, {"arguments": Payload(inline=b"junk")}]
@@ -427,6 +430,19 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         if rng.random() < 0.3:
             return c.RemoveGroup(request, group, hosts, rng.random() < 0.5, now)
         return rng.choice([c.SetGroup, c.AddToGroup])(request, group, hosts, now)
+
+    def resumption(self) -> c.AnyCommand:
+        """Commits a checkpoint of an attempt, queues it again, or kills it for memory."""
+        rng, now = self.rng, self.bench.now
+        live = [each for host in self.bench.state.hosts.values() for each in host.attempts.items()]
+        if not live or rng.random() < 0.2:
+            return c.RequeueTasks(self.request(), self.job_id(), rng.choice([None, (0, 5)]), now)
+        ref, attempt = rng.choice(live)
+        if rng.random() < 0.4:
+            report = Report(*ref, "failed", error_code="memory_limit")
+            return c.FinishTasks(attempt.host, attempt.incarnation, (report,), now)
+        checkpoint = Checkpoint(rng.choice("abc") * 64, 9, rng.randrange(100), rng.random() < 0.2)
+        return c.CommitCheckpoint(attempt.host, ref, attempt.fence - (rng.random() < 0.1), checkpoint, now)
 
     def change_masters(self) -> c.AnyCommand:
         names = self.rng.sample(["m1", "m2", "m3"], self.rng.randint(1, 3))

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
+from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import command_digest
 from depalma.state import commands as c
 
@@ -72,6 +73,10 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.SuspendJobs: lambda b: c.SuspendJobs(AGAIN, (1, 4), b.now, "ann", "night"),
     c.ResumeJobs: lambda b: c.ResumeJobs(AGAIN, (6,), b.now, "ann"),
     c.QueueMail: lambda b: c.QueueMail(b.now),
+    c.CommitCheckpoint: lambda b: c.CommitCheckpoint(
+        "h1", (1, 0, 1), b.fences.get((1, 0, 1), 0), Checkpoint(DIGEST, 9, 1), b.now
+    ),
+    c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 1, (0,), b.now),
     c.RaiseFeatureLevel: lambda b: c.RaiseFeatureLevel(4, ("m1",), b.now),
     c.RetryWithDependents: lambda b: c.RetryWithDependents(AGAIN, (3,), b.now),
     c.RetryJobs: lambda b: c.RetryJobs(AGAIN, (3,), b.now),
@@ -149,6 +154,8 @@ REFUSED: dict[type[Any], Maker] = {
     c.SuspendJobs: lambda b: c.SuspendJobs(AGAIN, (4, 99), b.now),
     c.ResumeJobs: lambda b: c.ResumeJobs(AGAIN, (6, 99), b.now),
     c.QueueMail: lambda b: c.QueueMail(float("nan")),
+    c.CommitCheckpoint: lambda b: c.CommitCheckpoint("h1", (1, 0, 1), 0, Checkpoint(DIGEST, 9, 1), b.now),
+    c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 99, None, b.now),
     c.RaiseFeatureLevel: lambda b: c.RaiseFeatureLevel(4, ("m2",), b.now),
     c.RetryWithDependents: lambda b: c.RetryWithDependents(AGAIN, (3, 99), b.now),
     c.RetryJobs: lambda b: c.RetryJobs(AGAIN, (3, 99), b.now),

@@ -58,7 +58,7 @@ def test_every_kind_of_command_has_an_example_that_is_accepted_and_one_that_is_r
 def test_the_fuzzer_makes_every_kind_of_command(stage: Any, make_fuzzer: Any) -> None:
     """Or the random tests leave it out. By its makers, not by the examples, which know the stage only."""
     fuzzer = make_fuzzer(stage, random.Random(1))
-    made = Counter(type(fuzzer.make()) for _ in range(6000))
+    made = Counter(type(fuzzer.make()) for _ in range(30_000))
     assert sorted(NAMES[kind] for kind in set(EVERY) - set(made)) == [], (
         "no maker among those of Fuzzer.make in tests/unit/state/conftest.py: add a method that makes it, mostly "
         "plausible for the state as it is and sometimes nonsense, there or in a *_makers.py beside it"

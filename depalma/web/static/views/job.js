@@ -6,6 +6,7 @@ import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
+import { checkpointFact } from "../parts/checkpoint.js";
 import { Chart, perSecond } from "../parts/chart.js";
 import { editJob, JOB_CONTROL, controlJobs } from "../parts/job-actions.js";
 import { elapsed, jobTitle } from "../parts/job-columns.js";
@@ -137,6 +138,7 @@ function Details({ job }) {
     Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
     "Run time": job.started_at && elapsed(job.started_at, job.finished_at),
     "Exit code": job.exit_code?.toString(),
+    [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
     Priority: job.priority,
     Group: job.group,
     Tags: tags(job.tags),

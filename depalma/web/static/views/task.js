@@ -7,6 +7,7 @@ import { useView } from "../core/live.js";
 import { href, withQuery } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { perform } from "../parts/actions.js";
+import { checkpointFact } from "../parts/checkpoint.js";
 import { Icon } from "../parts/icon.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
@@ -71,6 +72,8 @@ function Details({ task, readable }) {
     Signal: task.signal,
     "CPU time": task.cpu_s != null && duration(task.cpu_s),
     "Peak memory": task.peak_memory_bytes && size(task.peak_memory_bytes),
+    "Memory limit": task.memory_bytes && size(task.memory_bytes),
+    Checkpoint: checkpointFact(task),
     GPUs: task.gpus.join(", "),
     Code: task.code_index > 0 && html`<a href=${href(`/code/${task.code_index}`)}>Entry ${task.code_index}</a>`,
   };

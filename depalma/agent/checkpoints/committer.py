@@ -1,0 +1,233 @@
+"""Commits checkpoints: when a task asks, when it has exited, and at the intervals of its job.
+
+A commit packs the directory, uploads the archive to a majority of masters, and has the leader put its digest into the
+log. Nothing of this is kept across a restart of the agent: a task repeats its request, and the state ignores repeats.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any
+
+from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, StillChanging
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.events import LocalAttempt
+from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.files.staging import StagingDirectory, name_of
+from depalma.agent.host.host_facts import printable
+from depalma.agent.runner import Runner
+from depalma.errors import CheckpointFailed
+from depalma.model import AttemptRef
+from depalma.model.checkpoints import Checkpoint
+from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
+
+log = logging.getLogger(__name__)
+
+#: Between two tries to upload, and two questions to the leader.
+_AGAIN_S = 1.0
+#: A commit fails after so many refused uploads while the cluster has a leader. An outage is waited out.
+_MOST_REFUSALS = 5
+#: Files have stopped changing after this part of the job's interval, within these bounds.
+_QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
+
+
+class _Commits:
+    """What is known of the commits of one attempt."""
+
+    def __init__(self) -> None:
+        self.one_at_a_time = asyncio.Lock()
+        self.is_timed = False  #: the loop for its job's interval runs
+        self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
+
+
+class Committer:
+    """The checkpoints of this host's attempts. `send` takes frames for the leader, and drops them if there is none."""
+
+    def __init__(
+        self,
+        core: AgentCore,
+        runner: Runner,
+        staging: StagingDirectory,
+        blobs: BlobTransfer,
+        send: Callable[[FromAgent], object],
+    ) -> None:
+        self._core = core
+        self._runner = runner
+        self._staging = staging
+        self._blobs = blobs
+        self._send = send
+        self._commits: dict[AttemptRef, _Commits] = {}
+
+    async def on_request(self, ref: AttemptRef, asked_ns: int) -> str:
+        """Commits the directory of a running attempt. Returns the problem; empty if the commit is durable."""
+        try:
+            attempt = self._attempt(ref)
+            # The task's own time, so that a repeat is recognised; but a wrong one must not make later commits look old.
+            await self._commit(attempt, self._live_directory(attempt), min(asked_ns, _now_ns()))
+        except CheckpointFailed as error:
+            return printable(str(error))
+        return ""
+
+    async def at_exit(self, ref: AttemptRef) -> str:
+        """Commits what an attempt has left. Returns the problem; empty if the commit is durable."""
+        try:
+            attempt = self._attempt(ref)
+            directory = CheckpointDirectory(str(self._staging.ended(ref)), attempt.job.spec.checkpoint)
+            await self._commit(attempt, directory, _now_ns(), at_exit=True)
+        except CheckpointFailed as error:
+            return printable(str(error))
+        return ""
+
+    def take_answer(self, answer: CheckpointAnswer) -> None:
+        """Takes the leader's answer to a commit."""
+        if answer.attempt in self._commits:
+            self._commits[answer.attempt].answers.put_nowait(answer)
+
+    def upkeep(self, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+        """Starts the intervals of attempts that have begun to run, and forgets those that are gone."""
+        for ref in self._commits.keys() - self._core.attempts.keys():
+            del self._commits[ref]
+        for attempt in self._core.attempts.values():
+            if attempt.job.spec.checkpoint_every_s and self._runs(attempt) and not self._of(attempt).is_timed:
+                self._of(attempt).is_timed = True
+                spawn(self._at_intervals(attempt))
+
+    # ------------------------------------------------------------ at intervals
+
+    async def _at_intervals(self, attempt: LocalAttempt) -> None:
+        every_s = attempt.job.spec.checkpoint_every_s
+        quiet_s = min(max(every_s * _QUIET_PART, _LEAST_QUIET_S), _MOST_QUIET_S)
+        due_s, told = time.monotonic() + every_s, ""
+        while self._runs(attempt):
+            if time.monotonic() < due_s - quiet_s:
+                await asyncio.sleep(quiet_s)
+                continue
+            problem = ""
+            try:
+                if await self._commit_if_quiet(attempt, quiet_s):
+                    due_s, told = time.monotonic() + every_s, ""
+            except StillChanging as error:
+                if time.monotonic() > due_s + every_s and not told:
+                    problem = f"its files do not come to rest for {quiet_s:g} s: {error}"
+            except CheckpointFailed as error:
+                due_s, problem = time.monotonic() + every_s + quiet_s, str(error)
+            if problem and problem != told and self._runs(attempt):
+                told = problem
+                self._tell_task(attempt, problem)
+
+    async def _commit_if_quiet(self, attempt: LocalAttempt, quiet_s: float) -> bool:
+        """Watches the files for a moment, and commits them if they stay as they are. Returns whether it did."""
+        directory, executor = self._live_directory(attempt), self._core.executors.by_id[attempt.executor]
+        began_s = executor.head_since_s  # it moves when the task is resumed
+        before = await asyncio.to_thread(directory.listing)
+        await asyncio.sleep(quiet_s)
+        # A task that was stopped or told to end may stand between two files.
+        was_disturbed = executor.suspended or executor.head_since_s != began_s or attempt.forced_outcome
+        if was_disturbed or not self._runs(attempt) or not before:
+            return False
+        if self._staging.is_committed(attempt.ref, directory.name, before):
+            return False  # nothing was written since the last version
+        await asyncio.to_thread(directory.check_closed)
+        await self._commit(attempt, directory, _now_ns(), expected=before)
+        return True
+
+    def _tell_task(self, attempt: LocalAttempt, problem: str) -> None:
+        """Adds a line to the task's standard error, since no process of it waits for the answer."""
+        line = printable(f"the checkpoint was not committed: {problem}")
+        log.warning("task %s: %s", name_of(attempt.ref), line)
+        running = self._runner.worker_of(attempt.ref) or self._runner.command_slot(attempt.ref)
+        if running is not None:
+            flags = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
+            with (
+                contextlib.suppress(OSError),
+                open(os.open(f"{self._runner.spool_of(running)}.err", flags), "ab") as file,
+            ):
+                file.write(f"depalma: {line}\n".encode())
+
+    # ------------------------------------------------------------ one commit
+
+    async def _commit(
+        self,
+        attempt: LocalAttempt,
+        directory: CheckpointDirectory,
+        taken_ns: int,
+        *,
+        expected: Listing | None = None,
+        at_exit: bool = False,
+    ) -> None:
+        """Errors: CheckpointFailed."""
+        commits = self._of(attempt)
+        archive = self._runner.root / "blobs" / "out" / f"{name_of(attempt.ref)}.checkpoint"
+        async with commits.one_at_a_time:
+            files = await asyncio.to_thread(directory.listing)
+            if expected is not None and files != expected:
+                raise StillChanging(f"{min(files ^ expected).name!r} keeps changing")
+            if not files and not attempt.argument.gang:  # in a gang, often one member writes for all
+                raise CheckpointFailed(f"the directory {directory.name!r} is empty; write to $DEPALMA_CHECKPOINT")
+            try:
+                limit_bytes = self._runner.result_limit_bytes
+                digest, size_bytes = await asyncio.to_thread(directory.pack, files, archive, limit_bytes)
+                if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
+                    raise CheckpointFailed("the task has ended")
+                await self._store(attempt, archive, Checkpoint(digest, size_bytes, taken_ns, at_exit))
+            finally:
+                with contextlib.suppress(OSError):
+                    archive.unlink()
+            self._staging.note_committed(attempt.ref, directory.name, files)
+
+    async def _store(self, attempt: LocalAttempt, archive: Path, checkpoint: Checkpoint) -> None:
+        refusals = 0
+        while True:
+            lease_before = self._core.lease_until
+            problem = await self._blobs.offer_file(archive, checkpoint.digest, checkpoint.size_bytes)
+            if not problem:
+                answer = await self._ask_leader(attempt, checkpoint)
+                problem = answer.problem
+                if not problem:
+                    return
+                if not answer.upload_again:
+                    raise CheckpointFailed(problem)
+            await asyncio.sleep(_AGAIN_S)
+            self._attempt(attempt.ref)
+            refusals += self._core.lease_until > lease_before  # only a leader with a majority renews the lease
+            if refusals >= _MOST_REFUSALS:
+                raise CheckpointFailed(f"the masters do not take it: {problem}")
+
+    async def _ask_leader(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> CheckpointAnswer:
+        answers = self._of(attempt).answers
+        while True:
+            self._attempt(attempt.ref)
+            if self._core.connected:
+                self._send(CheckpointStored(attempt.ref, attempt.argument.fence, checkpoint))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_AGAIN_S):
+                    answer = await answers.get()
+                    while answer.taken_ns != checkpoint.taken_ns:  # to a repeat of an earlier commit
+                        answer = await answers.get()
+                    return answer
+
+    def _attempt(self, ref: AttemptRef) -> LocalAttempt:
+        """Errors: CheckpointFailed, once the attempt is not on this host any more."""
+        attempt = self._core.attempts.get(ref)
+        if attempt is None or not attempt.job.spec.checkpoint:
+            raise CheckpointFailed("the task has ended, or its job has no checkpoint directory")
+        return attempt
+
+    def _runs(self, attempt: LocalAttempt) -> bool:
+        return self._core.is_running(attempt) and bool(self._runner.scratch_of(attempt))
+
+    def _live_directory(self, attempt: LocalAttempt) -> CheckpointDirectory:
+        return CheckpointDirectory(self._runner.scratch_of(attempt), attempt.job.spec.checkpoint)
+
+    def _of(self, attempt: LocalAttempt) -> _Commits:
+        return self._commits.setdefault(attempt.ref, _Commits())
+
+
+def _now_ns() -> int:
+    return time.clock_gettime_ns(time.CLOCK_BOOTTIME)

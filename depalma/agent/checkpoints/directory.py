@@ -1,0 +1,114 @@
+"""Reads the checkpoint directory of a task. The task may change it meanwhile, or put links in its place.
+
+All of this blocks, and is to be called in a thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import re
+import signal
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from depalma.agent.files import leftover_files
+from depalma.agent.files.agent_directory import opened_directory
+from depalma.archive import ArchiveError
+from depalma.errors import CheckpointFailed
+from depalma.files import task_files
+
+
+class FileState(NamedTuple):
+    """What changes when a file is written or replaced."""
+
+    name: str
+    size_bytes: int
+    modified_ns: int
+    inode: int
+
+
+Listing = frozenset[FileState]
+
+
+class StillChanging(CheckpointFailed):
+    """The files are not those of one moment."""
+
+
+class CheckpointDirectory(NamedTuple):
+    """The directory `name` below a scratch directory. Errors of all methods: CheckpointFailed."""
+
+    scratch: str
+    name: str
+
+    def listing(self) -> Listing:
+        """Returns the state of its files."""
+        with self._opened() as path:
+            return _listing(path)
+
+    def check_closed(self) -> None:
+        """Returns if no file is open for writing: a writer that only pauses has not finished."""
+        with self._opened() as path:
+            for entry in leftover_files.entries(path, os.path.realpath(path)):
+                if stat.S_ISREG(entry.status.st_mode) and _has_writer(entry.path):
+                    raise StillChanging(f"{entry.name!r} is still open for writing")
+
+    def pack(self, expected: Listing, target: Path, limit_bytes: int) -> tuple[str, int]:
+        """Writes an archive of exactly the files of a listing; returns its SHA-256 and size."""
+        size_bytes = sum(file.size_bytes for file in expected)
+        if size_bytes > limit_bytes:
+            raise CheckpointFailed(f"it has {size_bytes:,} bytes, and the limit is {limit_bytes:,} (max_blob_bytes)")
+        as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
+        with self._opened() as path:
+            try:
+                members = task_files.output_members(Path(path), ["*"], as_the_task_sees_it)
+                with open(target, "wb") as file:
+                    return task_files.pack(members, file, limit_bytes, os.path.realpath(path), as_checkpoint=True)
+            finally:
+                # Also after an error, which a file that was replaced meanwhile explains better.
+                if changed := _listing(path) ^ expected:
+                    raise StillChanging(f"{min(changed).name!r} changed while it was read")
+
+    @contextlib.contextmanager
+    def _opened(self) -> Iterator[str]:
+        """Yields a path that leads to the directory without following any link."""
+        with contextlib.ExitStack() as stack:
+            try:
+                path = stack.enter_context(opened_directory(self.scratch))
+                for part in self.name.split("/"):
+                    path = stack.enter_context(opened_directory(f"{path}/{part}"))
+            except OSError as error:
+                raise CheckpointFailed(f"the directory {self.name!r} cannot be opened: {error.strerror}") from error
+            try:
+                yield f"{path}/."
+            except ArchiveError as error:
+                raise CheckpointFailed(str(error)) from error
+            except OSError as error:
+                raise CheckpointFailed(f"it cannot be packed on this host: {error.strerror or error}") from error
+
+
+def _listing(path: str) -> Listing:
+    return frozenset(
+        FileState(entry.name, entry.status.st_size, entry.status.st_mtime_ns, entry.status.st_ino)
+        for entry in leftover_files.entries(path, os.path.realpath(path))
+    )
+
+
+def _has_writer(path: str) -> bool:
+    """Asks the kernel, which refuses a read lease on a file that any process has open for writing; see fcntl(2)."""
+    try:
+        fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except OSError:
+        return False  # packing will say what is wrong with it
+    try:
+        # Whoever opens the file during the lease makes the kernel signal us. SIGIO, the default, would end the agent.
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)  # other errors: the file system has no leases
+    finally:
+        os.close(fd)
+    return False

@@ -1,0 +1,95 @@
+"""What a running task asks of its agent: `depalma.checkpoint()` and `depalma.should_stop()`."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from functools import lru_cache
+
+import msgspec
+
+from depalma.errors import CheckpointFailed
+from depalma.model.checkpoints import CHECKPOINT_VARIABLE, SOCKET_SUFFIX, AgentAnswer, CommitRequest, WarningRequest
+from depalma.model.nesting import AGENT_SOCKET
+
+#: `should_stop` asks at most this often, so that a loop may call it at every step.
+_ASK_EVERY_S = 0.2
+#: It waits no longer for an agent that is frozen, and leaves it alone for a while afterwards.
+_ANSWER_S, _AFTER_SILENCE_S = 1.0, 5.0
+#: How long `checkpoint` looks for an agent that is being restarted.
+_AGENT_AWAY_S = 600.0
+
+
+def checkpoint() -> None:
+    """Commits the task's checkpoint directory, and returns when a majority of masters has it on disk.
+
+    Call it when the files are complete and closed. While no leader can be reached, it waits. Outside a task it does
+    nothing, so that the same program runs on a laptop. Errors: CheckpointFailed; the former version then still holds.
+    """
+    if not is_in_task():
+        return
+    if CHECKPOINT_VARIABLE not in os.environ:
+        raise CheckpointFailed("this job has no checkpoint directory; submit it with --checkpoint DIR or checkpoint=")
+    request = CommitRequest(_own_attempt(), time.clock_gettime_ns(time.CLOCK_BOOTTIME))
+    for _ in range(int(_AGENT_AWAY_S / _ASK_EVERY_S)):
+        try:
+            problem = _ask(request, timeout_s=None).problem
+            break
+        except (ConnectionError, msgspec.DecodeError):  # the agent has ended, before or during the request
+            time.sleep(_ASK_EVERY_S)
+    else:
+        problem = "the agent of this host does not answer"
+    if problem:
+        raise CheckpointFailed(f"the checkpoint was not committed: {problem}")
+
+
+def should_stop() -> bool:
+    """Returns whether the task is about to be evicted or to reach its time limit; False outside a task.
+
+    If so, save the checkpoint and exit with 0, or return. That commits the checkpoint, and does not count as success.
+    """
+    return is_in_task() and _warning_of(_own_attempt()).has_come()
+
+
+def is_in_task() -> bool:
+    """Returns whether an agent has started this process, or an ancestor of it."""
+    return AGENT_SOCKET in os.environ
+
+
+class _Warning:
+    """The agent's last answer about one attempt."""
+
+    def __init__(self, attempt: tuple[int, int, int]) -> None:
+        self._request = WarningRequest(attempt)
+        self._has_come = False
+        self._next_question_s = 0.0
+
+    def has_come(self) -> bool:
+        if not self._has_come and time.monotonic() >= self._next_question_s:
+            pause_s = _ASK_EVERY_S
+            try:
+                self._has_come = _ask(self._request, _ANSWER_S).should_stop
+            except TimeoutError:
+                pause_s = _AFTER_SILENCE_S
+            except (OSError, msgspec.DecodeError):
+                pass  # without an agent nobody warns; the next one is asked again
+            self._next_question_s = time.monotonic() + pause_s
+        return self._has_come
+
+
+_warning_of = lru_cache(maxsize=1)(_Warning)  # a worker runs one attempt after the other
+
+
+def _own_attempt() -> tuple[int, int, int]:
+    names = "DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT"
+    job, task, attempt = (int(os.environ.get(name, 0)) for name in names)
+    return job, task, attempt
+
+
+def _ask(request: CommitRequest | WarningRequest, timeout_s: float | None) -> AgentAnswer:
+    with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
+        agent.settimeout(timeout_s)
+        agent.connect(f"\0{os.environ[AGENT_SOCKET]}{SOCKET_SUFFIX}")
+        agent.sendall(msgspec.json.encode(request) + b"\n", socket.MSG_NOSIGNAL)
+        return msgspec.json.decode(answer.read(), type=AgentAnswer)

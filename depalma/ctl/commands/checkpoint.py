@@ -1,0 +1,75 @@
+"""`checkpoint`, which a task runs, and what `result` and `show` do with checkpoints."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from depalma.ctl import ids
+from depalma.ctl.command import command
+from depalma.ctl.failures import Failure
+from depalma.ctl.render.output import Column, Row, show_rows
+from depalma.ctl.render.text_format import ago, size
+from depalma.ctl.session import CliSession
+
+_COLUMNS = (
+    Column("TASK", lambda row: row["task"]),
+    Column("VERSION", lambda row: row["version"], right=True),
+    Column("COMMITTED", lambda row: ago(row["committed_at"])),
+    Column("DIRECTORY", lambda row: row["directory"]),
+)
+
+
+@command(
+    "checkpoint",
+    examples=(
+        "depalmactl checkpoint",
+        "depalmactl submit --checkpoint ckpt -- sh -c 'date >ckpt/a; depalmactl checkpoint'",
+    ),
+)
+def checkpoint() -> None:
+    """Inside a task: commit its checkpoint directory, and return when a majority of masters has it on disk.
+
+    The job needs --checkpoint DIR. If the commit fails, the exit code is 1 and the former version still holds.
+    """
+    from depalma.client import in_task
+
+    if not in_task.is_in_task():
+        raise click.UsageError("only a task can commit; to fetch a checkpoint: depalmactl result JOB --checkpoint")
+    in_task.checkpoint()
+
+
+def fetch_checkpoints(session: CliSession, job: int, index: int | None, directory: Path) -> None:
+    """Unpacks the newest checkpoint of each task, and prints where it is. Errors: Failure."""
+    from depalma.archive import ArchiveError
+    from depalma.files import task_files
+
+    view = session.get(f"/v1/jobs/{job}")
+    is_single = index is not None or view["tasks"]["total"] == 1
+    rows = []
+    for task in ids.tasks(session, job, index):
+        newest = task.get("checkpoint")
+        if newest is None:
+            continue
+        target = directory if is_single else directory / str(task["index"])
+        try:
+            task_files.unpack(session.ask(f"/v1/blobs/{newest['digest']}").body, target)
+        except (ArchiveError, OSError) as error:
+            raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
+        rows.append({"task": task["id"], "directory": str(target), **newest})
+    if not rows:
+        why = "it is in the archive only" if view.get("archived") else "none was committed, or it is not yours"
+        raise Failure(f"job {job} has no checkpoint: {why}", code="no_checkpoint")
+    show_rows(session, rows, _COLUMNS, key="task")
+
+
+def checkpoint_text(view: Row) -> str | None:
+    """Returns version, size and age of the checkpoint of a job or a task; None if it has none."""
+    newest = view.get("checkpoint")
+    if newest is None:
+        return None
+    text = f"version {newest['version']}, {size(newest['size_bytes'])}, committed {ago(newest['committed_at'])}"
+    if newest["resumes_from"] != newest["version"]:
+        text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
+    return text

@@ -1,0 +1,35 @@
+"""Puts the checkpoints that agents have uploaded into the log."""
+
+from __future__ import annotations
+
+import logging
+
+from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
+from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.errors import Rejected
+from depalma.leader.agent_session import AgentSession
+from depalma.leader.context import LeaderContext
+from depalma.model.protocol import CheckpointAnswer, CheckpointStored
+from depalma.state.commands import CommitCheckpoint
+
+log = logging.getLogger(__name__)
+
+
+async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame: CheckpointStored) -> None:
+    """Answers once the commit is applied or refused. An agent that gets no answer asks again."""
+    if context.state.feature_level < CommitCheckpoint.since:
+        return  # no job has a checkpoint directory yet, and the command would stop older masters
+    problem, upload_again = "", False
+    try:
+        # An outage may lie between the upload and this frame, and blobs that nothing refers to are deleted.
+        await context.blobs.ensure_majority(frame.checkpoint.digest)
+        command = CommitCheckpoint(session.host, frame.attempt, frame.fence, frame.checkpoint, context.wall())
+        await context.execute(command)
+    except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
+        problem, upload_again = str(error), True
+    except (NotLeader, OutcomeUnknown) as error:
+        log.info("a checkpoint of host %s is not recorded: %s", session.host, error)
+        return
+    except Rejected as refusal:
+        problem = str(refusal)
+    session.send(CheckpointAnswer(frame.attempt, frame.checkpoint.taken_ns, problem, upload_again))

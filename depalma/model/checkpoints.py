@@ -1,0 +1,51 @@
+"""Checkpoints and warnings, as tasks, agents and masters name them. [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+#: The variable of a task that holds the absolute path of its checkpoint directory.
+CHECKPOINT_VARIABLE = "DEPALMA_CHECKPOINT"
+#: Added to the name of the agent's socket for tasks, it gives the socket that takes the two requests below.
+SOCKET_SUFFIX = "-checkpoints"
+
+
+class CommitRequest(Struct, frozen=True, tag="commit"):
+    """A task asks its agent to commit its checkpoint directory."""
+
+    attempt: tuple[int, int, int]
+    #: CLOCK_BOOTTIME of the first try. It stays the same if the request is repeated to a restarted agent.
+    asked_ns: int
+
+
+class WarningRequest(Struct, frozen=True, tag="warning"):
+    """A task asks its agent whether it is about to be ended."""
+
+    attempt: tuple[int, int, int]
+
+
+class AgentAnswer(Struct, frozen=True):
+    """Answers either request."""
+
+    problem: str = ""
+    should_stop: bool = False
+
+
+class Checkpoint(Struct, frozen=True, array_like=True, gc=False):
+    """The contents of a checkpoint directory at one moment, as an archive among the blobs."""
+
+    digest: str
+    size_bytes: int
+    #: CLOCK_BOOTTIME of its host. An attempt never outlives a boot, so this orders the checkpoints of one attempt.
+    taken_ns: int
+    at_exit: bool = False  #: taken after the task had exited
+
+
+class CheckpointView(Struct, frozen=True, kw_only=True):
+    """The newest committed checkpoint of a task."""
+
+    version: int  #: 1 for the first one of the task
+    committed_at: float
+    size_bytes: int
+    digest: str  #: of its archive: GET /v1/blobs/DIGEST
+    resumes_from: int  #: the version that the next attempt gets: the older one if attempts keep failing from this one

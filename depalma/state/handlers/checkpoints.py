@@ -1,0 +1,81 @@
+"""Commits checkpoints, of single tasks and of gangs. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model import Report
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
+from depalma.state.handlers.validation import bad_digest, range_problem
+from depalma.state.jobs import Attempt, Job
+from depalma.state.queue.gangs import gang_of, members
+from depalma.state.resumption import TaskCheckpoints
+
+#: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
+MAX_PENDING = 16
+
+
+def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | CommandRejected:
+    """Takes a checkpoint of a live attempt. It counts as soon as all members of the task's gang have one."""
+    job_id, index, number = command.attempt
+    checkpoint = command.checkpoint
+    if not is_live(state, command):
+        return CommandRejected("stale_attempt", f"attempt {number} of task {job_id}.{index} is over")
+    wrong = bad_digest("digest", checkpoint.digest) or range_problem("size_bytes", checkpoint.size_bytes, 0, 1 << 50)
+    if wrong:
+        return wrong
+    job = state.jobs[job_id]
+    of_job = job.ensure_resumption().checkpoints
+    own = of_job.setdefault(index, TaskCheckpoints())
+    if own.fence != command.fence:
+        own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
+    if checkpoint.taken_ns <= own.last_taken_ns:
+        return Applied(None, state.version)  # a repeat, which may even have been overtaken by a newer checkpoint
+    if len(own.pending) >= MAX_PENDING and not checkpoint.at_exit:
+        why = f"its last {MAX_PENDING} checkpoints do not count yet: every member of a gang has to commit each of them"
+        return CommandRejected("too_many", why)
+    own.last_taken_ns = checkpoint.taken_ns
+    own.pending.append(checkpoint)
+    # The members of a gang are assigned by one command, so they have the same fence.
+    gang = [of_job.get(member) for member in _gang_of(job, index)]
+    committed = [each for each in gang if each is not None and each.fence == command.fence and each.pending]
+    if len(committed) == len(gang):
+        _make_version(committed, command.at)
+    state.changes.jobs.add(job_id)
+    return Applied(None, state.version)
+
+
+def is_live(state: ClusterState, command: CommitCheckpoint) -> bool:
+    """Returns whether the attempt that sent a checkpoint still is the one of its task."""
+    host = state.hosts.get(command.host)
+    attempt = host.attempts.get(command.attempt) if host is not None else None
+    return attempt is not None and attempt.fence == command.fence
+
+
+def _make_version(gang: list[TaskCheckpoints], at: float) -> None:
+    """Pairs the n-th commit of each member, and what each left at its exit; never the one kind with the other."""
+    if all(member.pending[-1].at_exit for member in gang):
+        for member in gang:
+            member.add(member.pending[-1], at)
+            member.pending.clear()
+    elif not any(member.pending[0].at_exit for member in gang):
+        for member in gang:
+            member.add(member.pending.pop(0), at)
+
+
+def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:
+    """Counts a failed attempt against the version that it began with, for its whole gang."""
+    if report.error_code not in ("", "bad_inputs"):
+        return  # a limit ended it, which says nothing about its checkpoint
+    if job.gangs and job.gangs[gang_of(job, index)].ending:
+        return  # it only followed another member
+    of_job = job.ensure_resumption().checkpoints
+    for member in _gang_of(job, index):
+        if member in of_job:
+            of_job[member].note_failure(attempt.fence)
+
+
+def _gang_of(job: Job, index: int) -> list[int]:
+    """Returns the indices of the task's gang; a task that is in none is a gang of one."""
+    if not job.request.gang:
+        return [index]
+    return [job.first + position for position in members(job, gang_of(job, index))]

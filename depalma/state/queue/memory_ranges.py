@@ -1,0 +1,45 @@
+"""Jobs with a range of memory: a task that was killed for memory runs again with twice as much. [pure]
+
+The queue knows one request for each job. So while such a task is queued, the whole job asks for the larger amount, and
+goes back to the smaller one when the task is on a host. Tasks that came back are handed out first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from depalma.model.jobs import further_requests
+from depalma.state.hosts import Host
+from depalma.state.jobs import Attempt, Job
+from depalma.state.queue.eligibility import suits
+from depalma.state.queue.ready_jobs import ReadyJobs
+from depalma.state.resumption import Resumption
+from depalma.state.task_states import FINAL_CODES, QUEUED
+
+
+def grow(job: Job, index: int, attempt: Attempt, hosts: Iterable[Host]) -> bool:
+    """Moves a task to the step after that of its attempt. Returns False at the end of the range, and if no host has so
+    much memory: the task would wait for ever, and the rest of its job behind it."""
+    step = attempt.alternative + 1
+    if not job.spec.memory_max_bytes or step > len(further_requests(job.spec)):
+        return False
+    request = job.request_at(step)
+    if not any(suits(request, host) for host in hosts):
+        return False
+    job.ensure_resumption().memory_steps[index] = step
+    return True
+
+
+def follow_queued_tasks(job: Job, resumption: Resumption, ready: ReadyJobs) -> None:
+    """Makes the job ask for what its queued tasks need. The caller puts it back among the ready jobs."""
+    needed = 0
+    for index, step in list(resumption.memory_steps.items()):
+        code = job.states[index - job.first]
+        if code in FINAL_CODES:
+            del resumption.memory_steps[index]
+        elif code == QUEUED:
+            needed = max(needed, step)
+    if needed != resumption.memory_step:
+        ready.withdraw(job)
+        resumption.memory_step = needed
+        job.request = job.request_at(needed)

@@ -1,0 +1,89 @@
+"""What the tasks of a job carry from one attempt to the next. Most jobs have none of it. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec import Struct
+
+from depalma.model.checkpoints import Checkpoint, CheckpointView
+
+#: After so many attempts in a row have failed from one version, the next ones get the other.
+FAILURES_PER_VERSION = 2
+
+
+class Version(Struct, frozen=True, array_like=True, gc=False):
+    """A checkpoint that counts."""
+
+    number: int
+    digest: str
+    size_bytes: int
+    committed_at: float
+    fence: int  #: of the attempt that made it
+
+
+class TaskCheckpoints(Struct, array_like=True, gc=False):
+    """The two versions that are kept of one task."""
+
+    current: Version | None = None  #: what the next attempt gets
+    other: Version | None = None
+    failures: int = 0  #: of attempts that began with `current`
+    fence: int = 0  #: of the attempt that has committed last; the next two fields are about that attempt
+    last_taken_ns: int = -1
+    pending: list[Checkpoint] = []  #: oldest first; they count once the rest of its gang has committed too
+
+    @property
+    def newest(self) -> Version | None:
+        """The version with the highest number."""
+        return max(filter(None, (self.current, self.other)), key=lambda version: version.number, default=None)
+
+    def add(self, checkpoint: Checkpoint, at: float) -> None:
+        """Makes a checkpoint the current version."""
+        number = self.newest.number + 1 if self.newest else 1
+        self.other = self.current
+        self.current = Version(number, checkpoint.digest, checkpoint.size_bytes, at, self.fence)
+        self.failures = 0
+
+    def note_failure(self, fence: int) -> None:
+        """Counts a failed attempt against the version that it began with, unless it got as far as a commit."""
+        if self.current is None or self.other is None or self.current.fence == fence:
+            return
+        self.failures += 1
+        if self.failures >= FAILURES_PER_VERSION:
+            # The fault may lie in the program, so the suspected version is kept, and gets its turn again.
+            self.current, self.other, self.failures = self.other, self.current, 0
+
+    def view(self) -> CheckpointView | None:
+        """Returns what users see; None before the first version."""
+        newest = self.newest
+        if newest is None or self.current is None:
+            return None
+        return CheckpointView(
+            version=newest.number,
+            committed_at=newest.committed_at,
+            size_bytes=newest.size_bytes,
+            digest=newest.digest,
+            resumes_from=self.current.number,
+        )
+
+
+class Resumption(Struct, array_like=True, gc=False):
+    """The keys are indices of tasks."""
+
+    checkpoints: dict[int, TaskCheckpoints] = {}
+    #: Of tasks that were killed for memory and have not ended: the step of the job's range that each needs.
+    memory_steps: dict[int, int] = {}
+    memory_step: int = 0  #: what the job asks for now: the highest step among its queued tasks
+    #: Why running tasks are to be ended and queued again. It is a new dict whenever some are added.
+    requeuing: dict[int, str] = {}
+
+    def digest_for(self, index: int) -> str:
+        """Returns the archive that the next attempt of a task begins with; empty if there is none."""
+        kept = self.checkpoints.get(index)
+        return kept.current.digest if kept and kept.current else ""
+
+    def blobs(self) -> Iterator[str]:
+        """Yields the digests of all archives. The state may change between two of them."""
+        for kept in list(self.checkpoints.values()):
+            digests = [version.digest for version in (kept.current, kept.other) if version is not None]
+            yield from digests + [checkpoint.digest for checkpoint in kept.pending]

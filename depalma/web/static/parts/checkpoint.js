@@ -1,0 +1,12 @@
+// The newest checkpoint of a job or a task, as one fact of its details.
+
+import { size } from "../core/format.js";
+import { html } from "../core/html.js";
+import { elapsed } from "./job-columns.js";
+
+export function checkpointFact({ checkpoint }) {
+  if (!checkpoint) return null;
+  const { version, size_bytes, committed_at, resumes_from } = checkpoint;
+  const fallback = resumes_from !== version && `. Attempts kept failing from it, so version ${resumes_from} is used.`;
+  return html`Version ${version}, ${size(size_bytes)}, ${elapsed(committed_at, null)} old${fallback}`;
+}

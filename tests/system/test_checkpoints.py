@@ -1,0 +1,212 @@
+"""Checkpoints, warnings and ranges of memory on a real cluster, whose hosts share no directory."""
+
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+import cloudpickle
+import pytest
+
+import depalma
+from tests.system.calm import START_S, STEADY
+
+cloudpickle.register_pickle_by_value(sys.modules[__name__])
+#: The first attempt waits to be ended; a later one prints what it has found.
+SHOW_OR = 'if [ "$DEPALMA_ATTEMPT" != 1 ]; then cat ckpt/*; exit; fi; '
+IDLE = "; echo ready; while :; do sleep 0.05; done"
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    made = start_cluster(masters=1, agents=2, slots=2, settings={**STEADY, "max_blob_bytes": 2**24}, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture
+def evict(ctl, client, wait_until):
+    """Takes the host of a job's first task away, once all its tasks have printed `ready`."""
+
+    def evict(job):
+        wait_until(job.tasks, lambda tasks: all(task.state == "running" for task in tasks))
+        wait_until(lambda: all("ready" in job.logs(task.index) for task in job.tasks()))
+        host = job.tasks()[0].host
+        ctl("host", "drain", host, "--deadline", "0")
+        try:
+            job.wait(60)
+        finally:
+            client.undrain_host(host)
+        assert job.tasks()[0].host != host
+
+    return evict
+
+
+def shell(client, line, **options):
+    return client.command(["sh", "-c", line], checkpoint="ckpt", env={"PATH": os.defpath}, **options)
+
+
+def attempts(job):
+    return [attempt.state for attempt in job.tasks()[0].attempts]
+
+
+def test_a_failed_job_keeps_its_checkpoint_and_retry_goes_on_from_it(ctl, tmp_path):
+    saves = "echo one >ckpt/b; touch -d 2020-01-01 ckpt/b; echo two >ckpt/a; ln -s $DEPALMA_CHECKPOINT/a ckpt/last"
+    line = f"[ -f ckpt/a ] && [ ckpt/a -nt ckpt/b ] && exec cat ckpt/last; {saves}; depalmactl checkpoint; echo >ckpt/a"
+    ctl("run", "--checkpoint", "./ckpt/", "--on-host", "h1", "--", "sh", "-c", f"{line}; exit 3", code=3)
+    assert "version 1" in ctl("show", "last").stdout
+    ctl("result", "last", "--checkpoint", "--output", "got")
+    assert (tmp_path / "got/last").read_text() == "two\n"
+    ctl("retry", "last")
+    ctl("wait", "last")
+    assert ctl("logs", "last").stdout == "two\n"
+
+
+def test_the_checkpoint_exit_code_commits_and_runs_the_command_again(client):
+    job = shell(client, "echo x >>ckpt/n; [ $(wc -l <ckpt/n) = 3 ] || exit 85", checkpoint_exit_code=85).wait(60)
+    assert attempts(job) == ["moved", "moved", "succeeded"]
+
+
+def test_the_checkpoint_exit_code_without_a_checkpoint_is_a_failure(client):
+    job = shell(client, "exit 85", checkpoint_exit_code=85, on_host="h1").wait(60)
+    assert (job.state, "'ckpt' is empty" in job.tasks()[0].error) == ("failed", True)
+
+
+@pytest.mark.parametrize("name", ["TERM", "USR1"])
+def test_an_exit_after_the_warning_commits(client, evict, name):
+    program = f"trap 'echo saved >ckpt/a; exit 0' {name}{IDLE}"
+    if name == "USR1":  # below a shell that the signal would kill
+        job = shell(client, f'{SHOW_OR}sh -c "{program}"; exit $?', signal="USR1@100")
+    else:
+        job = shell(client, SHOW_OR + program, grace_s=100)
+    evict(job)
+    assert (attempts(job), job.logs()) == (["moved", "succeeded"], "saved\n")
+
+
+@pytest.mark.parametrize("then", ["exit 1", "kill -9 $$", "true"])
+def test_what_a_task_has_half_written_after_the_warning_is_not_handed_out(client, evict, then):
+    line = f"echo whole >ckpt/a; depalmactl checkpoint; trap 'echo half >ckpt/a; {then}' USR1{IDLE}"
+    job = shell(client, SHOW_OR + line, signal="USR1@1")
+    evict(job)
+    assert (attempts(job), job.logs()) == (["moved", "succeeded"], "whole\n")
+
+
+def test_all_members_of_an_evicted_gang_are_warned(client, evict):
+    line = f"trap 'echo $DEPALMA_GANG_RANK >ckpt/a; exit 0' USR1{IDLE}"
+    job = shell(client, SHOW_OR + line, signal="USR1@100", array=2, gang="all")
+    evict(job)
+    assert [job.logs(0), job.logs(1)] == ["0\n", "1\n"]
+
+
+def test_the_owner_gets_the_host_after_the_stopped_task_has_saved(ctl, client, wait_until):
+    job = shell(client, f"{SHOW_OR}trap 'echo saved >ckpt/a; exit 0' USR1{IDLE}", signal="USR1@100")
+    host = wait_until(job.tasks, lambda tasks: tasks[0].state == "running" and job.logs())[0].host
+    client.set_owner(host, lower_s=0, suspend_s=0, warn_s=1, requeue_s=100)
+    client.pause_host(host)
+    try:
+        assert job.wait(60).logs() == "saved\n"
+    finally:
+        client.unpause_host(host)
+
+
+def saves_when_warned(how):
+    saved = Path(os.environ["DEPALMA_CHECKPOINT"], "a")
+    if saved.exists():
+        return saved.read_text()
+    signals = []
+    if how == "poll":
+        assert not depalma.should_stop()
+    else:
+        signal.signal(getattr(signal, f"SIG{how}"), lambda *_: signals.append(how))
+    sys.stdout.write("ready\n")
+    sys.stdout.flush()
+    while not (depalma.should_stop() if how == "poll" else signals):
+        time.sleep(0.02)
+    saved.write_text("resumed")
+    return "not finished"
+
+
+@pytest.mark.parametrize("how", ["poll", "USR1", "TERM"])
+def test_a_function_that_returns_after_the_warning_goes_on_elsewhere(client, evict, how):
+    warning = "USR1" if how == "USR1" else None
+    job = client.map(saves_when_warned, [how], checkpoint="deep/ckpt", signal=warning, grace_s=100)
+    evict(job)
+    assert list(job.results()) == ["resumed"]
+
+
+def test_a_time_limit_is_announced_and_resumed(client):
+    line = f"{SHOW_OR}trap 'echo saved >ckpt/a; exit 0' USR1{IDLE}"
+    job = shell(client, line, timeout_s=100, signal="USR1@98", resume_on_timeout=1).wait(60)
+    assert (attempts(job), job.logs()) == (["timed_out", "succeeded"], "saved\n")
+
+
+def test_a_job_that_only_asks_for_a_signal_may_still_succeed(client):
+    job = client.command(["sh", "-c", f"trap 'exit 0' USR1{IDLE}"], timeout_s=100, signal="USR1@98").wait(60)
+    assert attempts(job) == ["succeeded"]
+
+
+def test_an_interval_waits_until_the_writer_has_closed_its_file(client, wait_until, tmp_path):
+    line = f"exec 3>ckpt/a; echo half >&3; until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo whole >&3; exec 3>&-"
+    job = shell(client, line + IDLE, checkpoint_every_s=0.2)
+    wait_until(lambda: job.tasks()[0].state == "running" and "'a' is still open" in job.logs(stream="stderr"))
+    assert job.view().checkpoint is None
+    (tmp_path / "go").touch()
+    wait_until(lambda: job.view().checkpoint)
+    job.cancel()
+    assert (job.wait(60).checkpoint(tmp_path / "got") / "a").read_text() == "half\nwhole\n"
+
+
+@pytest.mark.parametrize(
+    ("damage", "cause"),
+    [
+        ("truncate -s 100G ckpt/big", "max_blob_bytes"),
+        ("rm -r ckpt", "No such file"),
+        ("rm ckpt/a", "is empty"),
+        ("mv ckpt other; ln -s other ckpt", "cannot be opened"),
+        ("mkfifo ckpt/pipe", "neither a file nor a directory"),
+        ("ln -s /dev/full ../../blobs/out/$DEPALMA_JOB_ID.0.1.checkpoint", "No space left"),
+    ],
+)
+def test_a_commit_that_fails_names_the_cause_and_keeps_the_former_version(client, tmp_path, damage, cause):
+    job = shell(client, f"echo one >ckpt/a; depalmactl checkpoint; {damage}; depalmactl checkpoint; echo $?; rm -rf *")
+    assert job.wait(60).logs() == "1\n"
+    assert cause in job.logs(stream="stderr")
+    assert [file.read_text() for file in job.checkpoint(tmp_path / "got").iterdir()] == ["one\n"]
+
+
+def test_outside_a_task_the_calls_do_nothing(ctl):
+    assert (depalma.checkpoint(), depalma.should_stop()) == (None, False)
+    assert "result JOB --checkpoint" in ctl("checkpoint", code=2).stderr
+
+
+def test_a_task_that_is_killed_for_memory_runs_again_with_more(ctl, value):
+    program = "import os, time; data = b'x' * (90 << 20); time.sleep(100 * (os.environ['DEPALMA_ATTEMPT'] == '1'))"
+    ctl("run", "--memory", "80M..1G", "--", sys.executable, "-c", program)
+    task = value("show", "last.0")
+    assert (task["attempt"], task["memory_bytes"]) == (2, 160 << 20)
+
+
+def test_a_commit_outlasts_a_killed_leader_and_agent_and_then_its_host(fresh_cluster, wait_until, tmp_path):
+    cluster = fresh_cluster(masters=3, agents=2)
+    line = f"until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo saved >ckpt/a; depalmactl checkpoint || exit"
+    with cluster.client() as client:
+        job = shell(client, SHOW_OR + line + IDLE, survive_s=600)
+        host = wait_until(job.tasks, lambda tasks: tasks[0].state == "running")[0].host
+        cluster.kill(host)
+        (tmp_path / "go").touch()
+        cluster.kill(cluster.leader())
+        cluster.restart(host)
+        wait_until(lambda: job.view().checkpoint)
+        cluster.kill(host, signal.SIGTERM)
+        assert job.wait(60).logs() == "saved\n"
+        assert len(attempts(job)) == 2
+
+
+def test_a_task_in_the_sandbox_of_a_user_commits_and_resumes(ctl, value, tmp_path):
+    (tmp_path / "token").write_text(value("user", "add", "ann")["token"])
+    (tmp_path / "token").chmod(0o600)
+    line = SHOW_OR + "echo one >ckpt/a; depalmactl checkpoint && echo two >ckpt/b; exit 85"
+    options = "--checkpoint", "ckpt", "--checkpoint-exit-code", "85"
+    done = ctl("run", *options, "--", "sh", "-c", line, env={"DEPALMA_TOKEN_FILE": str(tmp_path / "token")})
+    assert done.stdout == "one\ntwo\n"

@@ -1,0 +1,168 @@
+"""Checkpoints, requeuing, resumed time limits and ranges of memory in the replicated state."""
+
+import pytest
+
+from depalma.model import JobSpec, Report
+from depalma.model.checkpoints import Checkpoint
+from depalma.state import commands as c
+from depalma.state.handlers.checkpoints import MAX_PENDING
+from depalma.state.queries.views import task_view
+from depalma.state.snapshot.new_cluster import blobs_of
+
+GIB = 1 << 30
+
+
+@pytest.fixture(autouse=True)
+def with_a_host_and_a_snapshot_in_the_end(bench):
+    bench.host("h1", slots=4)
+    yield
+    bench.check_snapshot()
+
+
+def start(bench, job, *indices):
+    refs = tuple((job.id, index, job.last_attempt(index) + 1) for index in indices or (0,))
+    if job.spec.gang:
+        bench.ok(c.AssignGang(bench.term, (("h1", "h1-1", refs),), bench.tick()))
+    else:
+        bench.assign(*refs)
+    bench.start(*refs)
+
+
+def end(bench, job, outcome, index=0, **fields):
+    report = Report(job.id, index, job.running[index].number, outcome, **fields)
+    bench.ok(c.FinishTasks("h1", "h1-1", (report,), bench.tick()))
+
+
+def commit(bench, job, letter, index=0, at_exit=False):
+    attempt, at = job.running[index], bench.tick()
+    checkpoint = Checkpoint(letter * 64, 10, int(at), at_exit)
+    return c.CommitCheckpoint("h1", (job.id, index, attempt.number), attempt.fence, checkpoint, at)
+
+
+def handed_out(job):
+    return "".join(job.resumption.digest_for(index)[:1] for index in range(job.total))
+
+
+def test_two_versions_are_kept_until_the_job_is_forgotten(bench):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    for letter in "abc":
+        bench.ok(commit(bench, job, letter))
+    end(bench, job, "failed")
+    assert (handed_out(job), blobs_of(bench.state)) == ("c", {"b" * 64, "c" * 64})
+    bench.ok(c.ForgetJobs((job.id,), bench.tick()))
+    assert blobs_of(bench.state) == set()
+
+
+def test_a_stale_attempt_and_a_late_repeat_overwrite_nothing(bench):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    stale = commit(bench, job, "a")
+    end(bench, job, "moved")
+    start(bench, job)
+    older, newer = commit(bench, job, "b"), commit(bench, job, "c")
+    for command in (older, newer, older, newer):
+        bench.ok(command)
+    assert bench.refused(stale).code == "stale_attempt"
+    assert (handed_out(job), task_view(bench.state, job, 0).checkpoint.version) == ("c", 2)
+
+
+def test_attempts_that_keep_failing_get_the_other_version(bench):
+    job = bench.submit(checkpoint="ckpt", retries=10)
+    start(bench, job)
+    bench.ok(commit(bench, job, "a"))
+    bench.ok(commit(bench, job, "b"))
+    seen = ""
+    for outcome in ("failed", "moved", "timed_out", "failed", "failed", "failed", "failed"):
+        end(bench, job, outcome)
+        seen += handed_out(job)
+        start(bench, job)
+    assert seen == "bbbbaab"
+
+
+def test_a_version_of_a_gang_counts_when_all_members_have_committed_it(bench):
+    job = bench.submit(2, gang=2, checkpoint="ckpt")
+    start(bench, job, 0, 1)
+    bench.ok(commit(bench, job, "a", 0))
+    bench.ok(commit(bench, job, "b", 0))
+    assert handed_out(job) == ""
+    bench.ok(commit(bench, job, "1", 1))
+    assert handed_out(job) == "a1"
+    bench.ok(commit(bench, job, "3", 1, at_exit=True))
+    assert handed_out(job) == "a1", "an exit does not belong to another member's second commit"
+    bench.ok(commit(bench, job, "c", 0, at_exit=True))
+    assert handed_out(job) == "c3"
+
+
+def test_commits_of_different_runs_of_a_gang_are_not_paired(bench):
+    job = bench.submit(2, gang=2, checkpoint="ckpt")
+    start(bench, job, 0, 1)
+    bench.ok(commit(bench, job, "a", 0))
+    end(bench, job, "moved", 0)
+    end(bench, job, "cancelled", 1)
+    start(bench, job, 0, 1)
+    for _ in range(MAX_PENDING):
+        bench.ok(commit(bench, job, "1", 1))
+    assert handed_out(job) == ""
+    assert "every member" in bench.refused(commit(bench, job, "1", 1)).message
+
+
+@pytest.mark.parametrize("outcome", ["succeeded", "failed", "timed_out", "moved"])
+def test_a_requeued_task_runs_again_however_its_attempt_ends(bench, outcome):
+    job = bench.submit(2)
+    start(bench, job)
+    assert bench.ok(c.RequeueTasks("", job.id, None, bench.tick(), "ann")) == 1
+    end(bench, job, outcome)
+    start(bench, job)
+    end(bench, job, "succeeded")
+    assert [each.state for each in task_view(bench.state, job, 0).attempts] == ["moved", "succeeded"]
+
+
+def test_resumed_time_limits_cost_no_retry(bench):
+    job = bench.submit(timeout_s=5.0, resume_on_timeout=2, retries=1)
+    for outcome in ("timed_out", "timed_out", "failed", "timed_out"):
+        assert job.state() == "queued"
+        start(bench, job)
+        end(bench, job, outcome)
+    assert job.state() == "timed_out"
+
+
+@pytest.mark.parametrize(("bound", "limits"), [(3, [1, 2, 3]), (64, [1, 2, 4, 8])], ids=["the bound", "the host"])
+def test_memory_doubles_up_to(bench, bound, limits):
+    job = bench.submit(memory_bytes=GIB, memory_max_bytes=bound * GIB)
+    for limit in limits:
+        start(bench, job)
+        assert task_view(bench.state, job, 0).memory_bytes == limit * GIB
+        end(bench, job, "failed", error_code="memory_limit")
+        bench.check_snapshot()
+    assert job.state() == "failed"
+
+
+def test_one_large_task_does_not_enlarge_the_rest_of_its_job(bench):
+    job = bench.submit(3, memory_bytes=GIB, memory_max_bytes=8 * GIB)
+    start(bench, job, 0, 1)
+    end(bench, job, "failed", error_code="memory_limit")
+    start(bench, job, 0)
+    start(bench, job, 2)
+    assert [task_view(bench.state, job, index).memory_bytes // GIB for index in range(3)] == [2, 1, 1]
+    assert bench.state.hosts["h1"].taken["memory_bytes"] == 4 * GIB
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"checkpoint": "../up"},
+        {"checkpoint": "/tmp/ckpt"},
+        {"checkpoint": "."},
+        {"checkpoint_every_s": 60.0},
+        {"checkpoint_every_s": 60.0, "checkpoint": "ckpt", "gang": 1},
+        {"checkpoint_exit_code": 85, "checkpoint": "ckpt", "restartable": False},
+        {"warn_signal": "KILL"},
+        {"resume_on_timeout": 1},
+        {"memory_max_bytes": GIB},
+    ],
+    ids=str,
+)
+def test_an_option_that_cannot_work_is_refused_by_name(bench, options):
+    refusal = bench.refused(c.SubmitJob("", JobSpec(kind="command", argv=("true",), **options), bench.tick()))
+    assert refusal.message.startswith(f"{next(iter(options))}: ")
