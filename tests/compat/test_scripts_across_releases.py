@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.compat.mixed_cluster import MixedCluster
 from tests.compat.releases import Release
 from tests.compat.test_mixed_releases import client_and_cluster, old  # noqa: F401
+
+pytestmark = pytest.mark.long
 
 SCRIPT = """
 import abc, dataclasses, enum, typing

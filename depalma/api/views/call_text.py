@@ -102,6 +102,8 @@ def _made(name: str, value: Any, operands: list[Any]) -> Any:
         return _Node(operands[1] if isinstance(operands[1], str) else "…")
     if name in ("REDUCE", "NEWOBJ", "NEWOBJ_EX"):
         maker, arguments = operands[:2]
+        if maker.opening == "getattr(" and maker.items[1:2] == ["choose"]:
+            return arguments.items[1]  # a step of shipping/rebuilding.py stands for that of cloudpickle
         if maker.opening == "_make_skeleton_class(":  # how cloudpickle sends a class of the user's script
             maker = _Node(maker.items[1])
         elif maker.opening == "_class_setstate":
