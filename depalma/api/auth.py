@@ -136,7 +136,9 @@ class Authentication:
 
     def _hash_of(self, token_id: str) -> str:
         user = self._services.machine.state.people.by_token.get(token_id)
-        return user.tokens[token_id].hash if user is not None else self._shared_hash if token_id == SHARED else ""
+        if user is not None:
+            return user.tokens[token_id].hash
+        return self._shared_hash if token_id == SHARED else ""
 
     def _of_user(self, token_id: str) -> Caller:
         user = self._services.machine.state.people.by_token[token_id]

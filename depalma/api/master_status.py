@@ -31,7 +31,12 @@ def own_view(api: Api) -> MasterView:
     """Returns this master as it sees itself."""
     services = api.services
     replica = services.replica
-    role = "leader" if replica.is_leader else "follower" if replica.leader_id is not None else "candidate"
+    if replica.is_leader:
+        role = "leader"
+    elif replica.leader_id is not None:
+        role = "follower"
+    else:
+        role = "candidate"
     return MasterView(
         id=services.master_id,
         url=services.config.url(services.config.master(services.master_id)),

@@ -49,13 +49,12 @@ def check_role(caller: Caller, permission: Permission, request: web.Request) -> 
 
 def check_job(caller: Caller, permission: Permission, job: Job) -> None:
     """Returns if the caller has a permission for this job. Errors: Problem not_authorised."""
-    may = (
-        caller.may_read
-        if permission is Permission.OUTPUT
-        else caller.may_control
-        if permission is Permission.CONTROL
-        else caller.owns
-    )
+    if permission is Permission.OUTPUT:
+        may = caller.may_read
+    elif permission is Permission.CONTROL:
+        may = caller.may_control
+    else:
+        may = caller.owns
     if not may(job):
         raise refusal(
             f"job {job.id} is not yours, so you may not {_DEEDS[permission]}; ask its user or an administrator"

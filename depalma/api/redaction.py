@@ -152,7 +152,9 @@ _FROM_OTHERS = frozenset(_RULES)
 
 def hidden_kinds(caller: Caller) -> frozenset[type]:
     """Returns the views that may hold something which the caller must not see."""
-    return _FROM_ADMINS if caller.role == "admin" else _FROM_READERS if caller.reads_all else _FROM_OTHERS
+    if caller.role == "admin":
+        return _FROM_ADMINS
+    return _FROM_READERS if caller.reads_all else _FROM_OTHERS
 
 
 @cache

@@ -215,7 +215,10 @@ class AsyncClient(
                 yield event
             if not page.events and not follow:
                 return
-            after = page.events[-1].index if page.events else page.latest if after is None else after
+            if page.events:
+                after = page.events[-1].index
+            elif after is None:
+                after = page.latest
 
     # ------------------------------------------------------------ life
 

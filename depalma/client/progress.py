@@ -80,7 +80,13 @@ def _steps_of_futures(futures: set[Future[Any]]) -> Iterator[_Step]:
     while True:
         while not done.empty():
             future = done.get()
-            tally["cancelled" if future.cancelled() else "succeeded" if future.exception() is None else "failed"] += 1
+            if future.cancelled():
+                outcome = "cancelled"
+            elif future.exception() is None:
+                outcome = "succeeded"
+            else:
+                outcome = "failed"
+            tally[outcome] += 1
         counts = _counts(len(futures), **tally)
         yield counts, "", not counts.queued
         time.sleep(PERIOD_S)

@@ -167,7 +167,12 @@ class RecordedDaemon:
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
             # A new master has made its directory by now.
             self._service.define(dataclasses.replace(definition, state=self._definition(spec).state))
-            did = "" if problem else "restarted" if restarted else "started"
+            if problem:
+                did = ""
+            elif restarted:
+                did = "restarted"
+            else:
+                did = "started"
             note = f"the previous process had to be killed after {patience_s:g} s" if forced else ""
             return self.report(did=did, problem=problem, note=self._note(note))
 

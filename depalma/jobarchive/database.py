@@ -259,7 +259,9 @@ class Database(Connection):
         """
         sql, values, low = self._query(wanted, before)
         ids = [row[0] for row in self._db.execute(f"{sql} DESC LIMIT ?", (*values, limit))]
-        return Page(self.heads(ids), ids[-1] if len(ids) == limit else low if low > 1 else 0)
+        if len(ids) == limit:
+            return Page(self.heads(ids), ids[-1])
+        return Page(self.heads(ids), low if low > 1 else 0)
 
     def _query(self, wanted: JobQuery, before: int) -> tuple[str, list[object], int]:
         """Returns the SQL query, its values, and the lowest id that it covers."""

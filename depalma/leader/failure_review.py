@@ -232,7 +232,12 @@ class FailureReview:
         if report.outcome != "returned" and (job.spec.backoff_s or not job.spec.retries):
             return
         history = job.histories.get(report.task - job.first)
-        earlier = report.attempt - 1 if report.outcome == "returned" else history.failures if history else 0
+        if report.outcome == "returned":
+            earlier = report.attempt - 1
+        elif history:
+            earlier = history.failures
+        else:
+            earlier = 0
         left_s = _pause_s(TASK_PAUSE, earlier) - max(0.0, duration_s(report))
         positions = members(job, gang_of(job, report.task)) if job.request.gang else (report.task - job.first,)
         for position in positions if left_s > 0 else ():

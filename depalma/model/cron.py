@@ -130,7 +130,12 @@ def _field(text: str, name: str, least: int, most: int, words: tuple[str, ...]) 
         elif match:
             first, _, last = match[1].partition("-")
             low = _number(first, words)
-            high = _number(last, words) if last else most if match[2] else low
+            if last:
+                high = _number(last, words)
+            elif match[2]:
+                high = most
+            else:
+                high = low
         step = int(match[2]) if match and match[2] else 1
         if not least <= low <= high <= most or step < 1:
             example = f" (or like {words[1]})" if words else ""

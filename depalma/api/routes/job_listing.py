@@ -70,7 +70,12 @@ async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
     unfinished = query_flag(request, "unfinished")
     if unfinished and until is not None:
         raise bad_field("unfinished", "1", "only without `until`, as unfinished jobs have no end")
-    last = until if until is not None else None if unfinished else 1e12
+    if until is not None:
+        last = until
+    elif unfinished:
+        last = None
+    else:
+        last = 1e12
     wanted = _wanted(request, ended_since=since, ended_before=last)
     live = [await _use(job) for job in await _live(api, wanted, before, limit + 1, lambda job: job)]
     archive = api.services.archive

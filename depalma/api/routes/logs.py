@@ -135,7 +135,12 @@ class OutputReader:
         if output is not None:
             problem, there = f"host {host} says: {output.error}", f"host {host} says: {output.error}"
         else:
-            problem = "does not answer now" if here else "is lost" if known is not None else "is not in the cluster"
+            if here:
+                problem = "does not answer now"
+            elif known is not None:
+                problem = "is lost"
+            else:
+                problem = "is not in the cluster"
             problem, there = f"host {host} {problem}", f"is on host {host}, which {problem}"
         if not self._is_over():
             raise Problem("log_unavailable", f"{self._where} {there}")

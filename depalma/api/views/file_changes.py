@@ -54,7 +54,12 @@ def _contents(packed: Path | None, paths: Container[str]) -> dict[str, bytes]:
 
 def file_change(name: str, path: str, old: bytes | None, new: bytes | None, *, with_lines: bool = True) -> FileChange:
     """Returns how one file has changed; None: it is not there."""
-    change = "added" if old is None else "removed" if new is None else "changed"
+    if old is None:
+        change = "added"
+    elif new is None:
+        change = "removed"
+    else:
+        change = "changed"
     both = (old or b"", new or b"")
     if any(b"\0" in data or len(data) > MAX_FILE_BYTES for data in both):
         return FileChange(name, path, change, note=f"not text, or larger than {MAX_FILE_BYTES // 1024} KiB")

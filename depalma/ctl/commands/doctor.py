@@ -153,7 +153,12 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
         return
     other = [f"{host['name']} ({host['state']})" for host in hosts if host["state"] != "up"]
     slots = sum(host["slots"] for host in up)
-    status = "ok" if not other else "warn" if up else "fail"
+    if not other:
+        status = "ok"
+    elif up:
+        status = "warn"
+    else:
+        status = "fail"
     detail = f"{len(up)} of {len(hosts)} up with {count(slots, 'slot')}"
     yield Finding(status, "hosts", detail + (f"; not up: {listed(other, limit=10)}" if other else ""))
     for host in hosts:

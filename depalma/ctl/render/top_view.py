@@ -255,7 +255,9 @@ def _host_line(host: Row, width: int) -> Text:
 
 
 def _heat(percent: float) -> str:
-    return "red" if percent >= 90 else "yellow" if percent >= 70 else ""
+    if percent >= 90:
+        return "red"
+    return "yellow" if percent >= 70 else ""
 
 
 def _jobs(picture: ClusterPicture) -> Section:

@@ -49,7 +49,9 @@ def _state(host: View) -> str:
         return "down"
     if host["state"] not in ("up", "lagging"):
         return "draining" if host["running"] else "drained"
-    return "allocated" if host["running"] >= host["slots"] else "mixed" if host["running"] else "idle"
+    if host["running"] >= host["slots"]:
+        return "allocated"
+    return "mixed" if host["running"] else "idle"
 
 
 def _works(host: View) -> bool:

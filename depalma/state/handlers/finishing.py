@@ -255,7 +255,12 @@ def _end_member(
 
 def _why_gang_ends(job: Job, attempt: Attempt, report: Report, word: str) -> str:
     lines = report.error.strip().splitlines()
-    why = lines[-1] if lines else f"exit code {report.exit_code}" if report.exit_code else ""
+    if lines:
+        why = lines[-1]
+    elif report.exit_code:
+        why = f"exit code {report.exit_code}"
+    else:
+        why = ""
     text = f"gang member {word.replace('_', ' ')}: task {job.id}.{report.task} on {attempt.host}"
     return f"{text}: {why}"[:_MAX_REASON] if why else text
 

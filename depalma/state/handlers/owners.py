@@ -62,7 +62,12 @@ def note_owner(state: ClusterState, command: NoteOwner) -> Applied | CommandReje
     if presence is None and host.state == "up":
         host.set_state("up", "", command.at)
     detail: Detail = {"reason": command.reason, "step": command.step} if command.reason else {}
-    kind = "host.owner_left" if presence is None else "host.owner_returned" if before is None else "host.making_way"
+    if presence is None:
+        kind = "host.owner_left"
+    elif before is None:
+        kind = "host.owner_returned"
+    else:
+        kind = "host.making_way"
     state.events.add(kind, command.at, host=host.name, detail=detail)
     state.changes.hosts.add(host.name)
     state.changes.jobs.update(host.by_job)

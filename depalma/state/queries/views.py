@@ -77,7 +77,12 @@ def _job_reason(state: ClusterState, job: Job) -> str:
 def job_reason(job: Job) -> str:
     """Returns in one line how a job failed or was cancelled; empty if it did not."""
     if job.cancelled:
-        by = f" by {job.cancelled_by}" if job.cancelled_by else f": it {job.cancel_reason}" if job.cancel_reason else ""
+        if job.cancelled_by:
+            by = f" by {job.cancelled_by}"
+        elif job.cancel_reason:
+            by = f": it {job.cancel_reason}"
+        else:
+            by = ""
         return f"cancelled{by}" + ("" if job.is_final else f", still on hosts: {len(job.running)}")
     index = telling_task(job)
     record = job.outcome(index) if index >= 0 else None
@@ -180,6 +185,9 @@ def _final_view(
 ) -> TaskView:
     last = None
     cpu_s, peak_memory_bytes = job.done.usage_of(index) or (None, None)
+    disk_bytes = None if cpu_s is None else 0  # an attempt that was measured and wrote nothing reports no directory
+    if record.folder:
+        disk_bytes = record.folder.disk_bytes
     if record.host:
         last = AttemptView(
             number=record.attempt,
@@ -210,7 +218,7 @@ def _final_view(
         alternative=record.alternative,
         cpu_s=cpu_s,
         peak_memory_bytes=peak_memory_bytes,
-        disk_bytes=record.folder.disk_bytes if record.folder else None if cpu_s is None else 0,
+        disk_bytes=disk_bytes,
         folder=job.spec.env.get(SUBMIT_DIR, "") if record.folder and record.folder.in_submit_dir else job.spec.cwd,
         left_files=left_files(record.folder),
     )
@@ -264,7 +272,12 @@ def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[i
         states, code = states.translate(UNENDED), QUEUED if state_filter == "suspended" else -1
     elif state_filter in WAITING_WORDS:
         # Of a held job all that waits is held, of one that waits for whole jobs all that waits is blocked.
-        whole = "held" if job.held else "blocked" if job.waits else ""
+        if job.held:
+            whole = "held"
+        elif job.waits:
+            whole = "blocked"
+        else:
+            whole = ""
         if whole:
             states, code = states.translate(UNBLOCKED), QUEUED if state_filter == whole else -1
     position = states.find(code, start) if code >= 0 else -1
