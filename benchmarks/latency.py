@@ -2,7 +2,7 @@
 """One call at a time: Depalma (three masters with synced disks, two slots) beside Ray (two CPUs), in turns.
 
     benchmarks/latency.py
-    benchmarks/latency.py --release 3de037e    # that commit too
+    benchmarks/latency.py --release 0.3        # that release too
     benchmarks/latency.py --trace              # each hop of `Client.submit(f).result()`, with its time
 
 Makes `.venv-ray`. Prints one JSON line a system and measure, in ms; `by_ray` divides by Ray's figure. While a system
@@ -135,7 +135,7 @@ def compare(release: str | None, rounds: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--release", metavar="COMMIT", help="measure a commit of this checkout's history too")
+    parser.add_argument("--release", help="also measure a release such as 0.3, or a commit")
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--trace", action="store_true")
     parser.add_argument("--side", help=argparse.SUPPRESS)

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Today's Depalma beside a released one, in turns, so that what disturbs the machine disturbs both alike.
 
-    benchmarks/releases.py 3de037e
-    benchmarks/releases.py 3de037e --rounds 40 --only functions,failover
+    benchmarks/releases.py 0.3
+    benchmarks/releases.py 0.3 --rounds 40 --only functions,failover
 
 Each side has a cluster of its own source: three masters, two agents with a slot each. After a round that warms them,
 they take turns of a second or less, first one ahead and then the other. Prints one JSON line a figure: both medians,
@@ -29,8 +29,9 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 def unpack(release: str, directory: Path) -> None:
-    """Puts the package of a release into a directory."""
-    archive = subprocess.run(["git", "-C", ROOT, "archive", release, "depalma"], stdout=subprocess.PIPE, check=True)
+    """Puts the package of a release, given by number or commit, into a directory."""
+    commit = json.loads((ROOT / "tests/compat/releases.json").read_text()).get(release, release)
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit, "depalma"], stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
 
 
@@ -146,7 +147,7 @@ def compare(figure: str, old: Any, new: Any, rounds: int) -> dict[str, object]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("release", help="a commit of this checkout's history")
+    parser.add_argument("release", help="a release such as 0.3, or a commit of this checkout's history")
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--only", default=",".join(FIGURES), help="some of: %(default)s")
     options = parser.parse_args()

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """10,000 times `true` on two slots: `depalmactl map --wait` (three masters) beside a release and its peers, in turns.
 
-    benchmarks/shell_peers.py 3de037e
+    benchmarks/shell_peers.py 0.3
 
 Makes `.venv-peers` with HyperQueue; GNU parallel takes part if it is installed. Prints one JSON line a system.
 """

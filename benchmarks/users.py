@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What permissions and the audit log cost a submit: a release without them beside today's, in short turns of one run.
 
-    benchmarks/users.py 3de037e
+    benchmarks/users.py 0.3
 
 Each side has a cluster and a client of its own code, and submits held jobs one after the other. Prints one JSON line a
 side. `ratio` is its speed by the release's, `cpu_ratio` the same by the processor time of client and masters.

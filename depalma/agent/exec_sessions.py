@@ -262,10 +262,10 @@ class ExecSessions:
                 self._open(frame)
             except (ProtocolViolation, OSError, ValueError, RuntimeError) as error:
                 self._remove_markers()
-                self._refuse(frame.visit, printable(str(error)))
+                self._refuse(frame.session, printable(str(error)))
             self._link.flush()
             return
-        session = self._by_number.get(frame.visit)
+        session = self._by_number.get(frame.session)
         if session is None:
             return
         if isinstance(frame, CloseExec):
@@ -281,7 +281,7 @@ class ExecSessions:
 
     def _send_frame(self, frame: FromExecSession) -> None:
         if isinstance(frame, ExecEnded):
-            self._by_number.pop(frame.visit, None)
+            self._by_number.pop(frame.session, None)
         self._send(frame)
 
     def _refuse(self, number: int, error: str) -> None:
@@ -293,7 +293,7 @@ class ExecSessions:
         ref = (frame.job, frame.task, frame.attempt)
         name = f"task {frame.job}.{frame.task}"
         if len(self._by_key) >= PER_HOST:
-            raise ProtocolViolation(f"there are {PER_HOST} visits on this host already, the most at once")
+            raise ProtocolViolation(f"there are {PER_HOST} exec sessions on this host already, the most at once")
         attempt = self._core.attempts.get(ref)
         if attempt is None or attempt.state != "sent":
             raise ProtocolViolation(f"{name} does not run any more, or not yet")
@@ -310,7 +310,7 @@ class ExecSessions:
         cwd = attempt.job.spec.cwd or directory
         isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
         self._runner.tell_environment(attempt.job, attempt.job.template.person)
-        session = ExecSession(frame.visit, next(self._keys), ref, self._send_frame, tty=frame.tty)
+        session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, tty=frame.tty)
         session.marker = marker
         session.streams.resize(_side(frame.rows), _side(frame.columns))
         request = ExecRequest(

@@ -14,7 +14,7 @@ _HEAD = """\
 
 Made by `bin/make_cli_docs.py` from the commands themselves; do not edit.
 
-`depalmactl` is everything a person does. Data goes to stdout, narration to stderr (`-q` silences it).
+`depalmactl` is everything a user does. Data goes to stdout, narration to stderr (`-q` silences it).
 
 ## Which cluster
 
@@ -28,7 +28,8 @@ The first that is given counts: `--masters` or `--context`; `DEPALMA_MASTERS`; t
 
 ## Formats
 
-`-o table` (people; piped tables are plain and never cut), `wide` (more columns), `json` (exactly one value), `jsonl`
+`-o table` (for humans; piped tables are plain and never cut), `wide` (more columns), `json` (exactly one value),
+`jsonl`
 (one value a line), `yaml`, `name` (ids only, one a line). `DEPALMA_OUTPUT` sets the default. Times are seconds since
 the epoch. With `-o json` an error is `{"error": {"code", "message", "exit_code"}}` on stderr.
 
@@ -51,12 +52,13 @@ the epoch. With `-o json` an error is `{"error": {"code", "message", "exit_code"
 
 `depalmactl submit script.sh` sends the script along, whatever its size; `-` reads it from stdin, and `<(…)` works too.
 It runs with the interpreter of its first line, else with `/bin/sh`. Functions of bash's `export -f` that it names
-travel with it. Directives are read from the comments before its first command: `#DEPALMA` takes any option of `submit`,
+are sent with it. Directives are read from the comments before its first command: `#DEPALMA` takes any option of
+`submit`,
 `#SBATCH` [those of Slurm](slurm.md). The command line wins over the environment, and that over the script.
 
-On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch folder, so later edits do not reach it.
+On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch directory, so later edits do not reach it.
 A script that looks for files beside itself (`dirname "$0"`, `__file__`) runs from its own place instead, if that is in
-the task's working folder and has the same bytes; a Slurm script never does. Python also imports from that folder.
+the task's working directory and has the same bytes; a Slurm script never does. Python also imports from that directory.
 
 ## Environment
 

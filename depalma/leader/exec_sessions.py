@@ -62,7 +62,7 @@ class ExecSession:
             return
         self._queued_bytes += len(message)
         if len(message) > MAX_MESSAGE_BYTES or self._queued_bytes > _QUEUE_BYTES:
-            log.warning("more is on the way in a visit of host %s than may be", self.agent.host)
+            log.warning("an exec session of host %s has more unacknowledged data than is allowed", self.agent.host)
             self.agent.send(CloseExec(self.number))
             self.end(f"more was on the way from host {self.agent.host} than may be")
             return
@@ -163,7 +163,7 @@ class ExecSessions:
 
     def told(self, agent: AgentSession, frame: FromExecSession) -> None:
         """Passes a host's frame to its session; ignores frames for ended sessions and for those of other hosts."""
-        exec_session = self._open.get(frame.visit)
+        exec_session = self._open.get(frame.session)
         if exec_session is None or exec_session.agent is not agent:
             return
         if isinstance(frame, ExecEnded):

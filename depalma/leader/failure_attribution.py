@@ -258,7 +258,7 @@ class FailureAttribution:
         return f"{named} failed here with {cause.words}, unlike elsewhere"
 
     def release(self, host: str, now: float) -> None:
-        """Begins a host's trial."""
+        """Begins a host's probation."""
         self.hosts[host] = HostRecord(released_s=now)
 
 

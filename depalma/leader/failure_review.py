@@ -28,7 +28,7 @@ from depalma.state.jobs import Job
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.gangs import gang_of, members
 
-#: Hosts that may be blamed for one task: it may be the task that fills their disks.
+#: Hosts that may be held at fault for one task: it may be the task that fills their disks.
 MOST_HOSTS = 3
 #: The first pause, its growth, and the longest one: of a task, and of a job on a host.
 TASK_PAUSE = (0.1, 1.5, 30.0)
@@ -49,20 +49,20 @@ class FailureReview:
         self._context = context
         self._orders = orders
         self._sessions = sessions
-        self.blame = FailureAttribution()
+        self.attribution = FailureAttribution()
         self.pauses = Pauses()
         self.not_counted_total = 0
         self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
 
     def note_successes(self, host: str, reports: Sequence[Report]) -> None:
         """Takes successes of live attempts. They are looked at only while some job has failures."""
-        blame = self.blame
-        blame.hosts[host].succeeded_s = self._context.clock()
+        attribution = self.attribution
+        attribution.hosts[host].succeeded_s = self._context.clock()
         while self._chosen_last:
             self._chosen_last.popitem()[1].chosen_last = False
-        for report in reports if blame.jobs else ():
-            if report.job in blame.jobs:
-                blame.note_success(self._context.state.jobs[report.job], report.task, host)
+        for report in reports if attribution.jobs else ():
+            if report.job in attribution.jobs:
+                attribution.note_success(self._context.state.jobs[report.job], report.task, host)
 
     async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
         """Returns the reports as they are to be recorded. It may wait a moment for how their jobs fare elsewhere."""
@@ -76,21 +76,21 @@ class FailureReview:
             elif job is not None and (cause or report.outcome == "failed"):
                 failures.append((place, job, cause))
                 if cause and not problem and _is_evidence(job, report, cause):
-                    self.blame.note_failure(job, session.host, cause, began_s)
+                    self.attribution.note_failure(job, session.host, cause, began_s)
         recorded = list(reports)
         verdicts: dict[tuple[int, Cause, bool], Verdict] = {}
         for place, job, cause in failures:
             report, why = reports[place], ""
-            blamed = hosts_at_fault(job, report.task)
+            at_fault = hosts_at_fault(job, report.task)
             if cause and problem:
                 is_related = cause.is_typical or problem.check == "disk" or duration_s(report) < QUICK_S
-                why = f"its host is {problem.reason}" if is_related and session.host not in blamed else ""
+                why = f"its host is {problem.reason}" if is_related and session.host not in at_fault else ""
             elif cause and _is_evidence(job, report, cause):
-                key = job.id, cause, any(host != session.host for host in blamed)
+                key = job.id, cause, any(host != session.host for host in at_fault)
                 if key not in verdicts:
                     verdicts[key] = await self._await_verdict(session, job, report, cause, began_s)
                 why = self._follow(verdicts[key], session, job, report, cause)
-            if cause and why and _may_run_again(job, cause, {*blamed, session.host}):
+            if cause and why and _may_run_again(job, cause, {*at_fault, session.host}):
                 recorded[place] = self._not_counted(report, cause, why)
             else:
                 self._pause_task(job, report)
@@ -102,9 +102,9 @@ class FailureReview:
             job = self._job(session, ref)
             if job is None or job.gangs or not job.spec.restartable or (ref, "moved") in session.killed:
                 continue
-            blamed = hosts_at_fault(job, ref[1])
-            if (len(blamed) < MOST_HOSTS or set(blamed) == {session.host}) and any(self._others(job, session.host)):
-                self.blame.note_failure(job, session.host, HANGING, self._context.clock())
+            at_fault = hosts_at_fault(job, ref[1])
+            if (len(at_fault) < MOST_HOSTS or set(at_fault) == {session.host}) and any(self._others(job, session.host)):
+                self.attribution.note_failure(job, session.host, HANGING, self._context.clock())
                 self._keep_away(session, job, HANGING)
                 self.not_counted_total += 1
                 self._orders.kill(session, [ref], outcome="moved", reason=f"{NOT_COUNTED}{HANGING.words}")
@@ -121,11 +121,11 @@ class FailureReview:
     def forget_ended(self) -> None:
         """Forgets jobs that have ended, and hosts that are gone."""
         state = self._context.state
-        for known in (self.blame.jobs, self.pauses.by_job):
+        for known in (self.attribution.jobs, self.pauses.by_job):
             for job in [job for job in known if job not in state.jobs or state.jobs[job].is_final]:
                 del known[job]
-        for host in self.blame.hosts.keys() - state.hosts.keys():
-            del self.blame.hosts[host]
+        for host in self.attribution.hosts.keys() - state.hosts.keys():
+            del self.attribution.hosts[host]
 
     def _job(self, session: AgentSession, ref: AttemptRef) -> Job | None:
         """Returns the job of an attempt that lives on the host and is still wanted."""
@@ -160,7 +160,7 @@ class FailureReview:
         context = self._context
         took_s = max(0.0, duration_s(report))
         while True:
-            verdict = self.blame.verdict(
+            verdict = self.attribution.verdict(
                 job,
                 session.host,
                 cause,
@@ -183,18 +183,18 @@ class FailureReview:
         if verdict == "host":
             self._keep_away(session, job, cause)
             if cause.has_begun and not job.spec.restartable:
-                self.blame.note_unprovable(job, name, cause)
+                self.attribution.note_unprovable(job, name, cause)
             return f"its host may be at fault ({cause.words})"
-        for host in self.blame.clear_suspicion(job, report.task, name, now):
+        for host in self.attribution.clear_suspicion(job, report.task, name, now):
             self.pauses.let_back(job.id, host)
-        if self.blame.streak_since(name, cause, now) is not None:
+        if self.attribution.streak_since(name, cause, now) is not None:
             session.chosen_last = True
             self._chosen_last[name] = session
         # A bad host is the emptiest one, and would get all retries.
         is_repeated = any(past.host == name and past.state == "failed" for past in past_attempts(job, report.task))
         is_retried = job.spec.retries and (cause.is_typical or is_repeated)
         if cause is UNPREPARED:  # its other tasks need the same
-            earlier = self.blame.record_of(job).on[name].streak - 1
+            earlier = self.attribution.record_of(job).on[name].streak - 1
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, earlier), cause.words)
         elif is_retried and not job.queued and any(host.used < host.slots for host in self._others(job, name)):
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0, cause.words)
@@ -202,7 +202,7 @@ class FailureReview:
 
     def _keep_away(self, session: AgentSession, job: Job, cause: Cause) -> None:
         """Keeps a job from a host, for longer each time, and takes back what waits there."""
-        tally = self.blame.record_of(job).on[session.host]
+        tally = self.attribution.record_of(job).on[session.host]
         if tally.is_at_fault and session.host in self.pauses.hosts_of(job.id):
             return
         until_s = self._context.clock() + _pause_s(HOST_PAUSE, tally.pauses)
@@ -249,6 +249,6 @@ def _is_evidence(job: Job, report: Report, cause: Cause) -> bool:
     return not job.request.gang and (cause is HANGING or duration_s(report) < QUICK_S)
 
 
-def _may_run_again(job: Job, cause: Cause, blamed: set[str]) -> bool:
+def _may_run_again(job: Job, cause: Cause, at_fault: set[str]) -> bool:
     is_harmless = job.spec.restartable or not (cause.has_begun or job.request.gang)
-    return is_harmless and len(blamed) <= MOST_HOSTS
+    return is_harmless and len(at_fault) <= MOST_HOSTS

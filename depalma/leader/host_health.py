@@ -69,9 +69,9 @@ class HostHealth:
         for name, (until_s, _) in list(self._quarantines.items()):
             if now >= until_s or not any(host.state == "up" for host in hosts.values()):
                 del self._quarantines[name]
-                review.blame.release(name, now)
+                review.attribution.release(name, now)
                 tried.add(name)
-        for name in [name for name, record in review.blame.hosts.items() if record.proven]:
+        for name in [name for name, record in review.attribution.hosts.items() if record.proven]:
             self._try_to_confirm_fault(name, now)
         for name in sorted(tried & self._sessions.keys()):
             self._sessions[name].no_ahead_until = now + TRIAL_S
@@ -145,10 +145,10 @@ class HostHealth:
     def _try_to_confirm_fault(self, name: str, now: float) -> None:
         if name in self._quarantines or name not in self._sessions:
             return
-        why = self._review.blame.conviction(name, len(self._sessions))
+        why = self._review.attribution.conviction(name, len(self._sessions))
         if why and self._can_spare(name):
             ended_s, last_s = self._last_quarantine.get(name, (-inf, 0))
-            is_relapse = self._review.blame.hosts[name].is_on_trial or now < ended_s + WINDOW_S
+            is_relapse = self._review.attribution.hosts[name].is_on_trial or now < ended_s + WINDOW_S
             length_s = min(LONGEST_QUARANTINE_S, 2 * last_s) if is_relapse else FIRST_QUARANTINE_S
             self._quarantines[name] = now + length_s, HostProblem("tasks", f"{why}; tried again after {length_s} s")
             self._last_quarantine[name] = now + length_s, length_s

@@ -155,7 +155,7 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
 class ExecEnded(Frame, frozen=True, tag="visit_over"):
     """An exec session is over, and no message of it follows."""
 
-    visit: int
+    session: int
 
 
 # ---------------------------------------------------------------- leader → agent
@@ -348,7 +348,7 @@ class OpenExec(Frame, frozen=True, tag="visit_open"):
     """Run this inside a running attempt (no words: a shell), with a terminal or without; see `model/exec_protocol.py`.
     Its number is one of this connection; the exec session ends with it."""
 
-    visit: int
+    session: int
     job: int
     task: int
     attempt: int
@@ -362,13 +362,13 @@ class OpenExec(Frame, frozen=True, tag="visit_open"):
 class CloseExec(Frame, frozen=True, tag="visit_close"):
     """The user is gone: end the process; no more output is wanted."""
 
-    visit: int
+    session: int
 
 
 class ExecMessage(Frame, frozen=True, tag="visit"):
     """One message of an exec session, as its ends encode it (`model/exec_protocol.py`)."""
 
-    visit: int
+    session: int
     message: bytes
 
 

@@ -32,7 +32,7 @@ _json = msgspec.json.Encoder().encode
 
 
 class AuditEntry(Struct, frozen=True, array_like=True, gc=False):
-    """`model.people.AuditView`, as it is stored."""
+    """`model.users.AuditView`, as it is stored."""
 
     index: int
     at: float

@@ -6,6 +6,7 @@ The dependencies are those of the environment that runs the tests, so a release 
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 import subprocess
@@ -22,7 +23,7 @@ import depalma
 
 ROOT = Path(__file__).parents[2]
 #: The commit of each release, oldest first.
-COMMITS = {"0.1": "3de037ee3b85", "0.2": "07f7d262d52a", "0.3": "e3db430d10cb"}
+COMMITS = json.loads(Path(__file__).with_name("releases.json").read_text())
 #: What is taken of a release: the package, and the page whose blocks are a program.
 PARTS = ("depalma", "docs/python.md")
 

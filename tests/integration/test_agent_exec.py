@@ -45,7 +45,7 @@ class User:
 
     async def take(self) -> int:
         """Takes what has come, and says so, if he reads. Returns how much came in all."""
-        frames = [frame for frame in self.leader.exec_frames if frame.visit == self.number]
+        frames = [frame for frame in self.leader.exec_frames if frame.session == self.number]
         fresh, self._taken = frames[self._taken :], len(frames)
         for frame in fresh:
             if isinstance(frame, ExecEnded):
@@ -288,13 +288,13 @@ async def test_refusals(leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess
     assert await (await User(leader).enter("nosuch")).over() == (127, "nosuch: command not found")
     many = [await User(leader).enter("sleep", "3025") for _ in range(PER_HOST)]
     late = await User(leader).enter("true")
-    assert await late.over() == (None, "there are 8 visits on this host already, the most at once")
+    assert await late.over() == (None, "there are 8 exec sessions on this host already, the most at once")
     for user in many:
         await leader.send(CloseExec(user.number))
     await wait_until(nothing_of(pair[1], "3025"), "end of all")
     async with asyncio.timeout(15):  # their places are free once the monitor has said so to the agent
         while (answer := await (await User(leader).enter("true")).over()) != (0, ""):
-            assert answer == (None, "there are 8 visits on this host already, the most at once")
+            assert answer == (None, "there are 8 exec sessions on this host already, the most at once")
     await leader.suspend(1)
     assert (await (await User(leader).enter("true")).over())[1] == "task 1.0 stands still: its job is suspended"
 

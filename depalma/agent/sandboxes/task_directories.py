@@ -2,12 +2,12 @@
 
 ```
 people/NAME/work/     like the agent's directory: spool/ scratch/ trash/ output/ staged/ blobs/; and tmp/
-people/NAME/given/    read-only for her: blobs/ (hard links of those of her jobs), large arguments
-people/NAME/jobs/     hidden from her: an empty file for each of her jobs here (leftover_output.py)
-people/NAME/home/     HOME of her tasks; it stays
+people/NAME/given/    read-only for the user: blobs/ (hard links of those of their jobs), large arguments
+people/NAME/jobs/     hidden from the user: an empty file for each of their jobs here (leftover_output.py)
+people/NAME/home/     HOME of their tasks; it stays
 ```
 
-Her tasks may put a link anywhere in `work/`, to make the agent read or remove what they cannot. So the agent reaches
+Their tasks may put a link anywhere in `work/`, to make the agent read or remove what they cannot. So the agent reaches
 its directories by descriptors from before the first task, follows no link in them, and moves out what it wants to read.
 """
 
@@ -160,7 +160,7 @@ class UserDirectory(TaskDirectory):
                     self._discard(f"{self.given}/blobs/{digest}")
 
     def remove(self) -> bool:
-        """Removes all but her home. Returns whether it could."""
+        """Removes all but their home. Returns whether it could."""
         self._discard(self.path)
         if os.path.lexists(self.path):
             return False

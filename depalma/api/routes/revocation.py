@@ -27,7 +27,7 @@ _LATELY_S = 7 * 86_400.0
 
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shuts a host out, and replaces the agents' common token unless it is certain that the host never had it."""
+    """Revokes a host, and replaces the agents' common token unless it is certain that the host never had it."""
     name, state = request.match_info["host"], api.state
     host, force = state.hosts.get(name), query_flag(request, "force")
     is_known = host is not None or name in state.removed or name in state.revocations.hosts
@@ -100,7 +100,7 @@ def _has_key(api: Api, host: Host) -> bool:
 ROUTES = (
     Route("GET", "/v1/trust", Permission.VIEW, trust, Mode.READ, "Show certificates, revoked hosts and clones",
           query=READ_QUERY, returns=TrustView),
-    Route("POST", "/v1/hosts/{host}/revoke", Permission.ADMIN, revoke, Mode.WRITE, "Shut a stolen host out",
+    Route("POST", "/v1/hosts/{host}/revoke", Permission.ADMIN, revoke, Mode.WRITE, "Revoke a stolen host",
           query=frozenset({"force"}), returns=HostRevoked),
     Route("POST", "/v1/agent/credentials", Permission.ANYBODY, credentials, Mode.WRITE,
           "Fetch the credentials of a host with its host key", body=_CREDENTIALS, returns=CredentialsAnswer),

@@ -88,7 +88,7 @@ def code() -> None:
         "depalmactl code add mypackage/ --wait 5m -o json | jq .missing",
     ),
 )
-@click.option("--name", metavar="NAME", help="The name to import it by (default: that of the file or folder).")
+@click.option("--name", metavar="NAME", help="The name to import it by (default: that of the file or directory).")
 @click.option(
     "--requirements",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),

@@ -27,7 +27,7 @@ _FILE = click.option("-f", "--file", required=True, type=click.Path(exists=True,
 @click.argument("name", metavar="HOST")
 @click.pass_obj
 def host_revoke(session: CliSession, name: str, force: bool) -> None:
-    """Shut a stolen host out: its connections end at once, and its credentials are worthless for good.
+    """Revoke a stolen host: its connections end at once, and its credentials are worthless for good.
 
     The host is removed, and its tasks run elsewhere when its lease is over. If it had the agents' common token, that is
     replaced; the other agents fetch the new one while their tasks go on.

@@ -10,73 +10,73 @@ import time
 from depalma.client.http.transport import JSON, Request
 from depalma.client.job import JobHandle
 from depalma.ctl.render.text_format import count
-from depalma.ctl.selftest.context import Failed, Result, Trial, only_task
+from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
 from depalma.ctl.session import CliSession
 
 _SINGLES, _ARRAY = 5, 100
 
 
-def masters(trial: Trial) -> Result:
+def masters(test: Selftest) -> Result:
     """Every master answers and is up to date."""
-    views = trial.client.masters()
+    views = test.client.masters()
     if away := [master.id for master in views if master.role == "unreachable"]:
         raise Failed(f"no answer from {', '.join(away)}; see: depalmactl doctor")
-    return Result("ok", f"{count(len(views), 'master')}, all up to date; {trial.leader_of_all()} leads")
+    return Result("ok", f"{count(len(views), 'master')}, all up to date; {test.leader_of_all()} leads")
 
 
-def hosts(trial: Trial) -> Result:
+def hosts(test: Selftest) -> Result:
     """A task runs on each host that has room, and its output comes back."""
-    views = trial.client.hosts()
+    views = test.client.hosts()
     free = [host.name for host in views if host.state == "up" and host.running < host.slots]
     left_out = {host.name: "busy" if host.state == "up" else host.state for host in views if host.name not in free}
-    jobs = {name: trial.submit("host", 'echo "$SELFTEST $DEPALMA_HOST"', on_host=name) for name in free}
-    deadline = time.monotonic() + trial.wait_s
+    jobs = {name: test.submit("host", 'echo "$SELFTEST $DEPALMA_HOST"', on_host=name) for name in free}
+    deadline = time.monotonic() + test.wait_s
     problems = []
     for name, job in jobs.items():
         with contextlib.suppress(TimeoutError):
             job.wait(max(0.1, deadline - time.monotonic()))
         task = only_task(job)
-        if task.state == "queued" and not task.attempt and trial.client.host(name).running:
+        if task.state == "queued" and not task.attempt and test.client.host(name).running:
             left_out[name] = "busy"
         elif task.state != "succeeded":
             problems.append(f"{name}: task {task.id} {task.state}: {task.error or '; '.join(job.explain())}")
-        elif job.logs().split() != [trial.mark, name]:
+        elif job.logs().split() != [test.mark, name]:
             problems.append(f"{name}: task {task.id} printed {job.logs()[:80]!r}")
         else:
-            trial.working_hosts.append(name)
-    detail = f"a task ran on {len(trial.working_hosts)} of {count(len(views), 'host')}"
+            test.working_hosts.append(name)
+    detail = f"a task ran on {len(test.working_hosts)} of {count(len(views), 'host')}"
     if left_out:
         detail += f"; left out: {', '.join(f'{name} ({why})' for name, why in left_out.items())}"
-    if problems or not (trial.working_hosts or {"busy", "owner"} & set(left_out.values())):
+    if problems or not (test.working_hosts or {"busy", "owner"} & set(left_out.values())):
         raise Failed("; ".join([detail, *problems]))
-    return Result("ok" if trial.working_hosts else "skip", detail, {"hosts": len(trial.working_hosts)})
+    return Result("ok" if test.working_hosts else "skip", detail, {"hosts": len(test.working_hosts)})
 
 
-def repeated_request(trial: Trial, session: CliSession) -> Result:
+def repeated_request(test: Selftest, session: CliSession) -> Result:
     """A request that is sent again, as after a lost answer, takes effect once."""
-    options = trial.options("once")
+    options = test.options("once")
     body = json.dumps({"kind": "command", "argv": ["true"], **options}).encode()
     for _ in range(3):
-        session.call(Request("POST", "/v1/jobs", body, content_type=JSON, key=trial.mark))
-    made = len(trial.client.jobs(tag=trial.mark, name=options["name"]))
+        session.call(Request("POST", "/v1/jobs", body, content_type=JSON, key=test.mark))
+    made = len(test.client.jobs(tag=test.mark, name=options["name"]))
     return Result("ok" if made == 1 else "fail", f"a submission that was sent 3 times made {count(made, 'job')}")
 
 
-def tasks(trial: Trial) -> Result:
+def tasks(test: Selftest) -> Result:
     """Each task of an array has one result; how long tasks take."""
     busy = Result("skip", "no host has a free slot")
-    if not any(map(trial.has_room, trial.working_hosts)):
+    if not any(map(test.has_room, test.working_hosts)):
         return busy
     took_s = []
     for size in (*[1] * _SINGLES, _ARRAY):
         began = time.monotonic()
-        job = trial.submit("tasks", "true", array=size)
+        job = test.submit("tasks", "true", array=size)
         try:
-            results = [task.id for task in job.as_completed(trial.wait_s)]
+            results = [task.id for task in job.as_completed(test.wait_s)]
         except TimeoutError:
-            if _waits_for_others(trial, job):
+            if _waits_for_others(test, job):
                 return busy
-            raise Failed(f"job {job.id} is not over after {trial.wait_s:g} s: {'; '.join(job.explain())}") from None
+            raise Failed(f"job {job.id} is not over after {test.wait_s:g} s: {'; '.join(job.explain())}") from None
         took_s.append(time.monotonic() - began)
         if not len(results) == len(set(results)) == len(job.tasks("succeeded")) == size:
             raise Failed(f"not each task of job {job.id} succeeded once; see: depalmactl show {job.id}")
@@ -85,6 +85,6 @@ def tasks(trial: Trial) -> Result:
     return Result("ok", detail, {"tasks_per_s": rate, "single_task_s": single_s})
 
 
-def _waits_for_others(trial: Trial, job: JobHandle) -> bool:
+def _waits_for_others(test: Selftest, job: JobHandle) -> bool:
     only_waits = {task.state for task in job.tasks()} <= {"queued", "succeeded"}
-    return only_waits and all(trial.client.host(name).running for name in trial.working_hosts)
+    return only_waits and all(test.client.host(name).running for name in test.working_hosts)

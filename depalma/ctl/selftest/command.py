@@ -20,7 +20,7 @@ from depalma.errors import DepalmaError
 
 if TYPE_CHECKING:
     from depalma.config import ClusterConfig
-    from depalma.ctl.selftest.context import Trial
+    from depalma.ctl.selftest.context import Selftest
     from depalma.ctl.selftest.daemons import Daemons
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -59,7 +59,7 @@ def selftest(
     """
     from depalma.client.client import Client
     from depalma.ctl.selftest import daemons
-    from depalma.ctl.selftest.context import Trial
+    from depalma.ctl.selftest.context import Selftest
 
     config = _connect_by(session, file) if file else None
     session.get("/v1/hosts")  # a cluster that does not answer is reported as by every command
@@ -77,7 +77,7 @@ def selftest(
                 if config is None:
                     raise click.UsageError("daemons are ended over ssh: give the cluster file with -f")
                 reached = stack.enter_context(daemons.over_ssh(config, ssh_config))
-        rows = _run(session, Trial(client, wait_s), reached, end_leader, end_agent)
+        rows = _run(session, Selftest(client, wait_s), reached, end_leader, end_agent)
     show_rows(session, rows, _COLUMNS, key="check")
     if any(row["status"] == "fail" for row in rows):
         sys.exit(FAILED)
@@ -99,23 +99,23 @@ def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
     return config
 
 
-def _run(session: CliSession, trial: Trial, daemons: Daemons | None, leader: bool, agent: str | None) -> list[Row]:
+def _run(session: CliSession, test: Selftest, daemons: Daemons | None, leader: bool, agent: str | None) -> list[Row]:
     from depalma.ctl.selftest import checks, faults
     from depalma.ctl.selftest.context import Result
 
     steps: dict[str, Callable[[], Result]] = {
-        "masters": lambda: checks.masters(trial),
-        "hosts": lambda: checks.hosts(trial),
-        "requests": lambda: checks.repeated_request(trial, session),
-        "tasks": lambda: checks.tasks(trial),
+        "masters": lambda: checks.masters(test),
+        "hosts": lambda: checks.hosts(test),
+        "requests": lambda: checks.repeated_request(test, session),
+        "tasks": lambda: checks.tasks(test),
         "leader": lambda: Result("skip", "only with --end-leader"),
         "agent": lambda: Result("skip", "only with --end-agent HOST"),
     }
     if daemons and leader:
-        steps["leader"] = lambda: faults.end_leader(trial, daemons)
+        steps["leader"] = lambda: faults.end_leader(test, daemons)
     if daemons and agent:
-        steps["agent"] = lambda: faults.end_agent(trial, daemons, agent)
-    session.narrate(f"testing with jobs that have the tag {trial.mark} …")
+        steps["agent"] = lambda: faults.end_agent(test, daemons, agent)
+    session.narrate(f"testing with jobs that have the tag {test.mark} …")
     rows: list[Row] = []
     for name, step in steps.items():
         try:
@@ -123,14 +123,14 @@ def _run(session: CliSession, trial: Trial, daemons: Daemons | None, leader: boo
         except DepalmaError as error:
             result = Result("fail", str(error))
         finally:
-            _clear(session, trial)
+            _clear(session, test)
         measured = {key: round(value, 4) for key, value in (result.measured or {}).items()}
         rows.append({"status": result.status, "check": name, "detail": result.detail, "measured": measured})
     return rows
 
 
-def _clear(session: CliSession, trial: Trial) -> None:
+def _clear(session: CliSession, test: Selftest) -> None:
     try:
-        trial.clear()
+        test.clear()
     except (DepalmaError, TimeoutError) as error:
-        session.warn(f"jobs with the tag {trial.mark} are left, and will end by their time limit: {error}")
+        session.warn(f"jobs with the tag {test.mark} are left, and will end by their time limit: {error}")

@@ -31,7 +31,7 @@ class Failed(DepalmaError):
     """A promise does not hold, or a check that was asked for cannot be done safely."""
 
 
-class Trial:
+class Selftest:
     """Submits marked jobs, and cancels no others."""
 
     def __init__(self, client: Client, wait_s: float) -> None:

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from depalma.client.job import JobHandle
 from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
-from depalma.ctl.selftest.context import Failed, Result, Trial, only_task
+from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
 from depalma.ctl.selftest.daemons import Daemons
 
 _STAY = "exec sleep 86400"
@@ -20,39 +20,39 @@ if [ "$DEPALMA_ATTEMPT" = 1 ]; then trap "" TERM; export FIRST_OF="$SELFTEST"; {
 if grep -qs "FIRST_OF=$SELFTEST" /proc/[0-9]*/environ; then exit {BESIDE_FIRST}; fi"""
 
 
-def end_leader(trial: Trial, daemons: Daemons) -> Result:
+def end_leader(test: Selftest, daemons: Daemons) -> Result:
     """Acknowledged writes and a running task outlive the leader."""
-    free = next(filter(trial.has_room, trial.working_hosts), None)
+    free = next(filter(test.has_room, test.working_hosts), None)
     try:
-        if (size := len(trial.client.masters())) < 3:
+        if (size := len(test.client.masters())) < 3:
             raise Failed(f"with {count(size, 'master')} the cluster would stop; it takes three")
-        checks.masters(trial)
-        witness = _running(trial, trial.submit("leader", _STAY, on_host=free)) if free else None
-        leader = trial.leader_of_all()
+        checks.masters(test)
+        witness = _running(test, test.submit("leader", _STAY, on_host=free)) if free else None
+        leader = test.leader_of_all()
         daemons.check("master", leader)
-        if trial.leader_of_all() != leader:
+        if test.leader_of_all() != leader:
             raise Failed(f"{leader} lost the lead by itself just now; see: depalmactl doctor")
     except Failed as error:
         raise Failed(f"nothing was ended: {error}") from error
-    term = max(master.term for master in trial.client.masters())
-    ledger = trial.submit("writes", "true", open=True, hold=True, arguments=["first"])
+    term = max(master.term for master in test.client.masters())
+    ledger = test.submit("writes", "true", open=True, hold=True, arguments=["first"])
     enough = threading.Event()
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(_write, ledger, enough)
         try:
             daemons.crash("master", leader)
             killed_at = time.monotonic()
-            trial.wait_for("an election", lambda: any(master.term > term for master in trial.client.masters()))
+            test.wait_for("an election", lambda: any(master.term > term for master in test.client.masters()))
         finally:
             enough.set()
         indexes, longest_s = writer.result()
-    successor = trial.leader_of_all()
+    successor = test.leader_of_all()
     back_s = time.monotonic() - killed_at
     if (kept := [task.index for task in ledger.tasks()][1:]) != indexes:
         raise Failed(f"{len(indexes)} tasks were acknowledged for job {ledger.id}, but it has {len(kept)}")
     detail = f"killed {leader}, {successor} leads: {len(indexes)} writes kept, the slowest took {longest_s:.2f} s"
     if free and witness:
-        trial.wait_for(f"{free} to find the new leader", lambda: trial.client.host(free).last_seen_s is not None)
+        test.wait_for(f"{free} to find the new leader", lambda: test.client.host(free).last_seen_s is not None)
         if (task := only_task(witness)).attempt != 1 or task.state not in ("running", "suspended"):
             raise Failed(f"task {task.id} did not run on; see: depalmactl why {task.id}")
         detail += "; a task ran on"
@@ -71,35 +71,33 @@ def _write(ledger: JobHandle, enough: threading.Event) -> tuple[list[int], float
     return indexes, longest_s
 
 
-def end_agent(trial: Trial, daemons: Daemons, host: str) -> Result:
+def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
     """The task of a killed agent runs again, and not beside its first attempt."""
     try:
         daemons.check("agent", host)
-        slots = _require_only(trial, host, own=0)
+        slots = _require_only(test, host, own=0)
         # Taking all slots keeps other work away. Unlike a drain, that needs no undoing if this program is killed.
-        job = _running(trial, trial.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots))
-        _require_only(trial, host, own=1)
+        job = _running(test, test.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots))
+        _require_only(test, host, own=1)
     except Failed as error:
         raise Failed(f"nothing was ended: {error}") from error
     daemons.crash("agent", host)
     killed_at = time.monotonic()
-    trial.wait_for(
-        f"job {job.id} to be queued again", lambda: (t := only_task(job)).state != "running" or t.attempt > 1
-    )
+    test.wait_for(f"job {job.id} to be queued again", lambda: (t := only_task(job)).state != "running" or t.attempt > 1)
     requeued_s = time.monotonic() - killed_at
-    trial.wait_for(f"{host} to come back", lambda: trial.client.host(host).state in ("up", "owner"))
+    test.wait_for(f"{host} to come back", lambda: test.client.host(host).state in ("up", "owner"))
     back_s = time.monotonic() - killed_at
     detail = f"killed the agent of {host}: its task was queued again after {requeued_s:.2f} s"
-    detail += f", {_second_attempt(trial, job, host)}; {host} was back after {back_s:.1f} s"
+    detail += f", {_second_attempt(test, job, host)}; {host} was back after {back_s:.1f} s"
     return Result("ok", detail, {"requeued_s": requeued_s, "back_s": back_s})
 
 
-def _second_attempt(trial: Trial, job: JobHandle, host: str) -> str:
+def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:
     def is_decided() -> bool:
-        view, task = trial.client.host(host), only_task(job)
+        view, task = test.client.host(host), only_task(job)
         return job.view().finished_at is not None or (task.state == "queued" and view.running > 0)
 
-    trial.wait_for(f"job {job.id} to run again", is_decided)
+    test.wait_for(f"job {job.id} to run again", is_decided)
     task = only_task(job)
     if job.view().finished_at is None:
         return "behind other work"
@@ -110,15 +108,15 @@ def _second_attempt(trial: Trial, job: JobHandle, host: str) -> str:
     return "and never ran twice at once"
 
 
-def _require_only(trial: Trial, host: str, *, own: int) -> int:
+def _require_only(test: Selftest, host: str, *, own: int) -> int:
     """Returns the host's slots. Errors: Failed, unless it is up and runs only so many tasks."""
-    view = trial.client.host(host)
+    view = test.client.host(host)
     if view.state != "up" or view.running != own:
         how = "runs other work" if view.state == "up" else f"is in the state {view.state}"
         raise Failed(f"{host} {how}; name a host that is up and idle")
     return view.slots
 
 
-def _running(trial: Trial, job: JobHandle) -> JobHandle:
-    trial.wait_for(f"job {job.id} to start", lambda: only_task(job).state == "running")
+def _running(test: Selftest, job: JobHandle) -> JobHandle:
+    test.wait_for(f"job {job.id} to start", lambda: only_task(job).state == "running")
     return job

@@ -1,4 +1,4 @@
-"""Shuts a stolen host out. [pure]"""
+"""Revokes a stolen host. [pure]"""
 
 from __future__ import annotations
 

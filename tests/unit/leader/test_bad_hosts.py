@@ -129,7 +129,7 @@ async def test_faulty_and_flaky_work_among_good_work_takes_no_host_down(seed: in
     assert await lab.failed() == sum(each[1]["outcome"] == "failed" for each in fates.values())
     assert lab.suspected() == []
     await lab.advance(1)
-    assert not lab.leader_services.sessions.review.blame.jobs
+    assert not lab.leader_services.sessions.review.attribution.jobs
     assert not lab.leader_services.sessions.review.pauses.by_job
 
 
