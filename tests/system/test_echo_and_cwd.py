@@ -146,3 +146,20 @@ def test_functions_run_in_the_callers_directory_when_asked(client, tmp_path, mon
 def test_a_bad_value_of_an_option_is_refused_by_name(client, option):
     with pytest.raises(ValueError, match=f"{option}: 7 given"):
         client.executor(**{option: 7})
+
+
+@pytest.mark.long
+def test_a_notebook_shows_the_output_below_the_cell_that_waits_for_it(environment, tmp_path):
+    from jupyter_client.manager import start_new_kernel
+
+    manager, kernel = start_new_kernel(env={**environment, "HOME": str(tmp_path)}, cwd=str(tmp_path))
+    try:
+        kernel.execute_interactive("import depalma; executor = depalma.Executor()", timeout=60)
+        for word in ("first", "second"):
+            messages = []
+            cell = f"executor.submit(print, {word!r}).result()"
+            kernel.execute_interactive(cell, output_hook=messages.append, timeout=60)
+            assert unmarked("".join(message["content"].get("text", "") for message in messages)) == [word]
+    finally:
+        kernel.stop_channels()
+        manager.shutdown_kernel(now=True)
