@@ -78,7 +78,7 @@ class JobOptions(TypedDict, total=False):
     checkpoint: str | os.PathLike[str]  #: a directory in the scratch directory that follows the task
     checkpoint_every_s: float  #: commit it so often, as soon as its files have stopped changing
     checkpoint_exit_code: int  #: a command that exits with it has its checkpoint committed and runs again
-    signal: str  #: like "USR1@120": the warning before an eviction or the time limit, and how long before
+    signal: str | int  #: like "USR1@120": the warning before an eviction or the time limit, and how long before
     resume_on_timeout: int  #: so many times, a task is queued again at its time limit
     hold: bool
     code_index: int

@@ -56,7 +56,8 @@ def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
     if result.state == "lost":
         return JobLost(f"{where} was lost: {message or 'its host was lost and it may not run twice'}")
     if result.state == "timed_out":
-        late = JobTimeout(f"{where} ran longer than its limit")
+        how = message if message.startswith("stopped at the warning") else "ran longer than its limit"
+        late = JobTimeout(f"{where} {how}")
         late.code = "time_limit"
         return late
     if data is None and message.startswith("HostMismatch"):

@@ -63,9 +63,10 @@ def test_a_failed_job_keeps_its_checkpoint_and_retry_goes_on_from_it(ctl, tmp_pa
     assert ctl("logs", "last").stdout == "two\n"
 
 
-def test_the_checkpoint_exit_code_commits_and_runs_the_command_again(client):
+def test_the_checkpoint_exit_code_commits_and_runs_the_command_again(client, tmp_path):
     job = shell(client, "echo x >>ckpt/n; [ $(wc -l <ckpt/n) = 3 ] || exit 85", checkpoint_exit_code=85).wait(60)
     assert attempts(job) == ["moved", "moved", "succeeded"]
+    assert (job.checkpoint(tmp_path / "got") / "n").read_text() == "x\nx\nx\n", "a success commits the final state"
 
 
 def test_the_checkpoint_exit_code_without_a_checkpoint_is_a_failure(client):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, StillChanging
+from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files.blob_transfer import BlobTransfer
@@ -35,6 +35,7 @@ _AGAIN_S = 1.0
 _MOST_REFUSALS = 5
 #: Files have stopped changing after this part of the job's interval, within these bounds.
 _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
+_EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
 class _Commits:
@@ -79,10 +80,20 @@ class Committer:
         try:
             attempt = self._attempt(ref)
             directory = CheckpointDirectory(str(self._staging.ended(ref)), attempt.job.spec.checkpoint)
-            await self._commit(attempt, directory, _now_ns(), at_exit=True)
+            has_succeeded = self._core.uploading[ref].outcome == "succeeded"
+            if not has_succeeded or await self._has_news(ref, directory):
+                await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
             return printable(str(error))
         return ""
+
+    async def _has_news(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
+        """Returns whether there are uncommitted files. A program that has finished may well have deleted all."""
+        try:
+            files = await asyncio.to_thread(directory.listing)
+        except CheckpointFailed:
+            return False
+        return bool(files) and not self._staging.is_committed(ref, directory.name, files)
 
     def take_answer(self, answer: CheckpointAnswer) -> None:
         """Takes the leader's answer to a commit."""
@@ -112,9 +123,9 @@ class Committer:
             try:
                 if await self._commit_if_quiet(attempt, quiet_s):
                     due_s, told = time.monotonic() + every_s, ""
-            except StillChanging as error:
-                if time.monotonic() > due_s + every_s and not told:
-                    problem = f"its files do not come to rest for {quiet_s:g} s: {error}"
+            except NotReady as error:
+                if time.monotonic() > due_s + every_s:  # a whole interval late, so the user should know
+                    due_s, problem = time.monotonic(), str(error)
             except CheckpointFailed as error:
                 due_s, problem = time.monotonic() + every_s + quiet_s, str(error)
             if problem and problem != told and self._runs(attempt):
@@ -129,8 +140,10 @@ class Committer:
         await asyncio.sleep(quiet_s)
         # A task that was stopped or told to end may stand between two files.
         was_disturbed = executor.suspended or executor.head_since_s != began_s or attempt.forced_outcome
-        if was_disturbed or not self._runs(attempt) or not before:
+        if was_disturbed or not self._runs(attempt):
             return False
+        if not before:
+            raise NotReady(_EMPTY.format(directory.name))
         if self._staging.is_committed(attempt.ref, directory.name, before):
             return False  # nothing was written since the last version
         await asyncio.to_thread(directory.check_closed)
@@ -167,9 +180,9 @@ class Committer:
         async with commits.one_at_a_time:
             files = await asyncio.to_thread(directory.listing)
             if expected is not None and files != expected:
-                raise StillChanging(f"{min(files ^ expected).name!r} keeps changing")
+                raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
             if not files and not attempt.argument.gang:  # in a gang, often one member writes for all
-                raise CheckpointFailed(f"the directory {directory.name!r} is empty; write to $DEPALMA_CHECKPOINT")
+                raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
                 limit_bytes = self._runner.result_limit_bytes
                 digest, size_bytes = await asyncio.to_thread(directory.pack, files, archive, limit_bytes)

@@ -34,8 +34,8 @@ class FileState(NamedTuple):
 Listing = frozenset[FileState]
 
 
-class StillChanging(CheckpointFailed):
-    """The files are not those of one moment."""
+class NotReady(CheckpointFailed):
+    """The task has not written its files yet, or is still at it."""
 
 
 class CheckpointDirectory(NamedTuple):
@@ -54,7 +54,7 @@ class CheckpointDirectory(NamedTuple):
         with self._opened() as path:
             for entry in leftover_files.entries(path, os.path.realpath(path)):
                 if stat.S_ISREG(entry.status.st_mode) and _has_writer(entry.path):
-                    raise StillChanging(f"{entry.name!r} is still open for writing")
+                    raise NotReady(f"{entry.name!r} is still open for writing")
 
     def pack(self, expected: Listing, target: Path, limit_bytes: int) -> tuple[str, int]:
         """Writes an archive of exactly the files of a listing; returns its SHA-256 and size."""
@@ -70,7 +70,7 @@ class CheckpointDirectory(NamedTuple):
             finally:
                 # Also after an error, which a file that was replaced meanwhile explains better.
                 if changed := _listing(path) ^ expected:
-                    raise StillChanging(f"{min(changed).name!r} changed while it was read")
+                    raise NotReady(f"{min(changed).name!r} changed while it was read")
 
     @contextlib.contextmanager
     def _opened(self) -> Iterator[str]:

@@ -751,7 +751,7 @@ class AgentCore:
         warnings.note_end(attempt)
         # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
         was_signalled = executor.stopping or not attempt.job.is_function or attempt.polls or attempt.notice is not None
-        attempt.commits_at_exit = was_signalled and warnings.commits_at_exit(attempt, report)
+        attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
         if attempt.forced_outcome not in ("", "returned") and was_signalled:
             code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
             if report.error_code == STUCK:

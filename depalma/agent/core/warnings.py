@@ -56,7 +56,11 @@ def commits_at_exit(attempt: LocalAttempt, report: Report) -> bool:
         return False
     if spec.checkpoint_exit_code and report.exit_code == spec.checkpoint_exit_code:
         return True
-    return _was_told_to_end(attempt) and (report.outcome == "succeeded" or report.exit_code == 0)
+    if _was_told_to_end(attempt):
+        return report.outcome == "succeeded" or report.exit_code == 0
+    # Whoever fetches the checkpoint of a finished task expects its final state. Members of a gang finish at different
+    # times, though, and the state of one that has finished does not go with that of one that was then evicted.
+    return report.outcome == "succeeded" and attempt.forced_outcome in ("", "returned") and not spec.gang
 
 
 def with_exit_note(attempt: LocalAttempt, report: Report) -> Report:
@@ -70,8 +74,8 @@ def after_commit(attempt: LocalAttempt, report: Report, problem: str) -> Report:
     """Returns the report of an attempt whose checkpoint was committed at its exit, or (`problem`) was not."""
     if problem:
         # After the checkpoint exit code this stays a failure, or the same work would be done again for ever.
-        return replace(report, error=f"{report.error}; its checkpoint was not committed: {problem}")
-    if _was_told_to_end(attempt):
+        return replace(report, error=f"{report.error}; its checkpoint was not committed: {problem}".removeprefix("; "))
+    if _was_told_to_end(attempt) or report.outcome == "succeeded":
         return report
     return replace(report, outcome="moved", error=f"exit code {report.exit_code}: it goes on from its checkpoint")
 

@@ -59,6 +59,8 @@ def spec_fields(options: Mapping[str, Any]) -> dict[str, Any]:
         "checkpoint_exit_code": options.get("checkpoint_exit_code"),
         "resume_on_timeout": options.get("resume_on_timeout"),
     }
+    if options.get("checkpoint") == "":
+        raise click.BadParameter("it is empty; name a directory, such as ckpt", param_hint="'--checkpoint'")
     if options.get("checkpoint"):
         fields["checkpoint"] = posixpath.normpath(options["checkpoint"])
         if options.get("cwd"):
