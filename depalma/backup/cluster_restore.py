@@ -39,8 +39,13 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
     for name, report in reports.items():
         for line in (*report.warnings, *([f"{name}: its state is kept in {report.moved_aside}"] * report.had_state)):
             tell(line)
+    longest_s = max(each.settings.survive_max_s for each in (config, former))
+    tell(
+        f"on hosts that are out of reach, long tasks may go on for {longest_s / 60:g} minutes (or their --survive), "
+        "and would run twice: switch such hosts off"
+    )
     if (left_s := safe_s - time.monotonic()) > 0:
-        tell(f"waiting {left_s:.0f} s, until agents that are out of reach have ended their tasks")
+        tell(f"waiting {left_s:.0f} s, until agents that are out of reach have ended their short tasks")
         time.sleep(left_s)
     deployment.start_masters(ids, joining=False)
     with deployment.client() as client:

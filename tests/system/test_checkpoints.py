@@ -164,6 +164,7 @@ def test_an_interval_waits_until_the_writer_has_closed_its_file(client, wait_unt
         ("truncate -s 100G ckpt/big", "max_blob_bytes"),
         ("rm -r ckpt", "No such file"),
         ("rm ckpt/a", "is empty"),
+        ("touch ckpt/A", "rename one of them"),
         ("mv ckpt other; ln -s other ckpt", "cannot be opened"),
         ("mkfifo ckpt/pipe", "neither a file nor a directory"),
         ("ln -s /dev/full ../../blobs/out/$DEPALMA_JOB_ID.0.1.checkpoint", "No space left"),

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import opened_directory
-from depalma.archive import ArchiveError
+from depalma.archive import ArchiveError, check_names
 from depalma.errors import CheckpointFailed
 from depalma.files import task_files
 
@@ -65,6 +65,7 @@ class CheckpointDirectory(NamedTuple):
         with self._opened() as path:
             try:
                 members = task_files.output_members(Path(path), ["*"], as_the_task_sees_it)
+                check_names(members, task_files.LIMITS.depth)  # or it could be committed, and never be unpacked
                 with open(target, "wb") as file:
                     return task_files.pack(members, file, limit_bytes, os.path.realpath(path), as_checkpoint=True)
             finally:

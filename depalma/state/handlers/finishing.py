@@ -154,7 +154,7 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
         again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
         return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
     lacked_memory = report.error_code == "memory_limit" and not cancelled
-    if lacked_memory and memory_ranges.grow(job, report.task, attempt, state.hosts.values()):
+    if lacked_memory and memory_ranges.grow(job, report.task, attempt, state.hosts.values(), state.quotas):
         return _Decision(FAILED, True, False, WORDS[FAILED])
     # An outcome that this version does not know is a failure: the attempt is over in any case.
     code = OUTCOMES.get(outcome, FAILED)

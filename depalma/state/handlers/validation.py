@@ -165,15 +165,16 @@ def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
     for field in ("checkpoint_exit_code", "checkpoint_every_s"):
         if getattr(spec, field) and not spec.checkpoint:
             return bad_field(field, getattr(spec, field), "only together with a checkpoint directory")
+        if getattr(spec, field) and spec.gang:
+            return bad_field(
+                field, getattr(spec, field), "not in a gang, whose members have to commit at the same step"
+            )
     for field in ("checkpoint_exit_code", "resume_on_timeout", "memory_max_bytes"):
         if getattr(spec, field) and not spec.restartable:
             return bad_field(field, getattr(spec, field), "only in a restartable job, since it makes tasks run again")
     if spec.checkpoint_exit_code and spec.kind == "function":
         allowed = "only for commands; a function calls depalma.checkpoint()"
         return bad_field("checkpoint_exit_code", spec.checkpoint_exit_code, allowed)
-    if spec.checkpoint_every_s and spec.gang:
-        allowed = "not in a gang, where only the members know which of their files belong together"
-        return bad_field("checkpoint_every_s", spec.checkpoint_every_s, allowed)
     if spec.warn_signal and not is_warning_signal(spec.warn_signal):
         return bad_field("warn_signal", spec.warn_signal, ", ".join(WARNING_SIGNALS))
     if spec.resume_on_timeout and not spec.timeout_s:

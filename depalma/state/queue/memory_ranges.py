@@ -7,24 +7,30 @@ goes back to the smaller one when the task is on a host. Tasks that came back ar
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 
 from depalma.model.jobs import further_requests
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.eligibility import suits
+from depalma.state.queue.eligibility import suits, tasks_beside
+from depalma.state.queue.quotas import Quotas, amount, holders_of
 from depalma.state.queue.ready_jobs import ReadyJobs
+from depalma.state.queue.resource_requests import MEMORY
 from depalma.state.resumption import Resumption
 from depalma.state.task_states import FINAL_CODES, QUEUED
 
 
-def grow(job: Job, index: int, attempt: Attempt, hosts: Iterable[Host]) -> bool:
-    """Moves a task to the step after that of its attempt. Returns False at the end of the range, and if no host has so
-    much memory: the task would wait for ever, and the rest of its job behind it."""
+def grow(job: Job, index: int, attempt: Attempt, hosts: Iterable[Host], quotas: Quotas) -> bool:
+    """Moves a task to the step after that of its attempt. Returns False at the end of the range, and if hosts or quotas
+    never allow so much: the task would wait for ever, and the rest of its job behind it."""
     step = attempt.alternative + 1
     if not job.spec.memory_max_bytes or step > len(further_requests(job.spec)):
         return False
     request = job.request_at(step)
-    if not any(suits(request, host) for host in hosts):
+    tasks = request.gang or 1
+    room = sum(tasks_beside(request, host, host.slots, 0, {}) for host in hosts if suits(request, host))
+    quota_bytes = min((quotas.of(holder).get(MEMORY, inf) for holder in holders_of(job)), default=inf)
+    if room < tasks or tasks * amount(request, MEMORY) > quota_bytes:
         return False
     job.ensure_resumption().memory_steps[index] = step
     return True

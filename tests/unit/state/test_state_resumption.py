@@ -138,6 +138,23 @@ def test_memory_doubles_up_to(bench, bound, limits):
     assert job.state() == "failed"
 
 
+def test_memory_does_not_grow_beyond_a_quota(bench):
+    bench.ok(c.SetQuota("", "user", "ann", {"memory_bytes": 3.0 * GIB}, bench.tick()))
+    job = bench.submit(user="ann", memory_bytes=2 * GIB, memory_max_bytes=8 * GIB)
+    start(bench, job)
+    end(bench, job, "failed", error_code="memory_limit")
+    assert job.state() == "failed"
+
+
+def test_the_memory_of_a_gang_grows_while_the_hosts_have_room_for_all_members(bench):
+    job = bench.submit(2, gang=2, memory_bytes=2 * GIB, memory_max_bytes=8 * GIB)
+    for then in ("queued", "failed"):
+        start(bench, job, 0, 1)
+        end(bench, job, "failed", 0, error_code="memory_limit")
+        end(bench, job, "cancelled", 1)
+        assert job.state() == then
+
+
 def test_one_large_task_does_not_enlarge_the_rest_of_its_job(bench):
     job = bench.submit(3, memory_bytes=GIB, memory_max_bytes=8 * GIB)
     start(bench, job, 0, 1)
@@ -158,6 +175,7 @@ def test_one_large_task_does_not_enlarge_the_rest_of_its_job(bench):
         {"checkpoint_every_s": 60.0, "checkpoint": "ckpt", "gang": 1},
         {"checkpoint_exit_code": 85, "checkpoint": "ckpt", "restartable": False},
         {"warn_signal": "KILL"},
+        {"checkpoint_exit_code": 85, "checkpoint": "ckpt", "gang": 1},
         {"resume_on_timeout": 1},
         {"memory_max_bytes": GIB},
     ],
