@@ -37,7 +37,7 @@ TOOLS = {
 #: every scenario needs these
 ALWAYS = ("ip", "nft", "nsenter")
 #: what only a checkout has
-CHECKOUT = ("bin/simulate", "tests/data")
+CHECKOUT = ("bin/simulate", "tests/data", ".git")
 
 
 def missing(*needs: str, cluster: bool = True) -> str:

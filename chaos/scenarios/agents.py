@@ -72,7 +72,8 @@ class HidingTasks:
 def submit(trial: Trial, client: Client, name: str, argv: list[str], **options: Any) -> JobHandle:
     """Submits a job whose tasks run, and records it in the history."""
     operation = trial.history.invoke("tasks", "submit", name, (options.get("array", 1), True))
-    job = client.command(argv, name=name, cwd=str(trial.directory), **options)
+    options.setdefault("cwd", str(trial.directory))
+    job = client.command(argv, name=name, **options)
     trial.history.complete(operation, True)
     return job
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import msgspec
@@ -13,6 +14,7 @@ from depalma.leader.leases import Leases
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
 from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob
+from depalma.state.handlers import checkpoints
 from depalma.state.hosts import Host
 from tests.support.sim_hosts import SimHosts
 
@@ -23,6 +25,7 @@ class AgentBug:
 
     core: type[AgentCore] = AgentCore
     leader_services: type[LeaderServices] = LeaderServices
+    is_live: Callable[..., bool] = checkpoints.is_live  #: replaces that function during the run
 
     def plant(self, hosts: SimHosts) -> None:
         """Plants the bug into these hosts and their leaders."""
@@ -111,6 +114,7 @@ class _OneLeaseServices(LeaderServices):
 
 
 AGENT_BUGS: dict[str, AgentBug] = {
+    "stale-checkpoint-taken": AgentBug(is_live=lambda state, command: True),
     "monitor-deadline-later": AgentBug(core=_AddsLeases),
     "leader-deadline-earlier": AgentBug(leader_services=_OneLeaseServices),
     "lease-from-answer": AgentBug(core=_CountsFromAnswer),

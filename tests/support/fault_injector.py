@@ -31,6 +31,7 @@ class FaultInjector:
         self.active = True
         #: faults a second
         self._rate = 1.0
+        self.rates: tuple[float, ...] = (0.7, 2.0, 6.0)  #: faults a second; each run has one of these
         self._kinds: list[Callable[[], None]] = []
         cluster.on_crash = self._restart_later
 
@@ -59,7 +60,7 @@ class FaultInjector:
         if self._propose_members is not None:
             every += [self._change_members] * 3
         self._kinds = self.random.sample(every, self.random.randrange(1, len(every) + 1))
-        self._rate = self.random.choice([0.7, 2.0, 6.0])
+        self._rate = self.random.choice(self.rates)
         self.operator.start()
         self._inject_next()
 

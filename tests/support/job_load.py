@@ -226,8 +226,6 @@ class JobClient:
         )
         if load.others % 3 == 0 and spec.count % 2 == 0:
             spec = msgspec.structs.replace(spec, gang=2)  # drawn without `random`, which keeps earlier runs equal
-        if load.hosts.has_long_leases:
-            spec = msgspec.structs.replace(spec, survive_s=random.choice([-1.0, 0.0, 1.5, 2.5]))
         if load.others % 4 < 3:
             spec = msgspec.structs.replace(spec, gpus=(0.5, 0.4, 1)[load.others % 4])
         if load.others % 4 == 1 and not spec.gang:

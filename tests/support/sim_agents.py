@@ -19,6 +19,7 @@ from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.model.output_tail import OutputTail, not_kept
 from depalma.testing.cluster import Violation
+from tests.support.sim_checkpoints import checkpoint_of
 from tests.support.sim_masters import SLOTS, SimMaster, drifting
 from tests.support.sim_processes import KILLED_WITHIN_S, SimProcesses
 from tests.support.sim_wire import NetworkCuts, OneWayLink, ServerSocket
@@ -304,6 +305,12 @@ class SimAgent:
                 line = self.core.executors.by_id[executor].queue if self.core is not None else ()
                 what = executor if processes.is_worker(executor) else line[0].ref if line else 0
                 monitor(partial(processes.suspend, what, isinstance(action, ev.Suspend)))
+            case ev.Prepare(need):
+                self.tell(ev.Prepared(need))
+            case ev.Signal(ref):
+                monitor(partial(processes.warned.add, ref))
+            case ev.LetSave(ref):
+                monitor(partial(processes.suspend, ref, False))
             case ev.Resume() | ev.Lower():
                 pass  # the hosts have no owners
             case ev.RenewLease():
@@ -418,6 +425,13 @@ class SimAgent:
             sent_s = self.clock.monotonic()
             self._deliver(ev.HeartbeatSent(self._beat, sent_s))
             self._send(protocol.Heartbeat(self._beat, sent_s, Load(), self.core.free_slots if self.core else 0))
+            self._commit_checkpoints()
+
+    def _commit_checkpoints(self) -> None:
+        for ref, attempt in self.processes.live.items():
+            if attempt.job.spec.checkpoint and self._beat % 2:
+                checkpoint = checkpoint_of(ref, int(self.clock.monotonic() * 1e9))
+                self._send(protocol.CheckpointStored(ref, attempt.argument.fence, checkpoint))
 
     def _connect(self) -> None:
         leaders = self.hosts.reachable_masters(self.name)
@@ -460,6 +474,11 @@ class SimAgent:
         if isinstance(frame, protocol.LeasesGranted):
             self.granted_s.update(frame.leases)
         if not isinstance(
-            frame, protocol.CheckpointAnswer | protocol.MastersChanged | protocol.Question | protocol.ToExecSession
+            frame,
+            protocol.CheckpointAnswer
+            | protocol.MastersChanged
+            | protocol.CheckpointAnswer
+            | protocol.Question
+            | protocol.ToExecSession,
         ):
             self._deliver(frame)

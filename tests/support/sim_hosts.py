@@ -7,16 +7,18 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from msgspec.structs import replace
+
 from depalma.agent.core.agent_core import AgentCore
-from depalma.model import AttemptRef
+from depalma.model import AttemptRef, JobSpec
 from depalma.model.features import LEVEL_0_4
 from depalma.model.lease import CONFIRM_WITHIN_S
-from depalma.state.commands import RaiseFeatureLevel
+from depalma.state.commands import RaiseFeatureLevel, SubmitJob
 from depalma.state.machine import ClusterStateMachine
 from depalma.testing.cluster import SimCluster, Violation
 from tests.support.sim_agents import SimAgent
 from tests.support.sim_masters import FAST, SETTINGS, SLOW, SimMaster, SimMasters
-from tests.support.sim_processes import ExecutionChecker
+from tests.support.sim_processes import LONG, ExecutionChecker
 from tests.support.sim_wire import NetworkCuts
 
 #: an agent with the slowest clock has a lease for at most this long after its last frame that reached a master
@@ -24,6 +26,13 @@ BELIEVES_FOR_S = SETTINGS.lease_s / SLOW + 0.001
 #: and may have live tasks for a little longer, until it has read the clock and killed them
 RUNS_FOR_S = BELIEVES_FOR_S + 0.15
 _WATCH_S = 0.02
+_LONG_COMMAND = JobSpec(kind="command", argv=("/bin/true",), priority=2, checkpoint="state")
+_LONG_SPECS = (
+    _LONG_COMMAND,
+    replace(_LONG_COMMAND, warn_signal="USR1", warn_before_s=0.5, timeout_s=4.0, resume_on_timeout=2),
+    replace(_LONG_COMMAND, memory_bytes=1 << 30, memory_max_bytes=4 << 30, priority=3, preempt=True),
+    JobSpec(kind="function", function="pkg:f", priority=2, checkpoint="state"),
+)
 
 
 class SimHosts:
@@ -41,8 +50,9 @@ class SimHosts:
         self.masters.on_recorded = self._check_recorded
         self.masters.on_lost = self._check_lost
         self.masters.on_attempts_lost = self._check_attempts_lost
+        self.masters.on_committed = self.executions.checkpoints.committed
         #: whether the cluster gets the feature level at which tasks outlive the lease and their agent
-        self.has_long_leases = random.random() < 0.5
+        self.has_long_leases = False
         self.make_core: Callable[..., AgentCore] = AgentCore
         self.agents = [
             SimAgent(self, name, (SLOW,) if worst else (SLOW, 1.0, FAST), exits=random.random() < 0.3) for name in names
@@ -68,14 +78,23 @@ class SimHosts:
         self.timeline.after(self.random.uniform(0.0, 0.1), self._inject_next)
         self.timeline.after(_WATCH_S, self._check_agents)
         if self.has_long_leases:
-            self._raise_feature_level()
+            self._rate /= 2  # or few tasks would get old enough
+            self._kinds += [self._kill, self._cut_for_long]
+            self._submit_long_task()
 
-    def _raise_feature_level(self) -> None:
+    def _submit_long_task(self) -> None:
+        """Keeps about one long task for each host under way, which leaves a slot for short ones."""
+        if not self._active:
+            return
+        self.timeline.after(0.3, self._submit_long_task)
         for master in self.masters.leaders():
-            if master.state.feature_level >= LEVEL_0_4:
-                return
-            master.propose(RaiseFeatureLevel(LEVEL_0_4, tuple(self.masters.cluster.names), master.wall()))
-        self.timeline.after(0.3, self._raise_feature_level)
+            state = master.state
+            if state.feature_level < LEVEL_0_4:
+                master.propose(RaiseFeatureLevel(LEVEL_0_4, tuple(self.masters.cluster.names), master.wall()))
+            elif sum(LONG in job.spec.tags and not job.is_final for job in state.jobs.values()) < len(state.hosts):
+                spec = self.random.choice(_LONG_SPECS)
+                spec = replace(spec, tags=(LONG,), survive_s=self.random.choice([-1.0, 0.0, 1.5, 3.0]))
+                master.propose(SubmitJob("", spec, master.wall()))
 
     def end(self) -> None:
         """Stop injecting faults, and repair everything."""
@@ -205,6 +224,12 @@ class SimHosts:
         names = self.masters.cluster.names
         apart = names if self.random.random() < 0.7 else (self.random.choice(names),)
         self._block({(agent.name, name) for name in apart} | {(name, agent.name) for name in apart})
+
+    def _cut_for_long(self, agent: SimAgent) -> None:
+        """Disconnects an agent from all masters for about as long as the longest lease."""
+        self.faults["agent cut off"] += 1
+        directions = {(agent.name, name) for name in self.masters.cluster.names}
+        self._block(directions | {(name, host) for host, name in directions}, self.random.uniform(2.5, 6.0))
 
     def _cut_one_way(self, agent: SimAgent) -> None:
         self.faults["agent cut off one way"] += 1

@@ -27,6 +27,7 @@ from depalma.state.steps import Steps, at_once
 from depalma.testing.clock import ManualClock, SkewedClock
 from depalma.testing.cluster import Answer, SimCluster
 from depalma.testing.node import SimNode
+from tests.support.sim_checkpoints import SimBlobs
 from tests.support.sim_loop import SimLoop
 from tests.support.sim_wire import ServerSocket
 
@@ -65,7 +66,7 @@ class SimMaster:
         self.spent: Callable[[], float] = lambda: 0.0  # planning takes no simulated time
         self.rates = Rates(self.clock)
         self.archive = SimArchive()
-        self.blobs = cast(Any, None)  # all arguments are small enough for the log
+        self.blobs = cast(Any, SimBlobs())  # all arguments are small enough for the log
         self.node = node
         self.generation = node.generation
         self._cluster = masters.cluster
@@ -117,6 +118,8 @@ class SimMaster:
             self._masters.on_recorded(outcome.value.recorded)
         if isinstance(command, c.HostLost):
             self._masters.on_lost(command.host, command.incarnation)
+        if isinstance(command, c.CommitCheckpoint):
+            self._masters.on_committed(command.attempt, command.checkpoint.digest)
         if isinstance(command, c.LoseAttempts):
             self._masters.on_attempts_lost(command.incarnation, command.tasks)
         return outcome
@@ -227,6 +230,8 @@ class SimMasters:
         self.on_recorded: Callable[[tuple[tuple[int, int, int], ...]], None] = lambda refs: None
         #: called with a host and its incarnation when these are recorded as lost
         self.on_lost: Callable[[str, str], None] = lambda host, incarnation: None
+        #: called with an attempt and the digest of its checkpoint when that is acknowledged
+        self.on_committed: Callable[[AttemptRef, str], None] = lambda ref, digest: None
         #: called with an incarnation and those of its attempts that are recorded as lost while it goes on
         self.on_attempts_lost: Callable[[str, tuple[AttemptRef, ...]], None] = lambda incarnation, refs: None
         self.clocks: dict[str, SkewedClock] = {name: drifting(cluster.clock, random, rates) for name in cluster.names}

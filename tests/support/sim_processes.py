@@ -19,9 +19,12 @@ from depalma.model.gpu_fractions import WHOLE, parts_of
 from depalma.model.output_tail import OutputTail
 from depalma.testing.clock import SkewedClock, Timeline
 from depalma.testing.cluster import Violation
+from tests.support.sim_checkpoints import CheckpointChecker
 
 #: tasks that call this function never fail
 SURE = "pkg:sure"
+#: tasks with this tag run for several leases
+LONG = "long"
 #: a monitor kills the tasks at most this long after the end of the lease
 KILLED_WITHIN_S = 0.02
 
@@ -40,6 +43,7 @@ class ExecutionChecker:
         self.newest: dict[tuple[int, int], int] = {}
         self.succeeded: set[AttemptRef] = set()
         self.begun = 0
+        self.checkpoints = CheckpointChecker()
 
     def begin(self, ref: AttemptRef) -> None:
         """An attempt begins."""
@@ -77,6 +81,7 @@ class SimProcesses:
         self._tell = tell
         self.kept: dict[AttemptRef, ev.KeptCommand] = {}  #: for the next agent
         self.kept_reports: dict[AttemptRef, Report] = {}  #: of those that have ended
+        self.warned: set[AttemptRef] = set()  #: they have got their job's signal, and end soon
         self.lease_until = 0.0
         self._last_s = 0.0
         #: Deadlines after the host's. As for a real monitor they are of processes: commands, and workers by number.
@@ -226,6 +231,8 @@ class SimProcesses:
         if not queue or queue[0] is not attempt:
             return  # killed with all others
         queue.popleft()
+        if outcome == "failed" and attempt.job.spec.memory_max_bytes:
+            error_code = error_code or "memory_limit"
         report = msgspec.structs.replace(self._report(attempt, outcome), error_code=error_code)
         if attempt.ref in self.kept:
             self.kept_reports[attempt.ref] = report
@@ -331,12 +338,11 @@ class SimProcesses:
 
     def _start(self, attempt: ev.LocalAttempt, ended: Callable[[ev.LocalAttempt, str], None]) -> None:
         self._executions.begin(attempt.ref)
+        self._executions.checkpoints.begin(attempt.argument)
         self.live[attempt.ref] = attempt
         self._look_at_gpus(attempt)
         weights = (5, 5, 5, 0, 0) if self.short_tasks else (5, 5, 5, 2, 2)
         lasts_s = self._random.choices((0.0, 0.02, 0.2, 0.6, 2.0), weights)[0]
-        if attempt.job.spec.survive_s > 0 and not self.short_tasks:
-            lasts_s = self._random.choice([0.5, 8.0])
         self._timeline.after(lasts_s, lambda: self._finish(attempt, ended))
 
     def _look_at_gpus(self, begun: ev.LocalAttempt) -> None:
@@ -355,6 +361,10 @@ class SimProcesses:
             self._postponed.append(lambda: self._finish(attempt, ended))
             return
         spec = attempt.job.spec
+        goes_on = LONG in spec.tags and not self.short_tasks and attempt.ref not in self.warned
+        if goes_on and self._random.random() < 0.95:
+            self._timeline.after(0.3, lambda: self._finish(attempt, ended))
+            return
         sure = spec.function == SURE
         outcome = "succeeded" if sure else self._random.choice(["succeeded"] * 8 + ["failed"] * 2)
         self._die(attempt.ref, succeeded=outcome == "succeeded")

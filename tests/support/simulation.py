@@ -6,8 +6,10 @@ from collections import Counter
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Protocol
+from unittest.mock import patch
 
 from depalma.consensus.core import Core
+from depalma.state.handlers import checkpoints
 from depalma.state.machine import ClusterStateMachine
 from depalma.testing.clock import SkewedClock
 from depalma.testing.cluster import Answer, SimCluster
@@ -114,9 +116,12 @@ class Simulation:
             self._mix_clocks(random)
         if jobs:
             self.load = load = (LoneCallLoad if 0.3 <= rng < 0.4 else JobLoad)(self.cluster, random)
+            load.hosts.has_long_leases = self.seed % 2 == 1
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)
             self.fault_injector = FaultInjector(self.cluster, random)
+            if load.hosts.has_long_leases:
+                self.fault_injector.rates = (0.1, 0.3, 0.7)  # a leader has to last for a long lease to see it end
         else:
             self.load = ledgers = LedgerLoad(self.cluster, random)
             self.fault_injector = FaultInjector(self.cluster, random, ledgers.change_members if spares else None)
@@ -139,7 +144,8 @@ class Simulation:
         two leaders in a term, a stale read, unnoticed damage, or no agreement in time after the repair."""
         cluster = self.cluster
         try:
-            self._inject_faults()
+            with patch.object(checkpoints, "is_live", (self.agent_bug or AgentBug()).is_live):
+                self._inject_faults()
         finally:
             if isinstance(self.load, JobLoad):
                 self.load.hosts.masters.close()
