@@ -375,7 +375,7 @@ class Agent:
 
     def _patience_s(self) -> float:
         """Returns how long to look for a master that notes the end, and can move the work at once."""
-        if not self._core.lease_until:
+        if not self._core.leases.until_s:
             return 0.0  # no master knows of this incarnation
         return TELL_S if self._core.connected or self._core.attempts or self._core.pending else _TELL_IDLE_S
 

@@ -62,6 +62,6 @@ class TickPace:
 
     def _is_calm(self) -> bool:
         core = self._core
-        if core.owner.end or 0 < core.due_s < boottime() + 1 + _TICK_S:
+        if core.owner.end or 0 < core.leases.due_s < boottime() + 1 + _TICK_S:
             return False
         return all(attempt.announced and not attempt.job.spec.timeout_s for attempt in core.attempts.values())

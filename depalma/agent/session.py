@@ -316,7 +316,7 @@ class LeaderSession:
                         bypasses.append(group.create_task(self._bypass(number)))
 
     async def _bypass(self, heartbeat: int) -> None:
-        term = await self.finder.renew(self._core.incarnation, self._core.lease_s)
+        term = await self.finder.renew(self._core.incarnation, self._core.leases.host_s)
         if term is not None:
             self._deliver(HeartbeatAnswer(heartbeat, 0.0, term))  # the core knows when it was sent
 

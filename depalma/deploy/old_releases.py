@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 def remove_unused(home: Path) -> None:
-    """Deletes each release that no daemon's record and no unit names, and from which no process was started."""
+    """Deletes each release that no daemon's record and no unit names, and that no process was started from or by."""
     releases = home / ".local/state/depalma/env"
     with (releases / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # that of install.py
@@ -30,3 +30,8 @@ def _uses(home: Path) -> Iterator[bytes]:
     for file in (*records, *units, *processes):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
             yield file.read_bytes()
+    # A command outlives upgrades, and runs `depalmactl` and Slurm's commands from the release that started it.
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            environment = Path("/proc", name, "environ").read_bytes().split(b"\0")
+            yield from (entry for entry in environment if entry.startswith(b"DEPALMA_PYTHON="))

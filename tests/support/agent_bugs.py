@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.events import RenewLease
+from depalma.agent.core.leases import AgentLeases
 from depalma.leader.admission import Admission
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.leases import Leases
-from depalma.model import AttemptRef, HostFacts
+from depalma.model import HostFacts
 from depalma.model.protocol import Assign, Assignment, HeartbeatAnswer, Hello, JobTemplate
 from depalma.state.commands import AnyCommand, AssignTasks, SubmitJob
 from depalma.state.handlers import checkpoints
@@ -39,8 +42,8 @@ class _CountsFromAnswer(AgentCore):
     def _on_heartbeat_answer(self, frame: HeartbeatAnswer, now: float) -> None:
         known = frame.sequence in self._heartbeats
         super()._on_heartbeat_answer(frame, now)
-        if known and self.lease_until:
-            self._renew(now + self.lease_s)
+        if known and self.leases.until_s:
+            self._renew(now)
 
 
 class _NoMarginServices(LeaderServices):
@@ -93,11 +96,17 @@ class _HastyServices(LeaderServices):
         return proposals
 
 
+class _AddedLeases(AgentLeases):
+    def deadlines(self) -> RenewLease:
+        return RenewLease(self.until_s, {ref: self.until_s + lease_s for ref, lease_s in self.granted.items()})
+
+
 class _AddsLeases(AgentCore):
     """The monitor is told that an attempt's lease begins when the host's ends; the leader counts from the heartbeat."""
 
-    def _deadlines(self) -> dict[AttemptRef, float]:
-        return {ref: until_s + self.lease_s for ref, until_s in super()._deadlines().items()}
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.leases = _AddedLeases()
 
 
 class _OneLeaseForAll(Leases):

@@ -114,7 +114,7 @@ class SimAgent:
         core = self.core
         if core is None or incarnation not in ("", core.incarnation):
             return False
-        return self.clock.monotonic() < core.lease_until
+        return self.clock.monotonic() < core.leases.until_s
 
     def incarnations_of(self, ref: AttemptRef) -> list[str]:
         """Returns the incarnations under which a live attempt has run."""

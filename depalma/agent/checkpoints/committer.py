@@ -197,7 +197,7 @@ class Committer:
     async def _store(self, attempt: LocalAttempt, archive: Path, checkpoint: Checkpoint) -> None:
         refusals = 0
         while True:
-            lease_before = self._core.lease_until
+            lease_before = self._core.leases.until_s
             problem = await self._blobs.offer_file(archive, checkpoint.digest, checkpoint.size_bytes)
             if not problem:
                 answer = await self._ask_leader(attempt, checkpoint)
@@ -208,7 +208,7 @@ class Committer:
                     raise CheckpointFailed(problem)
             await asyncio.sleep(_AGAIN_S)
             self._attempt(attempt.ref)
-            refusals += self._core.lease_until > lease_before  # only a leader with a majority renews the lease
+            refusals += self._core.leases.until_s > lease_before  # only a leader with a majority renews the lease
             if refusals >= _MOST_REFUSALS:
                 raise CheckpointFailed(f"the masters do not take it: {problem}")
 

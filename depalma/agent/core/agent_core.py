@@ -16,14 +16,14 @@ from typing import Any
 import msgspec
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import warnings
+from depalma.agent.core import kept_commands, outcomes, warnings
 from depalma.agent.core.events import AnyAction, AnyEvent, LocalAttempt, LocalJob
+from depalma.agent.core.leases import AgentLeases
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.worker_key import WorkerKey
-from depalma.agent.monitor.messages import LEASE_OVER, STUCK
+from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report
 from depalma.model.jobs import has_staged_files
-from depalma.model.lease import SurvivalRule, outlives_agent
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
     PROTOCOL_VERSION,
@@ -57,8 +57,6 @@ STALLED_AFTER_S = 0.1
 START_WITHIN_S = 60.0
 #: After so many workers of one key have died before they were ready, one of its tasks fails.
 START_FAILURES = 3
-#: The lease that commands get at least before they are handed over: time for a release to fail and be rolled back.
-HAND_OVER_LEASE_S = 120.0
 #: Between SIGTERM and SIGKILL for what ends with its agent.
 STOP_GRACE_S = 2.0
 #: Why an executor is suspended: by the owner of the machine, or with the job of its task.
@@ -66,10 +64,7 @@ OWNER, JOB = "owner", "job"
 JOB_SUSPENDED = "its job is suspended"
 #: Why an attempt went back that had waited for too long.
 NO_SLOT = "no slot became free"
-#: The error codes of outcomes that the agent brought about.
-_CODES = {"timed_out": "time_limit"}
 _OUTPUT_LOST = not_kept("its agent ended before it had handed it over")
-_LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 
 
 class AgentCore:
@@ -89,12 +84,7 @@ class AgentCore:
         self.pending: dict[AttemptRef, Report] = {}  #: reported, and not known to be committed
         self.term = 0  #: the newest one seen
         self.connected = False  #: a leader has accepted this agent
-        self.lease_s = 0.0
-        self.lease_until = 0.0  #: 0 = no lease: nothing runs
-        #: The leases of attempts that have a longer one, in seconds. Each lasts until its report is committed.
-        self.leases: dict[AttemptRef, float] = {}
-        self.due_s = 0.0  #: when the next lease expires; 0 = there is none
-        self._survival: SurvivalRule | None = None
+        self.leases = AgentLeases()
         self._hands_over = False
         self._released: list[AttemptRef] = []  #: kept commands that have ended during this event
         self.code_index = 0
@@ -151,7 +141,7 @@ class AgentCore:
     def handle(self, event: AnyEvent, now: float) -> list[AnyAction]:
         """Returns what is to be done, in this order. `now`: seconds of CLOCK_BOOTTIME, never earlier than before."""
         self._actions = actions = list[AnyAction]()
-        if self.due_s and now >= self.due_s:
+        if self.leases.due_s and now >= self.leases.due_s:
             self._expire(now)
         if self.incarnation or type(event) in (ev.Rejoined, ev.OwnerChanged, ev.Evicted):
             self._handlers[type(event)](event, now)
@@ -230,7 +220,7 @@ class AgentCore:
         self.executors.lend_slots(self._lending)
         for attempt in self.attempts.values():
             attempt.announced = False  # the next leader may not have heard
-            attempt.asked_lease_s = self.leases.get(attempt.ref, 0.0)
+            attempt.asked_lease_s = self.leases.granted.get(attempt.ref, 0.0)
         # The next connection brings the templates again.
         self.jobs = {number: job for number, job in self.jobs.items() if job.has_attempts}
 
@@ -240,10 +230,12 @@ class AgentCore:
             return
         self.term = frame.term
         self.connected = True
-        self.lease_s = frame.lease_s
-        self._survival = frame.survival
-        self._renew(self._hello_s + frame.lease_s)
-        self.due_s = self.lease_until  # a welcome that comes too late to renew anything must let nothing start
+        self.leases.host_s = frame.lease_s
+        self.leases.rule = frame.survival
+        self._renew(self._hello_s)
+        self.leases.due_s = (
+            self.leases.until_s
+        )  # a welcome that comes too late to renew anything must let nothing start
         if self.pending:
             self._actions.append(ev.SendReports(tuple(self.pending.values())))
         slots = frame.slots or self._own_slots
@@ -274,61 +266,40 @@ class AgentCore:
         sent_s = self._heartbeats.pop(frame.sequence, None)
         if sent_s is None or self._is_stale(frame.term):
             return
-        self._renew(sent_s + self.lease_s)
+        self._renew(sent_s)
 
-    def _renew(self, until_s: float) -> None:
-        if until_s > self.lease_until:
-            self.due_s = self.lease_until = until_s
+    def _renew(self, heard_s: float) -> None:
+        if self.leases.renew(heard_s):
             self._tell_deadlines()
 
-    def _deadlines(self) -> dict[AttemptRef, float]:
-        """Returns when the attempts' own leases end. They run from the same heartbeat as the host's."""
-        heard_s = self.lease_until - self.lease_s
-        return {ref: heard_s + lease_s for ref, lease_s in self.leases.items() if lease_s > self.lease_s}
-
     def _tell_deadlines(self) -> None:
-        self._actions.append(ev.RenewLease(self.lease_until, self._deadlines()))
+        self._actions.append(self.leases.deadlines())
 
     def _give_up_lease(self, ref: AttemptRef) -> None:
-        if self.leases.pop(ref, 0.0):
+        if self.leases.granted.pop(ref, 0.0):
             self._tell_deadlines()
 
     def _ask_for_leases(self, now: float) -> None:
-        """Asks for longer leases for the running attempts that have earned them."""
-        if self._survival is None or not self.connected:
-            return
-        wanted = []
-        for executor in self.executors.by_id.values():
-            if len(executor.queue) != 1 or not executor.queue[0].announced:
-                continue
-            attempt = executor.queue[0]
-            current_s = max(self.lease_s, attempt.asked_lease_s)
-            age_s = (executor.suspended_since_s if executor.suspended else now) - executor.head_since_s
-            lease_s = self._survival.lease_s(attempt.job.spec.survive_s, age_s, current_s)
-            if self._hands_over and self._outlives_agent(attempt):
-                lease_s = max(lease_s, HAND_OVER_LEASE_S)
-            if lease_s > current_s:
-                attempt.asked_lease_s = lease_s
-                wanted.append((attempt.ref, lease_s))
-        if wanted:
-            self._actions.append(ev.RequestLeases(tuple(wanted)))
+        if self.connected:
+            wanted = self.leases.wanted(self.executors.by_id.values(), now, hands_over=self._hands_over)
+            if wanted:
+                self._actions.append(ev.RequestLeases(tuple(wanted)))
 
     def _on_leases_granted(self, frame: LeasesGranted, now: float) -> None:
         if not self.connected:
             return
         for ref, lease_s in frame.leases:
             if ref in self.attempts and self.attempts[ref].asked_lease_s:
-                self.leases[ref] = lease_s
+                self.leases.granted[ref] = lease_s
         self._tell_deadlines()
 
     def _expire(self, now: float) -> None:
         """Ends the attempts whose lease is over; with the last of them, the incarnation."""
-        lasting = {ref: until_s for ref, until_s in self._deadlines().items() if until_s > now}
+        lasting = self.leases.expire(now)
         if not lasting:
-            longest_s = max([self.lease_s, *self.leases.values()])
+            longest_s = max([self.leases.host_s, *self.leases.granted.values()])
             self._cut_off(f"no leader was heard for {longest_s:g} s", must_rejoin=False)
             return
-        self.due_s = min(lasting.values())
         if self.connected:
             # The leader may give up attempts that are still on their way here. Only a new hello settles which.
             self.connected = False
@@ -336,7 +307,7 @@ class AgentCore:
         for attempt in list(self.attempts.values()):
             if attempt.ref not in lasting and attempt.forced_outcome in ("", "returned"):
                 attempt.grace_s = 0.0
-                self._end(attempt, "lost" if attempt.state == "sent" else "returned", _LEASE_EXPIRED)
+                self._end(attempt, "lost" if attempt.state == "sent" else "returned", outcomes.LEASE_EXPIRED)
         self._finish_event(now)
 
     def _on_lease_lost(self, event: ev.LeaseLost, now: float) -> None:
@@ -358,7 +329,6 @@ class AgentCore:
         self._dropped.clear()
         self.needs = {need: None for need, waiting in self.needs.items() if waiting is None}
         self.leases.clear()
-        self.due_s = self.lease_until = 0.0
         self.connected = False
         self.incarnation = ""
 
@@ -619,32 +589,18 @@ class AgentCore:
         self.executors.remove_worker(worker.id)
         tail, directory = event.tail, event.folder
         for attempt in worker.queue:
-            _note_expiry(attempt, event.error_code)
+            outcomes.note_expiry(attempt, event.error_code)
             warnings.note_end(attempt)
             if attempt.forced_outcome == "forget":
                 self._drop(attempt)
             else:
-                report = self._died_with_worker(attempt, event, now - worker.head_since_s)
+                report = outcomes.died_with_worker(attempt, event, now - worker.head_since_s)
                 self._report_or_upload(attempt, msgspec.structs.replace(report, tail=tail, folder=directory))
             tail = directory = None  # only the first one can have written
         was_ended = (worker.stopping and not worker.start_timed_out) or event.error_code == LEASE_OVER
         if not worker.ready and not worker.queue and not was_ended:
             self._count_start_failure(worker, event.reason)
         self._finish_event(now)
-
-    def _died_with_worker(self, attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float) -> Report:
-        outcome = attempt.forced_outcome or "failed"
-        error = attempt.reason if attempt.forced_outcome else event.reason
-        if attempt.forced_outcome and event.error_code == STUCK:
-            error = f"{error}; {event.reason}"
-        return msgspec.structs.replace(
-            self._report(attempt, outcome, error),
-            exit_code=event.exit_code,
-            signal=event.signal,
-            started_at=event.at - age_s,
-            finished_at=event.at,
-            error_code=_CODES.get(outcome, ""),
-        )
 
     def _count_start_failure(self, worker: SlotExecutor, reason: str) -> None:
         """Fails one task if workers of its code cannot even start: otherwise they would be started for ever."""
@@ -736,10 +692,10 @@ class AgentCore:
         executor = self.executors.by_id[attempt.executor]
         self.executors.ended(attempt, now)
         if report.error_code:
-            _note_expiry(attempt, report.error_code)
+            outcomes.note_expiry(attempt, report.error_code)
         if attempt.kept is not None:
             self._released.append(attempt.ref)
-        if executor.is_worker and attempt.ref in self.leases:
+        if executor.is_worker and attempt.ref in self.leases.granted:
             self._tell_deadlines()  # before the worker gets its next task, which has not earned that lease
         if executor.outdated and not executor.queue:
             self.executors.stop(executor, 0.0, self._actions)
@@ -748,25 +704,17 @@ class AgentCore:
         if attempt.forced_outcome == "forget":
             self._drop(attempt)
             return
-        warnings.note_end(attempt)
-        # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
-        was_signalled = executor.stopping or not attempt.job.is_function or attempt.polls or attempt.notice is not None
-        attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
-        if attempt.forced_outcome not in ("", "returned") and was_signalled:
-            code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
-            if report.error_code == STUCK:
-                error = f"{error}; {report.error}"
-            report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
-            report = warnings.with_exit_note(attempt, report)
-        elif report.error_code == STUCK:
-            report = msgspec.structs.replace(report, error_code="")
-        self._report_or_upload(attempt, report)
+        self._report_or_upload(attempt, outcomes.of_exit(attempt, report, worker_stops=executor.stopping))
 
     def _on_stopping(self, event: ev.Stopping, now: float) -> None:
         self.stopping = True
         self._hands_over = event.hands_over
         for attempt in list(self.attempts.values()):
-            if event.hands_over and not self._outlives_agent(attempt) and attempt.forced_outcome in ("", "returned"):
+            if (
+                event.hands_over
+                and not self.leases.outlives_agent(attempt)
+                and attempt.forced_outcome in ("", "returned")
+            ):
                 attempt.grace_s = STOP_GRACE_S
                 self._end(attempt, "moved", "the agent was restarted")
             elif event.hands_over or attempt.state in ("preparing", "waiting"):
@@ -782,42 +730,28 @@ class AgentCore:
 
     # ------------------------------------------------------------ commands that outlive their agent
 
-    def _outlives_agent(self, attempt: LocalAttempt) -> bool:
-        return self._survival is not None and outlives_agent(attempt.job.spec)
-
     @property
     def is_ready_to_hand_over(self) -> bool:
         """Whether only kept commands are left, each with the lease that was asked for."""
         return all(
-            attempt.kept is not None and attempt.asked_lease_s <= self.leases.get(ref, 0.0)
+            attempt.kept is not None and attempt.asked_lease_s <= self.leases.granted.get(ref, 0.0)
             for ref, attempt in self.attempts.items()
         )
 
     def _keep(self, executor: SlotExecutor) -> None:
         """Brings up to date what the monitor has of an executor's running command."""
-        if not executor.queue or not self._outlives_agent(executor.queue[0]):
+        if not executor.queue or not self.leases.outlives_agent(executor.queue[0]):
             return
         attempt = executor.queue[0]
-        command = ev.KeptCommand(
-            template=self.jobs[attempt.job.id].template,
-            assignment=attempt.argument,
-            slot=executor.slot,
-            since_s=executor.head_since_s,
-            suspended=frozenset(executor.suspended),
-            suspended_since_s=executor.suspended_since_s,
-            forced_outcome="" if attempt.forced_outcome == "returned" else attempt.forced_outcome,
-            reason=attempt.reason,
-            grace_s=attempt.grace_s,
-            polls=attempt.polls,
-            notice=attempt.notice,
-        )
+        command = kept_commands.describe(executor, self.jobs[attempt.job.id].template)
         if command != attempt.kept:
             attempt.kept = command
             self._actions.append(ev.Keep(command))
 
     def _on_took_over(self, event: ev.TookOver, now: float) -> None:
-        self.term, self.lease_s, self._survival = event.welcome.term, event.welcome.lease_s, event.welcome.survival
-        self.due_s = self.lease_until = event.lease_until_s
+        self.term = event.welcome.term
+        self.leases.host_s, self.leases.rule = event.welcome.lease_s, event.welcome.survival
+        self.leases.due_s = self.leases.until_s = event.lease_until_s
         for command, until_s in event.commands:
             recorded = self.pending.get(command.ref)
             if recorded is None or recorded.outcome == "returned":  # given back once, and then assigned here again
@@ -825,43 +759,29 @@ class AgentCore:
                 self._adopt(command, now)
             else:
                 self._actions.append(ev.Release(command.ref))
-            if until_s > self.lease_until:
-                self.leases[command.ref] = self.lease_s + until_s - self.lease_until
+            if until_s > self.leases.until_s:
+                self.leases.granted[command.ref] = self.leases.host_s + until_s - self.leases.until_s
         # This agent finds out for itself whether the owner is there.
         self._actions += [ev.Resume(None, OWNER), ev.Lower(False)]
 
     def _adopt(self, command: ev.KeptCommand, now: float) -> None:
         self._learn_job(command.template)
-        job = self.jobs[command.template.job].as_alternative(command.assignment.alternative)
-        job.attempt_count += 1
-        attempt = self.attempts[command.ref] = LocalAttempt(command.ref, job, command.assignment, now)
-        attempt.kept, attempt.grace_s = command, command.grace_s
-        attempt.polls, attempt.notice = command.polls, command.notice
-        executor = self.executors.adopt(attempt, command.slot)
-        executor.head_since_s = command.since_s
-        for reason in command.suspended:
-            executor.suspend(reason, command.suspended_since_s)
+        executor = kept_commands.restore(command, self.jobs[command.template.job], self.executors, now)
+        attempt = self.attempts[command.ref] = executor.queue[0]
         executor.resume(OWNER, now)
         if JOB in command.suspended:
-            self.suspended_jobs |= {job.id}
+            self.suspended_jobs |= {attempt.job.id}
             self._suspended_heads[executor.id] = attempt.ref
         if command.forced_outcome:
-            attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
             self._actions.append(ev.StopCommand(attempt.ref, attempt.grace_s))
 
     # ------------------------------------------------------------ reports
-
-    @staticmethod
-    def _report(attempt: LocalAttempt, outcome: str, error: str) -> Report:
-        job, task, number = attempt.ref
-        digest = attempt.job.template.tree_digest
-        return Report(job, task, number, outcome, error=error, code_index=attempt.job.code_index, code_digest=digest)
 
     def _report_unstarted(self, attempt: LocalAttempt, outcome: str, reason: str, code: str = "") -> None:
         """Ends an attempt that never started."""
         self._drop(attempt)
         if outcome != "forget":
-            report = self._report(attempt, outcome, reason)
+            report = outcomes.bare_report(attempt, outcome, reason)
             self.ready_reports.append(msgspec.structs.replace(report, error_code=code) if code else report)
 
     def _report_or_upload(self, attempt: LocalAttempt, report: Report) -> None:
@@ -890,25 +810,13 @@ class AgentCore:
         if attempt is not None and attempt.state == "uploading":
             report = self.uploading.pop(event.attempt)
             self.provisional.pop(event.attempt, None)
-            if attempt.commits_at_exit:
-                report = warnings.after_commit(attempt, report, event.checkpoint_problem)
-            if event.error:
-                report = msgspec.structs.replace(
-                    report, outcome="failed", error=event.error, error_code=event.error_code, result=None
-                )
-            elif event.outputs is not None:
-                report = msgspec.structs.replace(report, outputs=event.outputs)
-            if event.tail is not None:
-                report = msgspec.structs.replace(report, tail=event.tail)
-            if event.folder is not None:
-                report = msgspec.structs.replace(report, folder=event.folder)
-            self.ready_reports.append(report)
+            self.ready_reports.append(outcomes.after_upload(attempt, report, event))
             self._drop(attempt)
             self._finish_event(now)
 
     def _on_committed(self, frame: ReportsCommitted, now: float) -> None:
         for ref in frame.tasks:
-            self.leases.pop(ref, None)
+            self.leases.granted.pop(ref, None)
             report = self.pending.pop(ref, None)
             if report is not None and report.outcome != "returned":
                 self._remember(ref)
@@ -1040,9 +948,3 @@ class AgentCore:
                 executors[number].resume(JOB, now)
                 self._actions.append(ev.Resume(number, JOB))
                 self._keep(executors[number])
-
-
-def _note_expiry(attempt: LocalAttempt, error_code: str) -> None:
-    """Makes an attempt a lost one if the monitor has seen its lease end before the core did."""
-    if error_code == LEASE_OVER and attempt.forced_outcome in ("", "returned"):
-        attempt.forced_outcome, attempt.reason = "lost", _LEASE_EXPIRED

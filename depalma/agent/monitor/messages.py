@@ -1,6 +1,6 @@
 """The messages between an agent and its monitor. Standard library only.
 
-A message is a tuple of its name and its arguments. The handlers are in `Monitor` (depalma/monitor.py), and in the other
+A message is a tuple of its name and its arguments. The handlers are in `Monitor` (processes.py), and in the other
 direction in `Agent._from_monitor`. Messages cross the socket as `marshal` data, which takes plain tuples only: the
 values below are unpacked into it, `("spawn", *SpawnRequest(...))`, and made again from it.
 """

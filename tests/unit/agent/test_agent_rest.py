@@ -31,7 +31,7 @@ async def test_a_calm_agent_ticks_when_its_lease_is_about_to_end(monkeypatch: py
         ticks.look()
     assert not tick.done()
 
-    core.due_s = core.lease_until = boottime() + 0.5
+    core.leases.due_s = core.leases.until_s = boottime() + 0.5
     ticks.look()
 
     await asyncio.wait_for(tick, 30)

@@ -116,7 +116,7 @@ def test_masters_must_not_share_a_directory_on_a_file_server() -> None:
 
 def test_only_releases_that_nothing_uses_are_removed(tmp_path: Path) -> None:
     releases = tmp_path / ".local/state/depalma/env"
-    for name in ("r-unused", "r-recorded", "r-in-a-unit", "r-running"):
+    for name in ("r-unused", "r-recorded", "r-in-a-unit", "r-running", "r-of-a-task"):
         (releases / name / "bin").mkdir(parents=True)
     for file, text in (
         (releases.parent / "clusters/other/agent-h/service.json", json.dumps([f"{releases}/r-recorded/bin/python"])),
@@ -126,11 +126,22 @@ def test_only_releases_that_nothing_uses_are_removed(tmp_path: Path) -> None:
         file.write_text(text)
     argv = ["sh", "-c", "echo; read line", f"{releases}/r-running/bin/python"]
 
-    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        argv,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        env={"DEPALMA_PYTHON": f"{releases}/r-of-a-task/bin/python"},
+    ) as process:
         process.stdout.readline()
         old_releases.remove_unused(tmp_path)
 
-    assert {path.name for path in releases.iterdir()} == {"lock", "r-recorded", "r-in-a-unit", "r-running"}
+    assert {path.name for path in releases.iterdir()} == {
+        "lock",
+        "r-recorded",
+        "r-in-a-unit",
+        "r-running",
+        "r-of-a-task",
+    }
 
 
 @pytest.mark.parametrize("address", ["", "-oProxyCommand=x", "a b", "$(x)", "ws\n", "::1", "127.0.0.2", "fe80::1%$(x)"])

@@ -308,7 +308,7 @@ def test_an_echo_does_not_renew_what_was_not_asked(rig_of: Any) -> None:
     assert rig(HeartbeatAnswer(2, rig.now + 1000, 1)) == []
     rig(HeartbeatAnswer(1, rig.now + 1000, 1))
     assert rig(HeartbeatAnswer(1, rig.now, 1), after_s=1.0) == []
-    assert rig.core.lease_until == 110.0
+    assert rig.core.leases.until_s == 110.0
 
 
 def test_an_old_leader_does_not_renew(rig_of: Any) -> None:

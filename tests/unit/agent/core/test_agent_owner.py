@@ -108,7 +108,7 @@ def test_a_function_moves_with_its_worker_and_those_behind_it_go_back(rig_of: An
 def test_the_clock_of_a_task_stops_while_it_is_suspended(rig_of: Any) -> None:
     rig = rig_of(slots=1)
     rig.assign((1, 0, 1), spec=msgspec.structs.replace(COMMAND, timeout_s=10.0))
-    rig.core.due_s = rig.core.lease_until = rig.now + 1000.0  # a leader goes on answering
+    rig.core.leases.due_s = rig.core.leases.until_s = rig.now + 1000.0  # a leader goes on answering
     rig(STILL, after_s=6.0)
     rig.none(rig(Tick(), after_s=500.0), StopCommand)
     rig(GONE)
@@ -121,7 +121,7 @@ def test_a_worker_that_is_stopped_while_it_starts_is_not_taken_for_hung(rig_of: 
     worker = rig.one(rig.assign((1, 0, 1), spec=FUNCTION), StartWorker).worker
     rig(OwnerChanged(reason="x", suspend=True))
     rig(Recalled(worker, ()))
-    rig.core.due_s = rig.core.lease_until = rig.now + 1000.0
+    rig.core.leases.due_s = rig.core.leases.until_s = rig.now + 1000.0
     rig.none(rig(Tick(), after_s=500.0), StopWorker)
 
 

@@ -61,7 +61,7 @@ def test_an_older_leader_suspends_nothing(rig_of: Any) -> None:
 def test_time_in_which_a_job_is_suspended_is_none_of_its_tasks(rig_of: Any) -> None:
     rig = rig_of(slots=1)
     rig.assign((1, 0, 1), spec=msgspec.structs.replace(COMMAND, timeout_s=10.0))
-    rig.core.due_s = rig.core.lease_until = rig.now + 1000.0  # a leader goes on answering
+    rig.core.leases.due_s = rig.core.leases.until_s = rig.now + 1000.0  # a leader goes on answering
     rig(suspended(1), after_s=6.0)
     rig.none(rig(Tick(), after_s=500.0), StopCommand)
     rig(suspended())

@@ -1,0 +1,78 @@
+"""Makes the report of an attempt from how its process ended, and from why the agent has ended it. [pure]"""
+
+from __future__ import annotations
+
+import msgspec
+
+from depalma.agent.core import events as ev
+from depalma.agent.core import warnings
+from depalma.agent.core.events import LocalAttempt
+from depalma.agent.monitor.messages import LEASE_OVER, STUCK
+from depalma.model import Report
+
+LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
+#: The error codes of outcomes that the agent brought about.
+_CODES = {"timed_out": "time_limit"}
+
+
+def bare_report(attempt: LocalAttempt, outcome: str, error: str) -> Report:
+    """Returns a report that says nothing of a process."""
+    job, task, number = attempt.ref
+    digest = attempt.job.template.tree_digest
+    return Report(job, task, number, outcome, error=error, code_index=attempt.job.code_index, code_digest=digest)
+
+
+def note_expiry(attempt: LocalAttempt, error_code: str) -> None:
+    """Makes an attempt a lost one if the monitor has seen its lease end before the core did."""
+    if error_code == LEASE_OVER and attempt.forced_outcome in ("", "returned"):
+        attempt.forced_outcome, attempt.reason = "lost", LEASE_EXPIRED
+
+
+def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Report:
+    """Returns the report of a command that has exited, or of a function that has answered."""
+    warnings.note_end(attempt)
+    # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
+    was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
+    attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
+    if attempt.forced_outcome not in ("", "returned") and was_signalled:
+        code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
+        if report.error_code == STUCK:
+            error = f"{error}; {report.error}"
+        report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
+        report = warnings.with_exit_note(attempt, report)
+    elif report.error_code == STUCK:
+        report = msgspec.structs.replace(report, error_code="")
+    return report
+
+
+def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float) -> Report:
+    """Returns the report of a function whose worker is gone."""
+    outcome = attempt.forced_outcome or "failed"
+    error = attempt.reason if attempt.forced_outcome else event.reason
+    if attempt.forced_outcome and event.error_code == STUCK:
+        error = f"{error}; {event.reason}"
+    return msgspec.structs.replace(
+        bare_report(attempt, outcome, error),
+        exit_code=event.exit_code,
+        signal=event.signal,
+        started_at=event.at - age_s,
+        finished_at=event.at,
+        error_code=_CODES.get(outcome, ""),
+    )
+
+
+def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> Report:
+    """Returns a report with what was uploaded for it, or with why that has failed."""
+    if attempt.commits_at_exit:
+        report = warnings.after_commit(attempt, report, event.checkpoint_problem)
+    if event.error:
+        report = msgspec.structs.replace(
+            report, outcome="failed", error=event.error, error_code=event.error_code, result=None
+        )
+    elif event.outputs is not None:
+        report = msgspec.structs.replace(report, outputs=event.outputs)
+    if event.tail is not None:
+        report = msgspec.structs.replace(report, tail=event.tail)
+    if event.folder is not None:
+        report = msgspec.structs.replace(report, folder=event.folder)
+    return report

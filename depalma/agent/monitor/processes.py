@@ -1,0 +1,765 @@
+"""The processes of one monitor, from their start to the report of their end. Standard library only.
+
+`depalma/monitor.py` says what a monitor guarantees, and has the loop that drives this.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import socket
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from depalma.agent.monitor import process_tree, sandbox, task_signals
+from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
+from depalma.agent.monitor.channel import MonitorChannel
+from depalma.agent.monitor.deadlines import Confirmation, Deadlines
+from depalma.agent.monitor.fork_exec import SpawnError
+from depalma.agent.monitor.messages import (
+    EXEC_REFUSED,
+    EXEC_TASK_ENDED,
+    LEASE_OVER,
+    SENT_TERMINAL,
+    STUCK,
+    ExecRequest,
+    ProcessExit,
+    SpawnRequest,
+)
+from depalma.agent.monitor.output_pipes import OutputCopier
+from depalma.agent.monitor.process_suspender import ProcessSuspender
+from depalma.agent.monitor.sandbox_links import SandboxLink
+from depalma.agent.monitor.spawner import (
+    FORK_SERVER,
+    HELPER,
+    NO_TASKS,
+    SANDBOX,
+    SlotDirectories,
+    SpawnedProcess,
+    Spawner,
+    marker,
+)
+from depalma.agent.monitor.spool_labels import SpoolLabels
+from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
+from depalma.agent.monitor.unkillable import UnkillableProcesses
+
+_LOOK_S = 0.2
+#: A little longer than between two pings of the agent, which wake this process anyway.
+_CALM_S = 1.1
+_KILL_AGAIN_S = 0.05
+#: /proc may show too few children while some of them end: it is read again, whether there is a reason or not.
+_SWEEP_S = 1.0
+#: How long ends are collected that nobody waits for: with 2 ms, a command of 1 ms costs all processes half as much
+#: again.
+COALESCE_S = 0.02
+#: A worker that a fork server started is adopted by then; what is older is none.
+_ADOPT_WITHIN_S = 5.0
+#: Children whose end is remembered in case the agent names them later.
+_REMEMBERED = 256
+#: A sandbox has ended by then after its lifeline was cut, unless the process around it hangs.
+SANDBOX_ENDS_S = 5.0
+#: Moving a process to another control group can take ten times as long as a short command: those are never moved.
+_OWN_GROUP_AFTER_S = 1.0
+#: How long the output of a task that was killed may take to reach a file on a server.
+_RELAY_ENDS_S = 1.0
+_LEASE_OVER = LimitExceeded(LEASE_OVER, "the host's lease is over")
+AGENT_DIED = "agent died"
+
+
+class ExecRefused(Exception):
+    """Nothing is started inside the task; the words are for the user."""
+
+
+def boottime() -> float:
+    """Returns seconds since boot, sleep included; no change of the wall clock touches it."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Monitor:
+    """What runs, until when it may, and what is still to be told to the agent."""
+
+    def __init__(self, channel: MonitorChannel, root: str, output_limit_bytes: int, groups: ControlGroups) -> None:
+        self.channel = channel
+        self.groups = groups
+        self.slot_directories = SlotDirectories(root, output_limit_bytes)
+        self.spool_labels = SpoolLabels(self.slot_directories.spool)
+        self.spawner = Spawner(self.slot_directories, groups)
+        self.suspender = ProcessSuspender(groups)
+        self.unkillable = UnkillableProcesses()
+        self.output = OutputCopier()
+        self._children = process_tree.OwnChildren()
+        self.deadlines = Deadlines()
+        self.due_s = 0.0  #: the first deadline that is not known to have been kept; 0 = there is none
+        self.kept: dict[
+            int, tuple[Any, ...]
+        ] = {}  #: by key, commands for the next agent: attempt, and the agent's notes
+        self.sandbox_links: dict[int, SandboxLink] = {}  #: by the key of the sandbox
+        self.outside: MonitorChannel | None = None  #: in a sandbox: the other end of such a link
+        self.has_agent = True
+        self._kept_exits: dict[int, ProcessExit] = {}  #: the agent may die before it has recorded them
+        self._watchdog_fd = -1
+        self._confirmed = Confirmation()
+        self.by_pid: dict[int, SpawnedProcess] = {}
+        self.by_key: dict[int, SpawnedProcess] = {}
+        self.unattributed: dict[int, set[int]] = {}  #: orphans without a marker, and the keys they may belong to
+        self.identity: dict[str, Any] = {}
+        self.sandbox_method = ""
+        self.stopping = ""  #: why, when the agent asked for an orderly end
+        self.running: dict[int, int] = {}  #: slot → key of the command on it
+        self.queues: dict[int, deque[SpawnRequest]] = {}  #: slot → commands that wait for it
+        self._not_adopted: dict[tuple[int, int], int] = {}  #: wait status of children that no message has named yet
+        self._exits: list[tuple[Any, ...]] = []  #: of `ProcessExit`; to be told
+        self._exits_since_s = 0.0
+        self._tell_now = True  #: the agent waits for what there is to tell
+        self._lifelines_due = False
+        self._next_sweep_s = self._next_look_s = self._next_leaves_s = 0.0
+        self._handlers: dict[str, Callable[..., None]] = {
+            "spawn": self._spawn,
+            "exec": self._exec,
+            "adopt": self._adopt,
+            "recall": self._recall,
+            "kill": self._kill,
+            "signal": self._signal,
+            "signal_task": self._signal_task,
+            "let_save": self._let_save,
+            "suspend": self._suspend,
+            "resume": self._resume,
+            "lower": self.suspender.lower,
+            "lease": self._lease,
+            "watchdog": self._watchdog,
+            "link": self._link,
+            "keep": self._keep,
+            "release": self._release,
+            "environment": self._environment,
+            "identity": self.identity.update,
+            "kill_all": self._kill_all,
+            "trees": self._trees,
+            "ping": self._ping,
+            "stop": self._stop,
+        }
+
+    def handle(self, message: tuple[Any, ...]) -> None:
+        """Does what a message of the agent asks for."""
+        self._handlers[message[0]](*message[1:])
+
+    def handle_all(self, messages: list[tuple[Any, ...]]) -> None:
+        """Handles messages that came together. Hundreds of starts may take longer than what is left of the lease.
+
+        So renewals go first, and its end is told before a refused start is, which would count as the task's failure.
+        """
+        end = next((place for place, message in enumerate(messages) if message[0] == "kill_all"), len(messages))
+        for message in sorted(messages[:end], key=lambda message: message[0] != "lease") + messages[end:]:
+            if message[0] != "lease":
+                self._expire_if_due()
+            self.handle(message)
+
+    def flush(self) -> None:
+        """Sends what there is to tell; ends are collected for a moment while every slot has its next command.
+
+        Errors: OSError when the agent is gone.
+        """
+        if self._exits and (self._tell_now or time.monotonic() - self._exits_since_s >= COALESCE_S):
+            self._expire_if_due()  # after a stall, a start may have been refused since the last look
+            self._queue_exits()
+        self.channel.flush()
+
+    def _queue_exits(self) -> None:
+        if self._exits:
+            self.channel.queue(("exits", self._exits))
+            self._exits = []
+        self._tell_now = False
+
+    def _tell_exit(self, ended: ProcessExit) -> None:
+        if ended.key in self.kept:
+            self._kept_exits[ended.key] = ended
+        if not self._exits:
+            self._exits_since_s = time.monotonic()
+        self._exits.append(tuple(ended))
+
+    def wait_s(self) -> float:
+        """Returns how long the loop may sleep."""
+        if self._exits:
+            return COALESCE_S
+        if any(process.kill_at is not None or process.status is not None for process in self.by_key.values()):
+            return _KILL_AGAIN_S
+        if any(process.limit_watch is not None for process in self.by_key.values()):
+            return LOOK_S
+        now = boottime()
+        if self.due_s:
+            look_s = _LOOK_S if self.unattributed else _CALM_S
+            return min(look_s, self.suspender.wait_s(now), max(COALESCE_S, self.due_s - now))
+        return _LOOK_S if self.unattributed else 5.0
+
+    def tick(self) -> None:
+        """Looks at the deadlines: the lease first, then grace times, limits, and what does not die."""
+        self._expire_if_due()
+        now = boottime()
+        if self._lifelines_due:
+            self._lifelines_due = False
+            for process in self.by_key.values():
+                process.extend_lifeline(self.deadlines.last_s)
+        for process in list(self.by_key.values()):
+            if process.kill_at is not None and now >= process.kill_at:
+                process.signal(signal.SIGKILL)
+        for process in self.unkillable.look(self.by_key, now):
+            self.by_pid.pop(process.pid, None)
+            say(f"a task: {process.stuck}")
+        if now >= self._next_look_s:
+            self._next_look_s = now + LOOK_S
+            for process in self.by_key.values():
+                process.check_limits()
+        ending = self.unattributed or any(process.status is not None for process in self.by_key.values())
+        if ending or now >= self._next_sweep_s:
+            self.sweep()
+            self._next_sweep_s = now + _SWEEP_S
+        if now >= self._next_leaves_s:
+            self._next_leaves_s = now + _OWN_GROUP_AFTER_S
+            self._give_leaves()
+        if self.suspender.due(now):
+            self.sweep()
+            self.suspender.look(self.by_key.values(), self.unattributed, now)
+
+    def _give_leaves(self) -> None:
+        """Gives each task a control group of its own, so that one that takes all memory is killed alone."""
+        before = time.time() - _OWN_GROUP_AFTER_S
+        for process in self.by_key.values():
+            is_task = process.status is None and process.slot not in NO_TASKS
+            if is_task and process.leaf is None and process.started_at < before:
+                process.leaf = self.groups.leaf(str(process.key), process.settled_pids)
+
+    # ------------------------------------------------------------ commands, workers, and what else the agent starts
+
+    def _spawn(self, *fields: Any) -> None:
+        request = SpawnRequest(*fields)
+        slot = request.slot
+        if slot in self.running or (slot >= 0 and self.suspender.suspends_all):
+            self.queues.setdefault(slot, deque()).append(request)
+            return
+        self._start(request, self.channel.received_fds.popleft() if request.has_descriptor else -1)
+        if slot >= 0 and slot not in self.running:
+            self._tell_now = True
+
+    def _start(self, request: SpawnRequest, fd: int) -> None:
+        out, err = ("" if path[:1] == ">" else path for path in request.outputs)
+        process = SpawnedProcess(request.key, request.slot, (out, err))
+        try:
+            if not self._may_start:
+                process.cause = _LEASE_OVER
+                raise SpawnError(_LEASE_OVER.words, 126)
+            if request.refusal:
+                raise SpawnError(request.refusal, 126)
+            if request.slot == SANDBOX:
+                request.variables[sandbox.METHOD.encode()] = self.sandbox_method.encode()
+            if request.person and request.slot >= 0:
+                self.spool_labels.write(request.slot, out or err)
+            self.spawner.spawn(process, request, fd, self.deadlines.last_s)
+        except SpawnError as error:
+            process.cut_lifeline()
+            self._discard_group(process)
+            self.output.finish(process.pipes)
+            if process.relay is not None:
+                process.relay.cut_lifeline()
+            self.slot_directories.finish(process)  # its inputs may be there already
+            now = time.time()
+            end = ProcessExit(
+                request.key, error.exit_code << 8, now, now, str(error), LEASE_OVER if process.cause else ""
+            )
+            self._tell_exit(end._replace(left_files=process.left_files, in_submit_dir=process.in_submit_dir))
+            return
+        finally:
+            if fd >= 0:
+                os.close(fd)
+        self.look_after(process)
+        if request.slot >= 0:
+            self.running[request.slot] = request.key
+
+    @property
+    def _may_start(self) -> bool:
+        return boottime() < self.deadlines.until_s and not self.stopping
+
+    def look_after(self, process: SpawnedProcess) -> None:
+        """Begins to watch a process that has just been started."""
+        self.by_pid[process.pid] = self.by_key[process.key] = process
+        self.suspender.look_soon()
+        self.output.add(process.pipes)
+        if process.relay is not None:
+            self.look_after(process.relay)
+
+    def _start_next(self, slot: int) -> None:
+        """Starts the next command of a slot that is free now."""
+        self.running.pop(slot, None)
+        queue = self.queues.get(slot)
+        while queue and slot not in self.running and not self.suspender.suspends_all:
+            self._start(queue.popleft(), -1)
+        if slot not in self.running:
+            self._tell_now = True
+
+    def _recall(self, executor: int, slot: int) -> None:
+        """Takes back the commands of a slot that have not started; the ends of the others are told before."""
+        keys = [request.key for request in self.queues.pop(slot, ())]
+        self._queue_exits()
+        self.channel.queue(("recalled", executor, keys))
+
+    def _adopt(self, key: int, pid: int, start: int) -> None:
+        """Takes a worker that a fork server started: it is a child of the monitor, whose key was not known so far."""
+        worker = SpawnedProcess(key, -1, ("", ""))
+        worker.started_at = time.time()
+        now = process_tree.stat(pid)
+        if now is None or (now.ppid, now.start) != (os.getpid(), start):
+            status = self._not_adopted.pop((pid, start), 9)
+            self._tell_exit(ProcessExit(key, status, worker.started_at, time.time()))
+            self._tell_now = True
+            return
+        worker.pid = pid
+        self._forget_orphan(pid)
+        self.look_after(worker)
+        self.due_s = self.deadlines.until_s  # it may have passed already
+
+    def _forget_orphan(self, pid: int) -> None:
+        self.unattributed.pop(pid, None)
+        for process in self.by_key.values():
+            process.orphans.discard(pid)
+
+    # ------------------------------------------------------------ exec: what users run inside a task
+    #
+    # For the lease, the death of the agent and its own end it is a process like others, with its own marker and
+    # session, so that nothing of it counts as the task's. When the main process of the task has ended it is killed,
+    # and the end of the task is told once nothing of it is left either.
+
+    def _exec(self, *fields: Any) -> None:
+        """Starts a process inside a task. How it ends, or that it does not start, is told as for tasks."""
+        request = ExecRequest(*fields)
+        fds = [self.channel.received_fds.popleft() for _ in range(3 if request.terminal in ("", SENT_TERMINAL) else 0)]
+        process = SpawnedProcess(request.key, -1, ("", ""))
+        process.exec_task = request.task
+        now = time.time()
+        try:
+            task = self._task_for_exec(request.task)
+            self.spawner.spawn_in_task(process, request, fds, _limits_for_exec(task, isolated=request.isolated))
+        except ExecRefused as refusal:
+            self._tell_exit(ProcessExit(request.key, 0, now, now, str(refusal), EXEC_REFUSED))
+        except SpawnError as error:
+            self._tell_exit(ProcessExit(request.key, error.exit_code << 8, now, now, str(error)))
+        else:
+            task.exec_processes = [other for other in task.exec_processes if other.key in self.by_key] + [process]
+            self.look_after(process)
+        finally:
+            for fd in fds:
+                os.close(fd)
+
+    def _task_for_exec(self, key: int) -> SpawnedProcess:
+        """Returns the process of a task. Errors: ExecRefused."""
+        task = self.by_key.get(key)
+        if not self._may_start:
+            raise ExecRefused("the host's lease is over")
+        if task is None or task.status is not None:
+            raise ExecRefused("it does not run any more, or not yet")
+        if task.kill_at is not None or task.cause is not None:
+            raise ExecRefused("it is being ended")
+        return task
+
+    def _kill_exec_processes(self, task: SpawnedProcess) -> bool:
+        """Kills what users run inside a task that has ended. Returns whether anything of it is left."""
+        left = [process for process in task.exec_processes if process.key in self.by_key]
+        for process in left:
+            process.cause = process.cause or LimitExceeded(EXEC_TASK_ENDED, "")
+            process.end(0.0, polite=False)
+        return bool(left)
+
+    def _signal(self, key: int, number: int) -> None:
+        """Sends a user's signal to what he runs."""
+        process = self.by_key.get(key)
+        if process is not None and process.exec_task is not None and number != signal.SIGKILL:
+            process.signal(number)
+
+    # ------------------------------------------------------------ other messages
+
+    def _kill(self, key: int, grace_s: float) -> None:
+        process = self.by_key.get(key)
+        if process is None or process.kill_at is not None:
+            return
+        if process.slot == SANDBOX:
+            process.cut_lifeline()
+            process.kill_at = boottime() + SANDBOX_ENDS_S
+        else:
+            process.end(boottime() + grace_s, polite=grace_s > 0)
+
+    def _signal_task(self, key: int, name: str) -> None:
+        if key in self.by_key and self.by_key[key].status is None:
+            task_signals.send(self.by_key[key], name)
+
+    def _let_save(self, key: int, _: None) -> None:
+        if key in self.by_key:
+            self.by_key[key].is_saving = True
+            self.by_key[key].signal(signal.SIGCONT)
+
+    def _suspend(self, key: int | None, reason: str) -> None:
+        if key is None or key in self.by_key:
+            self.suspender.suspend(key, reason)
+
+    def _resume(self, key: int | None, reason: str) -> None:
+        self.suspender.resume(key, reason, self.by_key.values())
+        for slot in self.queues.keys() - self.running.keys():
+            self._start_next(slot)
+
+    def _lease(self, *fields: Any) -> None:
+        self.deadlines = Deadlines(*fields)  # `tick` sees whether they have passed: newer ones may be behind these
+        self.due_s = self.deadlines.until_s
+        self._lifelines_due = True
+
+    def _watchdog(self, output_limit_bytes: int) -> None:
+        """Takes the file in which an agent's watchdog looks for confirmations, and that agent's limit of output."""
+        if self._watchdog_fd >= 0:
+            os.close(self._watchdog_fd)
+        self._watchdog_fd = self.channel.received_fds.popleft()
+        self._confirmed.write(self._watchdog_fd)
+        self.slot_directories.output_limit_bytes = output_limit_bytes
+
+    def _link(self, key: int | None) -> None:
+        """Takes the channel to the monitor in a sandbox; without a key, that to the monitor outside."""
+        fd = self.channel.received_fds.popleft()
+        if key is None:
+            self.outside = MonitorChannel(socket.socket(fileno=fd))
+        elif key in self.by_key:
+            self.sandbox_links[key] = SandboxLink(fd)
+        else:
+            os.close(fd)
+
+    def _keep(self, key: int, notes: tuple[Any, ...]) -> None:
+        if key in self.by_key:
+            self.kept[key] = notes
+
+    def _release(self, attempt: tuple[int, int, int]) -> None:
+        for key in [key for key in self._kept_exits if self.kept[key][0] == attempt]:
+            del self.kept[key], self._kept_exits[key]
+
+    def _environment(self, number: int, variables: dict[bytes, bytes] | None) -> None:
+        if variables is None:
+            self.spawner.environments.pop(number, None)
+        else:
+            self.spawner.environments[number] = variables
+
+    def _kill_all(self, number: int) -> None:
+        self._lease()
+        self.kill_everything()
+        self.channel.queue(("all_dead", number))
+
+    def _trees(self, number: int) -> None:
+        self.sweep()  # what has lost its parent since the last look
+        trees = [(process.exec_task or process.key, process.pids()) for process in self.by_key.values()]
+        self.channel.queue(("trees", number, trees))
+
+    def _ping(self, number: int) -> None:
+        self._queue_exits()  # the answer means that all ends before it were told: see agent/leader_queries.py
+        self.channel.queue(("pong", number))
+
+    def _stop(self, reason: str, grace_s: float) -> None:
+        self.stopping = reason
+        self.queues.clear()
+        if self.by_key or self.unattributed:
+            for process in self.by_key.values():
+                if process.exec_task is not None:
+                    process.end(0.0, polite=False)
+            sandboxes = [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
+            process_tree.send_tree(os.getpid(), signal.SIGTERM, without=sandboxes)  # they get this message too
+            process_tree.send_tree(os.getpid(), signal.SIGCONT)  # a stopped process cannot handle SIGTERM
+            end = boottime() + grace_s
+            while self.by_key and boottime() < min(end, self.due_s):
+                time.sleep(0.01)
+                self.output.copy()
+                self.reap()
+
+    # ------------------------------------------------------------ ends
+
+    def reap(self) -> None:
+        """Collects every process that has ended, and what each leaves behind."""
+        ended = False
+        while True:
+            try:
+                found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            except ChildProcessError:
+                break
+            if found is None:
+                break
+            ended = True
+            self._reap_child(found.si_pid)
+        if ended:
+            self.sweep()
+
+    def _reap_child(self, pid: int) -> None:
+        process = self.by_pid.pop(pid, None)
+        if process is None:
+            now = process_tree.stat(pid)
+            _, status = os.waitpid(pid, 0)
+            if now is not None:
+                self._not_adopted[pid, now.start] = status
+                while len(self._not_adopted) > _REMEMBERED:
+                    del self._not_adopted[next(iter(self._not_adopted))]
+            self.unkillable.pids.discard(pid)
+            self._forget_orphan(pid)
+            return
+        process.cut_lifeline()
+        if process.slot >= 0 and process.kill_at is None:
+            process.left_running = self._left_running(process)
+        with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
+            os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
+        peak_bytes = process.reap()
+        if process.limit_watch is not None and process.status is not None:
+            self.output.copy()  # all of it counts towards its limit
+            process.cause = process.cause or process.limit_watch.at_end(process.status, peak_bytes)
+            process.limit_watch.group.kill()
+
+    def _left_running(self, command: SpawnedProcess) -> tuple[str, ...]:
+        """Returns the names of the processes that a command has left running when it ended."""
+        for pid in self._children() - self.by_pid.keys() - self.unkillable.pids - {command.pid}:
+            self._attribute(pid)
+        return tuple(sorted({process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}))
+
+    def sweep(self) -> None:
+        """Finds orphans, kills those whose task has ended, and tells the end of tasks of which nothing is left."""
+        own = os.getpid()
+        known = self._children()
+        for pid in known - self.by_pid.keys() - self.unkillable.pids:
+            self._attribute(pid)
+        # What was started inside a task comes before the task: it was started later.
+        for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
+            process.orphans &= known
+            for pid in process.orphans:
+                process_tree.send_tree(pid, signal.SIGKILL)
+                process_tree.send(pid, own, signal.SIGKILL)
+            if not process.orphans and not self._kill_exec_processes(process) and not self._end_relay(process):
+                self._finish(process)
+
+    def _end_relay(self, task: SpawnedProcess) -> bool:
+        """Has the relay of a task that has ended write the rest of its output. Returns whether it is still at it."""
+        relay = task.relay
+        if relay is None or relay.key not in self.by_key:
+            return False
+        relay.cut_lifeline()
+        if task.kill_at is not None and relay.kill_at is None:
+            relay.kill_at = boottime() + _RELAY_ENDS_S
+        return True
+
+    def _attribute(self, pid: int) -> None:
+        """Finds the task that an orphan came from, by its process group, its session or its marker.
+
+        One that shows none of them is kept in `unattributed` with all tasks that it may belong to, and killed when none
+        of those is left.
+        """
+        now = process_tree.stat(pid)
+        if now is None or now.state == "Z" or any(pid in process.orphans for process in self.by_key.values()):
+            return
+        for process in self.by_key.values():
+            if process.pid in (now.pgrp, now.session):
+                process.orphans.add(pid)
+                return
+        # This comes last: reading the environment may hang while the process maps a file on a dead server.
+        mark = process_tree.environment_value(pid, process_tree.MARKER)
+        for process in self.by_key.values():
+            if mark == marker(process.key):
+                if process.slot != FORK_SERVER:
+                    process.orphans.add(pid)
+                    return
+                if now.session == pid and process_tree.age_s(now) < _ADOPT_WITHIN_S:
+                    return  # a worker that was just forked
+                mark = ""  # it may come from any worker that was forked there
+        # It hid its environment: it may belong to any task that lived when it was first seen.
+        tasks = {key for key, process in self.by_key.items() if process.slot not in NO_TASKS}
+        candidates = self.unattributed.setdefault(pid, tasks)
+        candidates &= self.by_key.keys()
+        may_have_expired = any(self.by_key[key].cause == _LEASE_OVER for key in candidates)
+        if not candidates or may_have_expired or mark.startswith(marker(0)[:-1]):
+            process_tree.send_tree(pid, signal.SIGKILL)
+            process_tree.send(pid, os.getpid(), signal.SIGKILL)
+
+    def _finish(self, process: SpawnedProcess) -> None:
+        del self.by_key[process.key]
+        if process.slot == HELPER:
+            return
+        if process.key in self.sandbox_links:
+            self.sandbox_links.pop(process.key).close()
+            if process.status and not self.has_agent:
+                self.stopping = AGENT_DIED  # the process around it was killed: nobody vouches that its tasks are dead
+        self.suspender.forget(process.key)
+        lost_output = self._finish_output(process)
+        # Both are called in any case: its inputs may be there although it did not start.
+        problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
+        self._discard_group(process)
+        status = process.status or 0
+        code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
+        cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem)
+        error = "; ".join(filter(None, (cause.words, process.stuck)))
+        began, ended = process.started_at, process.ended_at
+        traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
+        self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces))
+        if process.slot >= 0:
+            self._start_next(process.slot)
+        else:
+            self._tell_now = True
+
+    def _finish_output(self, process: SpawnedProcess) -> LimitExceeded | None:
+        """Copies the rest of the output. If some is lost the task fails: its program saw no error."""
+        errno = self.output.finish(process.pipes)
+        if process.relay is not None and not errno:
+            errno = os.waitstatus_to_exitcode(process.relay.status or 0)
+        if not errno:
+            return None
+        why = os.strerror(errno) if errno > 0 else "the process that copied it was killed"
+        return LimitExceeded("bad_outputs", f"its output could not be written: {why}")
+
+    def _discard_group(self, process: SpawnedProcess) -> None:
+        if process.leaf is not None:
+            self.groups.discard(process.leaf)
+        if process.limit_watch is not None:
+            self.groups.discard(process.limit_watch.group)
+
+    # ------------------------------------------------------------ deadlines
+
+    def _expire_if_due(self) -> None:
+        now = boottime()
+        if not 0 < self.due_s <= now:
+            return
+        if now < self.deadlines.last_s:
+            self._expire_some(now)
+            return
+        late_s, count = now - self.deadlines.last_s, len(self.by_key)
+        self._lease()
+        self.channel.queue(("expired", late_s))
+        if count or self.unattributed or self.kept:
+            self.kill_everything()
+            say(f"lease over ({late_s:.2f} s ago): killed {count} process trees")
+
+    def _expire_some(self, now: float) -> None:
+        """Kills the processes whose deadline has passed, and confirms that once the sandboxes have done so too."""
+        deadlines = self.deadlines
+        tasks = [process for process in self.by_key.values() if process.slot not in NO_TASKS]
+        self._kill_at_once([task for task in tasks if deadlines.of(task.key) <= now])
+        due_s = min((until_s for until_s in deadlines.by_key.values() if until_s > now), default=deadlines.last_s)
+        for key, link in self.sandbox_links.items():
+            link.read()
+            if link.is_late(deadlines, now):
+                self.by_key[key].cause = _LEASE_OVER
+                self._kill(key, 0.0)
+            if self.by_key[key].kill_at is None:
+                due_s = min(due_s, link.due_s(deadlines))
+        self.due_s = due_s
+        self._confirmed = Confirmation(deadlines.issued_s, due_s)
+        if self._watchdog_fd >= 0:
+            self._confirmed.write(self._watchdog_fd)
+        if self.outside is not None:
+            self.outside.queue(("confirmed", tuple(self._confirmed)))
+            self.outside.flush()
+
+    def _kill_at_once(self, processes: list[SpawnedProcess]) -> None:
+        """Kills processes that may not live any longer, and every orphan that may be theirs."""
+        for process in processes:
+            process.cause = process.cause or _LEASE_OVER
+            if process.leaf is not None:
+                process.leaf.kill()
+            if process.limit_watch is not None:
+                process.limit_watch.group.kill()
+            if process.relay is not None:
+                process.relay.end(0.0, polite=False)
+        self.sweep()
+        for process in processes:
+            process.end(0.0, polite=False)
+
+    def kill_everything(self) -> None:
+        """Kills every descendant and returns when none is left; what they wrote is kept."""
+        for process in self.by_key.values():
+            process.cut_lifeline()
+        self.groups.kill_all()  # at one moment, where the kernel can: no fork escapes it
+        self.unkillable.pids = process_tree.kill_descendants()
+        if self.unkillable.pids:
+            say(
+                f"processes {sorted(self.unkillable.pids)} were killed and hang in the kernel: they can do nothing more"
+            )
+        self.groups.go_on()
+        for process in self.by_key.values():
+            self._discard_group(process)
+            process.start_failure()
+            self.output.finish(process.pipes)
+            if problem := self.slot_directories.finish(process):
+                say(f"a killed task: {problem}")
+        for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):
+            known.clear()
+        self.suspender.forget()
+        self.kept.clear()
+        self._kept_exits.clear()
+        while self.sandbox_links:
+            self.sandbox_links.popitem()[1].close()
+
+    # ------------------------------------------------------------ between two agents
+
+    def detach(self) -> None:
+        """Kills what cannot go on without the agent, which is gone."""
+        self.has_agent = False
+        self.channel.close()
+        self.queues.clear()
+        self.spawner.environments.clear()
+        self._kill_at_once(self._not_kept())
+
+    def _not_kept(self) -> list[SpawnedProcess]:
+        spared = self.kept.keys() | self.sandbox_links.keys()
+        return [process for process in self.by_key.values() if process.key not in spared and process.slot != HELPER]
+
+    def is_settled(self, *, impatient: bool) -> bool:
+        """Returns whether only kept commands are left. `impatient`: sandboxes that have not said so are killed."""
+        settled = not self._not_kept()
+        for key, link in self.sandbox_links.items():
+            link.read()
+            if link.kept is None:
+                settled = False
+                if impatient:
+                    self._kill(key, 0.0)
+        return settled
+
+    def all_kept(self) -> dict[int, tuple[Any, ...]]:
+        """Returns the kept commands, with those in sandboxes."""
+        kept = dict(self.kept)
+        for link in self.sandbox_links.values():
+            kept.update(link.kept or {})
+        return kept
+
+    def attach(self, sock: socket.socket, lock_fd: int = -1) -> None:
+        """Goes on with a new agent. The monitor that has the lock tells it what it inherits (agent/inheritance.py)."""
+        self.has_agent = True
+        channel = self.channel = MonitorChannel(sock)
+        if lock_fd >= 0:
+            channel.queue(("inherit", os.getpid(), tuple(self.deadlines), self.identity["notes"]), os.dup(lock_fd))
+            channel.queue(("kept", 0, self.kept))
+            for key, link in self.sandbox_links.items():
+                channel.queue(("kept", key, link.kept), link.connect_agent())
+        self._exits = [tuple(ended) for ended in self._kept_exits.values()]
+        self._tell_now = True
+
+
+def _limits_for_exec(task: SpawnedProcess, *, isolated: bool) -> Callable[[list[bytes]], list[bytes]] | None:
+    """Returns what puts a command line under the limits of a task; None if it has none. Errors: ExecRefused.
+
+    `isolated`: the task is a process below its worker, which alone knows the limits.
+    """
+    if task.limit_watch is not None:
+        return partial(shim, task.limit_watch.limits, task.limit_watch.group)
+    if not isolated:
+        return None
+    # What the task leaves behind becomes a child of the worker too; the task is the oldest one.
+    below = [(now.start, pid) for pid in process_tree.children(task.pid) if (now := process_tree.stat(pid))]
+    try:
+        _, pid = min(below)
+        return partial(inside, TaskGroup.of(pid), rlimits_of(pid))
+    except (ValueError, OSError):
+        raise ExecRefused("its process has not begun; ask again") from None
+
+
+def say(text: str) -> None:
+    """Writes one line to the agent's log, unless it would have to wait: then nobody would hold the lease."""
+    with contextlib.suppress(OSError):
+        if select.select((), (2,), (), 0)[1]:
+            line = f"{time.strftime('%Y-%m-%dT%H:%M:%S')} WARNING depalma.monitor: {text}\n"
+            os.write(2, line.encode(errors="surrogateescape"))  # a directory may have any bytes as its name
