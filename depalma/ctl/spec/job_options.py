@@ -221,11 +221,12 @@ def build_spec(
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
         raise click.UsageError("--cwd or --in-scratch, not both")
-    has_directory = any(
-        options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch", "checkpoint")
-    )
+    has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
     if not has_directory and (script or submit_directory.is_program_here(argv)):
-        env |= submit_directory.variables()
+        if options.get("checkpoint"):
+            click.echo(long_job_options.RUNS_IN_SCRATCH, err=True)
+        else:
+            env |= submit_directory.variables()
     env |= mail_options.mail_variables(options)
     spec = {
         "kind": "command",

@@ -11,6 +11,12 @@ import click
 from depalma.ctl.option_values import DURATION, Parsed, Whole
 from depalma.model.signals import parse_signal_option
 
+#: For a script that would have run in the directory where it is submitted.
+RUNS_IN_SCRATCH = (
+    "note: with --checkpoint it runs in a scratch directory. Send the files that it needs with --input, "
+    "or give --cwd . and let it write to $DEPALMA_CHECKPOINT"
+)
+
 OPTIONS = (
     click.option(
         "--survive",
