@@ -67,7 +67,8 @@ def test_all_commands_read_the_same_words_alike(call, words):
 
 
 def test_a_line_of_bash_fails_when_its_command_fails(call):
-    for line in ("run 'false &> log'", "map --wait 'eval {}' ::: 'false &> log'"):
+    Path("graph.yaml").write_text("jobs: {one: {command: 'false &> log'}}")
+    for line in ("run 'false &> log'", "submit --wait -f graph.yaml", "map --wait 'eval {}' ::: 'false &> log'"):
         call(line, code=1)
     assert call("""map --print "cat <<< $'{}\\t'" ::: "it's" """).stdout == "it's\t\n"
     assert call("run 'echo $0'").stdout == "/bin/sh\n"
@@ -145,7 +146,7 @@ def test_files_keep_their_modes_and_links_both_ways(call, outputs):
         "config check huge", "submit -f huge", "submit huge", "run ./huge", "sbatch huge", "run --stdin huge true",
         "run --input huge true", "map echo :::: huge", "map --joblog huge --resume echo ::: a", "code add huge.py",
         "code add ignoring", "code add plain.py --requirements huge", "sbatch --export-file huge plain.sh",
-        "sbatch --nodefile huge plain.sh",
+        "sbatch --nodefile huge plain.sh", "--token-file huge jobs", "--masters https://127.0.0.1:1 --ca huge jobs",
     ],
 )  # fmt: skip
 def test_a_file_that_is_too_large_is_refused_by_name(call, environment, line):
@@ -163,3 +164,10 @@ def test_a_file_that_is_too_large_is_refused_by_name(call, environment, line):
 
 def test_a_pipe_is_refused_when_too_much_has_come(ctl):
     assert "the limit is 16 MiB" in ctl("submit", "-f", "/dev/stdin", stdin="#" * (17 << 20), code=2).stderr
+
+
+def test_python_refuses_files_that_are_too_large_too(client, tmp_path):
+    with open(tmp_path / "huge", "wb") as sparse:
+        sparse.truncate(1 << 40)
+    with pytest.raises(ValueError, match="huge: the file is too large"):
+        client.command(["cat"], stdin=tmp_path / "huge")

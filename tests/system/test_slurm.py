@@ -159,7 +159,7 @@ def test_what_nextflow_and_snakemake_ask(call, wait_until):
         "squeue -j 999",
         "squeue -o %~",
         "scancel",
-        "scancel -s USR1 1",
+        "scancel -s NOSUCH 1",
         "sacct -o zz",
         "sbatch no",
         "sinfo -y",
@@ -188,8 +188,9 @@ def test_the_script_is_none_of_its_outputs(call):
     assert [path.name for path in Path("fetched").rglob("*") if path.is_file()] == ["made"]
 
 
-def test_a_signal_comes_before_the_time_limit(call):
-    call("sbatch -W -t 10 --signal=B:USR1@598 --wrap 'trap \"exit 7\" USR1; sleep 600 & wait'", code=7)
+@pytest.mark.parametrize("number", [10, 34])  # agents send USR1; a signal that they do not know, the prologue
+def test_a_signal_comes_before_the_time_limit(call, number):
+    call(f"sbatch -W -t 10 --signal=B:{number}@598 --wrap 'trap \"exit 7\" {number}; sleep 600 & wait'", code=7)
 
 
 def test_a_script_runs_in_the_sandbox_of_its_user(call, tmp_path):
@@ -275,3 +276,52 @@ def test_an_id_that_has_come_round_never_cancels_by_guessing(call):
     call(f"scancel {own}")
     assert call(f"squeue -hj {newer} -o %K").stdout == "200001\n"
     call(f"cancel {newer}")
+
+
+def lines_of(name):
+    return Path(name).read_text().split() if Path(name).exists() else []
+
+
+def test_scancel_signals_the_steps_or_the_script_or_all(call, wait_until):
+    Path("listen").write_text(
+        'for name in USR1 USR2 WINCH; do trap "echo $who:$name" $name; done\n'
+        "sleep 600 & echo ready; until wait; do :; done\n"
+    )
+    job = call("sbatch --parsable -o out", "who=step srun bash listen & who=script; . ./listen").stdout.strip()
+    wait_until(lambda: lines_of("out"), ["ready", "ready"].__eq__)
+    for options, heard in (("-s USR1", "step:USR1"), ("-b --signal=SIGUSR2", "script:USR2")):
+        before = lines_of("out")
+        call(f"scancel {options} {job}")
+        wait_until(lambda: lines_of("out"), [*before, heard].__eq__)
+    call(f"scancel --full -s 28 {job}")
+    wait_until(lambda: sorted(lines_of("out")[4:]), ["script:WINCH", "step:WINCH"].__eq__)
+    call(f"scancel -s TERM {job}")
+    wait_until(lambda: call(f"sacct -nXPj {job} -o state").stdout, "CANCELLED\n".__eq__)
+
+
+def test_a_task_of_a_user_signals_and_requeues_itself_and_no_other(call, tmp_path):
+    (tmp_path / "token").write_text(yaml.safe_load(call("user add bob -o json").stdout)["token"])
+    script = """#!/bin/bash
+#SBATCH --requeue --array=3,7
+echo "$SLURM_ARRAY_TASK_ID:${SLURM_RESTART_COUNT-first}"
+[[ $SLURM_ARRAY_TASK_ID == 7 && -z $SLURM_RESTART_COUNT ]] || exit 0
+trap 'scontrol requeue ${SLURM_ARRAY_JOB_ID}_7; exit 1' USR1
+scancel --batch --signal USR1 $SLURM_JOB_ID || exit
+while sleep 0.1; do :; done
+"""
+    job = call("--token-file token submit --wait -", script).stdout.strip()
+    assert [call(f"logs {job}.{index}").stdout for index in (0, 1)] == ["3:first\n", "7:1\n"]
+
+
+def test_requeue_from_outside_takes_running_and_failed_jobs(call, wait_until):
+    script = "echo ${SLURM_RESTART_COUNT:=0}; case $SLURM_RESTART_COUNT in 0) sleep 600 ;; 1) exit 3 ;; esac"
+    job = call("sbatch --parsable --open-mode append -o out", script).stdout.strip()
+    fixed = call("sbatch --parsable --no-requeue -o fixed", script).stdout.strip()
+    wait_until(lambda: lines_of("out") and lines_of("fixed"))
+    assert "not restartable" in call(f"scontrol requeue {fixed}", code=1).stderr
+    call(f"scancel {fixed}")
+    for code in (3, 0):
+        call(f"scontrol requeue {job}")
+        call(f"wait {job}", code=code)
+    assert lines_of("out") == ["0", "1", "2"]
+    assert "already finished" in call(f"scontrol requeue {job}", code=1).stderr

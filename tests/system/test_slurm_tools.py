@@ -55,6 +55,36 @@ print(*(job.get_info(mode="cache").get("State") for job in jobs))
     assert python("-c", program) == "[4, 9]\nCANCELLED CANCELLED\n"
 
 
+def test_a_checkpointable_of_submitit_goes_on_after_a_signal_and_after_a_preemption(python):
+    program = """
+import os, subprocess, time, submitit
+
+class Work(submitit.helpers.Checkpointable):
+    def __init__(self):
+        self.restarts = []
+
+    def __call__(self):
+        self.restarts.append(os.environ.get("SLURM_RESTART_COUNT"))
+        if len(self.restarts) < 3:
+            os.mkdir(f"began{len(self.restarts)}")
+            time.sleep(600)
+        return self.restarts
+
+def once_there(name, command):
+    while not os.path.exists(name):
+        time.sleep(0.1)
+    subprocess.run(command, shell=True, check=True)
+
+executor = submitit.SlurmExecutor("logs")
+executor.update_parameters(time=60, cpus_per_task=2)
+job = executor.submit(Work())
+once_there("began1", f"scancel -s TERM {job.job_id} && scancel -s USR2 {job.job_id}")
+once_there("began2", "depalmactl run -q --priority 100 --preempt true")
+print(job.result(), job.stdout().count("Calling checkpoint"))
+"""
+    assert python("-c", program) == "[None, '1', '2'] 2\n"
+
+
 def test_executorlib_runs_a_call_that_waits_for_another(python):
     program = """
 from executorlib import SlurmClusterExecutor

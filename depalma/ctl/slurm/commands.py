@@ -16,8 +16,8 @@ from depalma.ctl.render.output import show_value
 from depalma.ctl.session import CliSession
 
 _HEAD = "#!/bin/sh\n# Made by `depalmactl slurm install`.\n"
-#: In a job whose script has put this directory first in its PATH, srun still starts a step.
-_STEP = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/srun" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/srun" "$@"\n'
+#: In a job whose script has put this directory first in its PATH, those that came with the job still count.
+_OF_THE_JOB = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/{0}" ] || exec "$DEPALMA_SCRATCH/.depalma/slurm/{0}" "$@"\n'
 
 
 @click.group("slurm", cls=SubGroup, examples=("depalmactl slurm install",))
@@ -47,7 +47,9 @@ def install(session: CliSession, folder: str, shadow: bool) -> None:
     target.mkdir(parents=True, exist_ok=True)
     for path in paths:
         start = f'exec {shlex.quote(sys.executable)} -P -m depalma.ctl {path.name} "$@"\n'
-        path.write_bytes(os.fsencode(_HEAD + (_STEP if path.name == "srun" else "") + start))
+        path.write_bytes(
+            os.fsencode(_HEAD + (_OF_THE_JOB.format(path.name) if path.name in ("srun", "scontrol") else "") + start)
+        )
         path.chmod(0o755)
     if session.structured:
         show_value(session, {"installed": list(map(str, paths))}, [], key="installed")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Any
 
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
+from depalma.model.features import LEVEL_0_4, level_of_release
 
 #: The partition of all hosts, and of jobs that name none.
 DEFAULT_PARTITION = "all"
@@ -45,6 +46,27 @@ class Lab:
             return self.session.get("/v1/whoami")["name"] or login_name()
         except Rejected:  # as above
             return login_name()
+
+    @cached_property
+    def sends_signals(self) -> bool:
+        """Whether the masters and all hosts that may get a job can warn it by a signal."""
+        versions = [host["version"] for host in self.hosts if host["version"] and host["state"] not in ("lost", "down")]
+        if any(level_of_release(version) < LEVEL_0_4 for version in versions):
+            return False
+        return bool(self.session.get("/v1/masters").get("feature_level", 0) >= LEVEL_0_4)
+
+    def act_on_running(self, action: str, tasks: Sequence[View], **fields: str) -> None:
+        """Asks for `signal` or `requeue` of tasks. Errors: Rejected, ValueError."""
+        by_job: dict[int, list[int]] = {}
+        for task in tasks:
+            by_job.setdefault(task["job"], []).append(task["index"])
+        try:
+            for job, indices in by_job.items():
+                self.session.post(f"/v1/jobs/{job}/{action}", {"tasks": indices, **fields})
+        except Rejected as error:
+            if error.code in ("not_found", "method_not_allowed"):
+                raise ValueError(f"masters before 0.4 cannot {action} jobs") from error
+            raise
 
     def job(self, job: int) -> View:
         """Returns a job. Errors: Rejected."""

@@ -28,7 +28,7 @@ _NOT_EXPORTED = re.compile(
 _OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
 _AS_GIVEN = (
     "gpus", "gpus-per-node", "gpus-per-task", "gpus-per-socket", "cpus-per-gpu", "ntasks-per-gpu", "ntasks-per-core",
-    "ntasks-per-socket", "threads-per-core", "distribution", "tres-per-task",
+    "ntasks-per-socket", "threads-per-core", "distribution", "tres-per-task", "open-mode",
 )  # fmt: skip
 
 
@@ -98,7 +98,7 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
     mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
     yield f"open_files {directory} {mode} {' '.join(map(quote, files))} tell"
-    if slurm.signal and limit_s > slurm.signal[2]:
+    if slurm.signal and limit_s > slurm.signal.before_s and "warn_signal" not in spec:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"
         yield f"signal_at {when} $$" if for_script else f'export DEPALMA_STEP_SIGNAL="{when}"'

@@ -90,6 +90,11 @@ class Row:
         return "" if self.state == "PENDING" else self.task["host"]
 
     @property
+    def is_on_host(self) -> bool:
+        """Whether it may be running: a task can ask for something before the masters have heard of its start."""
+        return self.view["state"] in ("assigned", "running", "suspended")
+
+    @property
     def elapsed_s(self) -> int:
         started_at = None if self.state == "PENDING" else self.view["started_at"]
         return max(0, int((self.view["finished_at"] or time.time()) - started_at)) if started_at else 0

@@ -1,4 +1,4 @@
-"""`scancel`: cancels jobs and tasks of arrays."""
+"""`scancel`: cancels or signals jobs and tasks of arrays."""
 
 from __future__ import annotations
 
@@ -8,19 +8,24 @@ from depalma.client import calls
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import entries
 from depalma.ctl.slurm.options import OptionTable
-from depalma.ctl.slurm.rows import ACTIVE, CODES, FILTERS, parse_states, select
+from depalma.ctl.slurm.rows import ACTIVE, CODES, FILTERS, Row, parse_states, select
+from depalma.model.signals import signal_named
 
 OPTIONS = OptionTable(
     """A:account= b:batch M:clusters= f:full help n:name= jobname= me w:nodelist= p:partition= q:qos= Q:quiet s:signal=
     t:state= usage u:user= v:verbose V:version"""
 )
 _AT_ONCE = 1000
+#: The processes that get a signal, by option.
+_TARGETS = {"full": "all", "batch": "main"}
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
-    """Cancel jobs (42), tasks of arrays (42_7, 42_[1-3]), or those of your jobs that the options choose."""
-    if options.get("signal", "TERM").upper().removeprefix("SIG") not in ("TERM", "KILL", "15", "9"):
-        raise ValueError("only TERM and KILL can be sent; see: depalmactl suspend, resume and exec")
+    """Cancel or signal jobs (42), tasks of arrays (42_7, 42_[1-3]), or those of your jobs that the options choose."""
+    try:
+        signal = signal_named(options.get("signal", "KILL"))
+    except ValueError as error:
+        raise ValueError(f"--signal: {error}") from error
     if "jobname" in options:
         options["name"] = options["jobname"]
     ids = {text: lab.parse_job_id(text) for word in words for text in entries(word) or [word]}
@@ -34,12 +39,33 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if options.keys() & {"state", "nodelist"}:
         partly |= {row.job.id for row in rows if row.index is not None}
     found = {row.job.id for row in rows}
-    jobs, tasks = sorted(found - partly), [row.task["id"] for row in rows if row.job.id in partly]
-    for start in range(0, len(jobs), _AT_ONCE):
-        lab.session.run(calls.cancel(jobs[start : start + _AT_ONCE]))
-    for start in range(0, len(tasks), _AT_ONCE):
-        lab.session.run(calls.cancel_tasks(tasks[start : start + _AT_ONCE]))
+    target = next((target for option, target in _TARGETS.items() if option in options), "steps")
+    signalled = [row.task for row in rows if row.is_on_host and not _cancels(row, signal, target)]
+    lab.act_on_running("signal", signalled, signal=f"{target}:{signal}")
+    partly |= {task["job"] for task in signalled}
+    _cancel(lab, [row for row in rows if _cancels(row, signal, target)], partly)
     for text, (job, _, _) in ids.items():
         if "quiet" not in options and job not in found and not select(lab, text, CODES, {}):
             click.echo(f"scancel: error: Kill job error on job id {text}: Invalid job id specified", err=True)
     return 0
+
+
+def _cancels(row: Row, signal: str, target: str) -> bool:
+    """Returns whether a signal means to cancel a job.
+
+    Scripts for release 0.3 cancel by TERM. It is a mere signal only where somebody evidently handles signals.
+    """
+    if signal != "TERM":
+        return signal == "KILL"
+    is_handled = target != "steps" or row.job.tag("slurm-signal")
+    return not (is_handled and row.is_on_host and row.job.lab.sends_signals)
+
+
+def _cancel(lab: Lab, rows: list[Row], partly: set[int]) -> None:
+    """Cancels the jobs of the rows; of the jobs in `partly`, only these rows."""
+    jobs = sorted({row.job.id for row in rows} - partly)
+    tasks = [row.task["id"] for row in rows if row.job.id in partly]
+    for start in range(0, len(jobs), _AT_ONCE):
+        lab.session.run(calls.cancel(jobs[start : start + _AT_ONCE]))
+    for start in range(0, len(tasks), _AT_ONCE):
+        lab.session.run(calls.cancel_tasks(tasks[start : start + _AT_ONCE]))

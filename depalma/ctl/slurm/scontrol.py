@@ -1,4 +1,4 @@
-"""`scontrol`: shows and steers jobs, and expands lists of hosts."""
+"""`scontrol`: shows and controls jobs, and expands lists of hosts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _OF_WHOLE_JOBS = ("hold", "release", "suspend", "resume")
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
-    """Take one of: show job [ID], show hostnames [LIST], show config; hold, release, suspend or resume ID..."""
+    """Do: show job [ID], show hostnames [LIST], show config; requeue, hold, release, suspend or resume ID..."""
     # `show jobid=42` is `show jobid 42`.
     action, *arguments = [part for word in words for part in word.split("=", 1)] or [""]
     action = action.lower()
@@ -35,8 +35,10 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         _show_jobs(lab, listed, on_one_line="oneliner" in options)
     elif action == "show" and entity == "config":
         click.echo(f"{'ClusterName':23} = {lab.settings['cluster']}\n{'MaxArraySize':23} = {MAX_TASKS}")
+    elif action == "requeue":
+        _requeue(lab, listed)
     elif action in _OF_WHOLE_JOBS:
-        _steer(lab, action, listed)
+        _control(lab, action, listed)
     else:
         raise ValueError(f"{' '.join(words[:2])!r} is not supported; see: scontrol --help")
     return 0
@@ -55,7 +57,18 @@ def _named_rows(lab: Lab, ids: str) -> list[Row]:
     return rows
 
 
-def _steer(lab: Lab, action: str, ids: str) -> None:
+def _requeue(lab: Lab, ids: str) -> None:
+    """Queues running tasks again. Of a job that is over, it retries what has failed."""
+    for text in entries(ids) or [""]:
+        rows = _named_rows(lab, text)
+        job = rows[0].job
+        if any(row.state in ACTIVE for row in rows):
+            lab.act_on_running("requeue", [row.task for row in rows if row.is_on_host], by=lab.user)
+        elif len(rows) < job.view["tasks"]["total"] or not lab.session.run(calls.change("retry", [job.id])):
+            raise ValueError(f"{text} has already finished; then only a whole job that has failed can be requeued")
+
+
+def _control(lab: Lab, action: str, ids: str) -> None:
     if any(lab.parse_job_id(text).indices is not None for text in entries(ids)):
         raise ValueError(f"{action} takes whole jobs, not tasks of an array")
     lab.session.run(calls.change(action, sorted({row.job.id for row in _named_rows(lab, ids)})))

@@ -14,6 +14,7 @@ from depalma.ctl.slurm.options import INSTEAD
 from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.quantities import parse_size
+from depalma.model.signals import WARNING_SIGNALS, signal_named
 from depalma.model.times import parse_moment
 
 T = TypeVar("T")
@@ -23,7 +24,7 @@ _RENAMED = {"job-name": "--name", "chdir": "--cwd", "mail-type": "--mail-type", 
 _FLAGS = {"no-requeue": "--not-restartable", "hold": "--hold"}
 _TAGGED = ("partition", "account", "qos", "wckey", "comment")
 #: The cluster does not tell these of a job, so tags such as `slurm-constraint:avx` keep them for `squeue`.
-_REMEMBERED = ("dependency", "constraint", "licenses", "reservation", "nodelist", "exclude")
+_REMEMBERED = ("dependency", "constraint", "licenses", "reservation", "nodelist", "exclude", "signal")
 _OLD_NAMES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
 _MEMORY = ("mem", "mem-per-cpu", "mem-per-gpu")
 _RIVALS = (_MEMORY, ("requeue", "no-requeue"), ("nice", "priority"))
@@ -38,6 +39,14 @@ class Given(NamedTuple):
 
     line: int
     value: str
+
+
+class Signal(NamedTuple):
+    """The value of --signal."""
+
+    is_for_script: bool  #: `B:`; otherwise it is for the steps
+    name: str
+    before_s: int
 
 
 def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -> None:
@@ -85,6 +94,20 @@ class Translation:
     def remembered_tags(self) -> list[str]:
         """Returns the tags from which Slurm's commands learn what the job asked for."""
         return [f"slurm-{name}:{self.values[name]}"[:200] for name in _REMEMBERED if self.values.get(name)]
+
+    def warning_fields(self, limit_s: float) -> dict[str, str | int]:
+        """Returns the fields by which agents send --signal, before evictions too; none if they cannot.
+
+        Then the job's prologue sends it, before the time limit only.
+        """
+        if self.signal is None or 0 < limit_s <= self.signal.before_s or not self._lab.sends_signals:
+            return {}
+        try:
+            name = signal_named(self.signal.name, WARNING_SIGNALS)
+        except ValueError:  # such as KILL
+            return {}
+        target = "main" if self.signal.is_for_script else "steps"
+        return {"warn_signal": f"{target}:{name}", "warn_before_s": max(1, self.signal.before_s)}
 
     def _read(self, name: str, parse: Callable[[str], T]) -> T | None:
         try:
@@ -319,12 +342,11 @@ def _moment(text: str) -> float:
     return parse_moment(_MOMENTS.get(text.lower(), text), time.time())
 
 
-def _signal(text: str) -> tuple[bool, str, int]:
-    """Returns whether it is for the script and not its steps, the signal, and the seconds before the time limit."""
+def _signal(text: str) -> Signal:
     match = re.fullmatch(rf"(?:([RB]{{1,2}}):)?(?:SIG)?({_SIGNALS})(?:@([0-9]{{1,5}}))?", text.upper())
     if not match:
         raise ValueError("not a signal and its time (such as USR1@120 or B:TERM)")
-    return "B" in (match[1] or ""), match[2], int(match[3] or 60)
+    return Signal("B" in (match[1] or ""), match[2], int(match[3] or 60))
 
 
 def _generic_resources(text: str, prefix: str) -> list[tuple[str, str, float]]:

@@ -123,8 +123,9 @@ def _must_be_sent(path: str, head: bytes, options: dict[str, Any]) -> bool:
         return False  # the path names a file of that directory
     if not os.access(path, os.X_OK) or not re.match(rb"#![^\r\n]+\n", head) or b"\n#DEPALMA" in head:
         return True
-    starts_empty = not options["inputs"] and any(options[name] for name in ("in_scratch", "outputs", "scratch"))
-    return starts_empty and not options["cwd"] and not os.path.isabs(path)
+    runs_in_scratch = any(options[name] for name in ("in_scratch", "outputs", "scratch", "checkpoint"))
+    may_be_found = options["inputs"] or options["cwd"] or os.path.isabs(path)
+    return runs_in_scratch and not may_be_found
 
 
 def _is_only_here(name: str) -> bool:

@@ -64,6 +64,7 @@ def script_spec(
     lines = []
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
+        spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
         taken = exported(script.slurm.values, os.environ)
         if "PATH" in taken and "PATH" not in spec.get("env", {}):  # the host's own programs are still found
             lines.append(f"PATH={shlex.quote(taken.pop('PATH'))}:$PATH")

@@ -65,7 +65,7 @@ make_file() {
     file_name "$1" "$3"
     [ -n "$_d_name" ] || return 0
     [ -d "${_d_name%/*}/" ] || mkdir -p "${_d_name%/*}" || exit
-    case $2$_d_name in append* | */dev/std???) ;; *) true >"$_d_name" || exit ;; esac
+    case $2$_d_name in [aA]* | */dev/std???) ;; *) true >"$_d_name" || exit ;; esac
 }
 
 # open_files DIRECTORY append|truncate INPUT OUTPUT ERROR [tell]: an empty pattern leaves its stream alone.
