@@ -55,7 +55,8 @@ print(*(job.get_info(mode="cache").get("State") for job in jobs))
     assert python("-c", program) == "[4, 9]\nCANCELLED CANCELLED\n"
 
 
-def test_a_checkpointable_of_submitit_goes_on_after_a_signal_and_after_a_preemption(python):
+def test_a_checkpointable_of_submitit_goes_on_after_a_signal_and_after_a_preemption(python, ctl):
+    ctl("run", "--signal", "USR1", "true")  # a new cluster raises its feature level by now at the latest
     program = """
 import os, subprocess, time, submitit
 

@@ -86,9 +86,10 @@ class ProcessSuspender:
             self._of_keys[key].discard(reason)
             if not self._of_keys[key]:
                 del self._of_keys[key]
-        self._resume_unsuspended(living)
+        self.resume_unsuspended(living)
 
-    def _resume_unsuspended(self, living: Iterable[SpawnedProcess]) -> None:
+    def resume_unsuspended(self, living: Iterable[SpawnedProcess]) -> None:
+        """Continues the processes that were stopped here and need not be any more."""
         suspended = {process.key for process in living if self._is_suspended(process)}
         for pid, (start, key) in list(self._stopped.items()):
             candidates = self._unattributed.get(pid, ())

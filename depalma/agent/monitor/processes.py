@@ -396,7 +396,9 @@ class Monitor:
     def _let_save(self, key: int, _: None) -> None:
         if key in self.by_key:
             self.by_key[key].is_saving = True
-            self.by_key[key].signal(signal.SIGCONT)
+            # No SIGCONT for what runs: with a second signal right behind it, the warning may go to another thread,
+            # and a Python program whose main thread waits would not run its handler.
+            self.suspender.resume_unsuspended(self.by_key.values())
 
     def _suspend(self, key: int | None, reason: str) -> None:
         if key is None or key in self.by_key:
