@@ -325,7 +325,7 @@ class Agent:
         while not self._told_to_stop and not self._exit.is_set():
             awaits_leader = core.connected and (core.is_unanswered(farewell) or core.pending)
             is_ready = core.is_ready_to_hand_over and not awaits_leader
-            # An upload is waited for however long it takes: the next agent could not finish it.
+            # An upload is waited for however long it takes: the next agent could not finish that of a function.
             if not core.uploading and (is_ready or boottime() > patient_until_s):
                 self._link.close()  # now, so that the next command that ends is left to the next agent
                 self._exit_code = EXIT_HANDED_OVER

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.agent.core.events import KeptCommand, TookOver
+from depalma.agent.core.kept_commands import on_distinct_slots
 from depalma.agent.files.agent_directory import DirectoryInUse, lock_directory
 from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel
@@ -91,5 +92,7 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
             sandboxes[sandbox] = channel.received_fds.popleft()
         for key, (_, job_slot, record) in kept.items():
             commands.append(InheritedCommand(key, sandbox, job_slot, msgspec.msgpack.decode(record, type=KeptCommand)))
+    placed = on_distinct_slots([each.command for each in commands])
+    commands = [each._replace(command=command) for each, command in zip(commands, placed, strict=True)]
     notes = msgspec.msgpack.decode(notes, type=AgentNotes)
     return lock_fd, Inheritance(channel, messages, monitor_pid, Deadlines(*deadlines), notes, commands, sandboxes)

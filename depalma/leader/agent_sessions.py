@@ -74,7 +74,7 @@ from depalma.state.commands import (
     StartTasks,
 )
 from depalma.state.handlers.code import MAX_TEXT
-from depalma.state.jobs import Attempt
+from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import rest_of_gangs
 
 log = logging.getLogger(__name__)
@@ -133,7 +133,7 @@ class AgentSessions:
         """Returns the time since the host's last heartbeat; None if this leader has had none."""
         return self._leases.last_seen_s(host, self._context.clock())
 
-    def outage_of(self, task: str, attempt: Attempt) -> Outage | None:
+    def outage_of(self, job: Job, index: int, attempt: Attempt) -> Outage | None:
         """Returns when a live attempt moves, if its host is silent."""
         context = self._context
         host = context.state.hosts[attempt.host]
@@ -144,7 +144,9 @@ class AgentSessions:
         if not host.is_silent and silent_s < self._leases.suspect_after_s:
             return None  # it is only unhealthy
         left_s = self._leases.left_s(host.name, host.facts, now, attempt.lease_s)
-        return Outage(task, host.name, round(context.wall() - silent_s), round(context.wall() + left_s))
+        silent_since, moves_at = round(context.wall() - silent_s), round(context.wall() + left_s)
+        runs_again = job.spec.restartable and not job.is_cancelled(index)
+        return Outage(f"{job.id}.{index}", host.name, silent_since, moves_at, runs_again)
 
     def give_up(self, host: str, incarnation: str) -> bool:
         """Refuses further leases to an agent that is said to be off. Returns False instead if it is still heard."""

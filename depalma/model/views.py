@@ -82,6 +82,7 @@ class Outage(Struct, frozen=True):
     host: str
     silent_since: float  #: a new leader counts from its election
     moves_at: float  #: unless the host is heard before
+    runs_again: bool = True  #: False: it ends then, because it was cancelled or is not restartable
 
 
 class TaskView(Struct, frozen=True, kw_only=True):

@@ -165,3 +165,21 @@ async def test_commands_die_with_a_monitor_that_was_taken_over(host: Host) -> No
 
     await wait_until(lambda: not host.leader.hellos[-1].running, "incarnation without it")
     assert is_dead(long)
+
+
+async def test_the_next_agent_finishes_the_upload_of_a_command_whose_slot_is_taken_again(host: Host) -> None:
+    host.leader.takes_blobs = False
+    script = f"until [ -e {host.common}/gate ]; do sleep 0.1; done; echo x > kept"
+    ended = await host.submit("ann", shell(script, outputs=("kept",), survive_s=LONG_S))
+    await settled(host, ended)
+    (host.common / "gate").touch()
+    await wait_until(lambda: os.listdir(host.agent.root / "blobs/out"), "archive that waits for its upload")
+    following, _ = await running(host, "ann", "echo next", survive_s=LONG_S)
+
+    await kill_agent(host)
+    host.leader.takes_blobs = True
+    await host.start()
+
+    assert (await host.leader.report(ended)).outputs.digest in host.leader.blobs
+    assert (await host.leader.ask_output(following)).data == b"next\n"
+    await host.end(following)

@@ -87,6 +87,7 @@ class FakeLeader:
         self.gone: list[dict[str, str]] = []
         self.blobs: dict[str, bytes] = {}
         self.refused_blobs = 0  #: requests for unknown blobs
+        self.takes_blobs = True
         self.cut_after_bytes = 0  #: a blob's download breaks off after this many bytes; 0: never
         self.ranges: list[str] = []  #: requested ranges of blobs; with `check` if the agent asked for a check
         self.asked = 0  #: requests for a connection
@@ -324,6 +325,8 @@ class FakeLeader:
         return answer
 
     async def _put_blob(self, request: web.Request) -> web.Response:
+        if not self.takes_blobs:
+            return web.Response(status=503)
         data = await request.read()
         if hashlib.sha256(data).hexdigest() != request.match_info["digest"]:
             return web.Response(status=400)

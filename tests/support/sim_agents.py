@@ -15,6 +15,7 @@ import msgspec
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.kept_commands import on_distinct_slots
 from depalma.model import AttemptRef, HostFacts, Load, Report, protocol
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.model.output_tail import OutputTail, not_kept
@@ -137,7 +138,8 @@ class SimAgent:
         processes = self.processes
         assert self._welcome is not None
         self.hosts.faults["commands taken over"] += 1
-        commands = tuple((command, processes.deadline_of(ref)) for ref, command in processes.kept.items())
+        kept = on_distinct_slots(list(processes.kept.values()))
+        commands = tuple((command, processes.deadline_of(command.ref)) for command in kept)
         self._deliver(ev.TookOver(self._welcome, processes.lease_until, commands))
         self.tell(ev.AttemptsEnded(tuple(processes.kept_reports.values())))
 

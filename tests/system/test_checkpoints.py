@@ -212,3 +212,16 @@ def test_a_task_in_the_sandbox_of_a_user_commits_and_resumes(ctl, value, tmp_pat
     options = "--checkpoint", "ckpt", "--checkpoint-exit-code", "85"
     done = ctl("run", *options, "--", "sh", "-c", line, env={"DEPALMA_TOKEN_FILE": str(tmp_path / "token")})
     assert done.stdout == "one\ntwo\n"
+
+
+@pytest.mark.parametrize(
+    ("child", "found"),
+    [(f"trap 'sleep 100' TERM{IDLE}", "old\n"), ("echo ready; exec sleep 100", "new\n")],
+    ids=["that may be saving", "that does not handle the signal"],
+)
+def test_an_exit_that_leaves_a_child_commits_only_if_that_cannot_be_saving(client, evict, child, found):
+    saves = "echo old >ckpt/a; depalmactl checkpoint; echo new >ckpt/a"
+    job = shell(client, f"{SHOW_OR}{saves}; trap 'exit 0' TERM; ({child}) & wait")
+    evict(job)
+    assert job.logs() == found
+    assert ("did not wait" in job.tasks()[0].attempts[0].reason) == (found == "old\n")

@@ -65,5 +65,7 @@ def test_a_long_task_of_a_silent_host_waits_for_its_deadline_or_an_administrator
     assert task.outage.moves_at - task.outage.silent_since == pytest.approx(600 * 1.25, abs=2)
     assert re.search(r"h1 silent for \S+; this task moves at .*\d:\d\d", ctl("show", task.id).stdout)
     assert f"task {task.id} moves at" in ctl("why", str(long.id)).stdout
+    long.cancel()
+    assert "this task ends at" in ctl("show", task.id).stdout
     ctl("host", "lost", "h1")
-    assert long.tasks()[0].state == "queued"
+    assert long.tasks()[0].state == "cancelled"

@@ -106,6 +106,7 @@ class AgentCore:
             ev.HeartbeatSent: self._on_heartbeat_sent,
             ev.AttemptsEnded: self._on_attempts_ended,
             ev.Uploaded: self._on_uploaded,
+            ev.FilesStored: self._on_files_stored,
             ev.Recalled: self._on_recalled,
             ev.WorkerReady: self._on_worker_ready,
             ev.WorkerEnded: self._on_worker_ended,
@@ -679,6 +680,8 @@ class AgentCore:
         """Forgets an attempt that no executor has any more."""
         del self.attempts[attempt.ref]
         attempt.job.attempt_count -= 1
+        if attempt.kept is not None:
+            self._released.append(attempt.ref)
 
     def _on_attempts_ended(self, event: ev.AttemptsEnded, now: float) -> None:
         for report in event.reports:
@@ -693,8 +696,6 @@ class AgentCore:
         self.executors.ended(attempt, now)
         if report.error_code:
             outcomes.note_expiry(attempt, report.error_code)
-        if attempt.kept is not None:
-            self._released.append(attempt.ref)
         if executor.is_worker and attempt.ref in self.leases.granted:
             self._tell_deadlines()  # before the worker gets its next task, which has not earned that lease
         if executor.outdated and not executor.queue:
@@ -748,17 +749,21 @@ class AgentCore:
             attempt.kept = command
             self._actions.append(ev.Keep(command))
 
+    def _on_files_stored(self, event: ev.FilesStored, now: float) -> None:
+        """Until now the next agent could have made the same upload."""
+        attempt = self.attempts.get(event.attempt)
+        if attempt is not None and attempt.kept is not None:
+            attempt.kept = None
+            self._actions.append(ev.Release(attempt.ref))
+
     def _on_took_over(self, event: ev.TookOver, now: float) -> None:
         self.term = event.welcome.term
         self.leases.host_s, self.leases.rule = event.welcome.lease_s, event.welcome.survival
         self.leases.due_s = self.leases.until_s = event.lease_until_s
         for command, until_s in event.commands:
-            recorded = self.pending.get(command.ref)
-            if recorded is None or recorded.outcome == "returned":  # given back once, and then assigned here again
-                self.pending.pop(command.ref, None)
-                self._adopt(command, now)
-            else:
-                self._actions.append(ev.Release(command.ref))
+            # If it has ended, the monitor tells that again. If not, the report is of when it was given back before.
+            self.pending.pop(command.ref, None)
+            self._adopt(command, now)
             if until_s > self.leases.until_s:
                 self.leases.granted[command.ref] = self.leases.host_s + until_s - self.leases.until_s
         # This agent finds out for itself whether the owner is there.
@@ -769,6 +774,7 @@ class AgentCore:
         executor = kept_commands.restore(command, self.jobs[command.template.job], self.executors, now)
         attempt = self.attempts[command.ref] = executor.queue[0]
         executor.resume(OWNER, now)
+        kept_commands.postpone_time_limit(executor, now)
         if JOB in command.suspended:
             self.suspended_jobs |= {attempt.job.id}
             self._suspended_heads[executor.id] = attempt.ref
@@ -799,7 +805,8 @@ class AgentCore:
         self._actions.append(
             ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory, attempt.commits_at_exit)
         )
-        if not (result.digest or outputs or attempt.commits_at_exit):
+        goes_on_if_committed = attempt.commits_at_exit and report.outcome == "failed"  # its checkpoint exit code
+        if not (result.digest or outputs or goes_on_if_committed):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
             provisional = self.provisional[attempt.ref] = msgspec.structs.replace(report, tail=tail)

@@ -72,6 +72,12 @@ class Uploaded(Event, frozen=True):
     checkpoint_problem: str = ""  #: why the checkpoint that it left was not committed
 
 
+class FilesStored(Event, frozen=True):
+    """The masters have all files of an attempt's scratch directory that they are to get. It is cleared next."""
+
+    attempt: AttemptRef
+
+
 class Recalled(Event, frozen=True):
     """These had been handed to an executor and have not started. Of the others there, all but the last have ended."""
 
@@ -233,6 +239,7 @@ AnyEvent = (
     | HeartbeatSent
     | AttemptsEnded
     | Uploaded
+    | FilesStored
     | Recalled
     | WorkerReady
     | WorkerEnded

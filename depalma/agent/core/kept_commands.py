@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+from itertools import count
+
+from msgspec.structs import replace
+
+from depalma.agent.core import warnings
 from depalma.agent.core.events import KeptCommand, LocalAttempt, LocalJob
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors
 from depalma.model.protocol import JobTemplate
+
+#: Within this time after a takeover, every monitor has told which commands have ended meanwhile.
+_ENDS_TOLD_S = 2.0
+#: More than a host has.
+_SPARE_SLOTS_FROM = 10_000_000
 
 
 def describe(executor: SlotExecutor, template: JobTemplate) -> KeptCommand:
@@ -37,3 +47,22 @@ def restore(command: KeptCommand, job: LocalJob, executors: SlotExecutors, now: 
     for reason in command.suspended:
         executor.suspend(reason, command.suspended_since_s)
     return executor
+
+
+def on_distinct_slots(commands: list[KeptCommand]) -> list[KeptCommand]:
+    """Moves commands to spare slots if a later one has got theirs: they have ended, and only their upload is left."""
+    latest = {command.slot: command for command in sorted(commands, key=lambda command: command.since_s)}
+    spare = count(max([_SPARE_SLOTS_FROM, *latest]) + 1)
+    return [command if latest[command.slot] is command else replace(command, slot=next(spare)) for command in commands]
+
+
+def postpone_time_limit(executor: SlotExecutor, now: float) -> None:
+    """Gives back the time to save to a command whose warning was due while there was no agent.
+
+    Nor may one that has ended in time be taken for late before its end is told.
+    """
+    attempt = executor.queue[0]
+    limit_s = attempt.job.spec.timeout_s
+    if limit_s and not executor.suspended:
+        left_s = _ENDS_TOLD_S + (0.0 if attempt.should_stop else warnings.time_limit_lead_s(attempt))
+        executor.head_since_s = max(executor.head_since_s, now + left_s - limit_s)

@@ -7,10 +7,11 @@ import msgspec
 from depalma.agent.core import events as ev
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.monitor.messages import LEASE_OVER, STUCK
+from depalma.agent.monitor.messages import LEASE_OVER, STILL_SAVING, STUCK
 from depalma.model import Report
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
+_STILL_SAVING = "no checkpoint was committed at its end, since it did not wait for a process that may have been saving"
 #: The error codes of outcomes that the agent brought about.
 _CODES = {"timed_out": "time_limit"}
 
@@ -34,14 +35,17 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
     # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
+    was_still_saving = report.error_code == STILL_SAVING
     if attempt.forced_outcome not in ("", "returned") and was_signalled:
         code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
         if report.error_code == STUCK:
             error = f"{error}; {report.error}"
         report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
         report = warnings.with_exit_note(attempt, report)
-    elif report.error_code == STUCK:
+    elif report.error_code in (STUCK, STILL_SAVING):
         report = msgspec.structs.replace(report, error_code="")
+    if was_still_saving:
+        report = msgspec.structs.replace(report, error=f"{report.error}; {_STILL_SAVING}".removeprefix("; "))
     return report
 
 

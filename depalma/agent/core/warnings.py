@@ -23,12 +23,18 @@ def lead_time_s(attempt: LocalAttempt) -> float:
     return spec.warn_before_s or DEFAULT_WARNING_S
 
 
-def is_near_time_limit(attempt: LocalAttempt, age_s: float) -> bool:
-    """Returns whether the warning of its time limit is due."""
+def time_limit_lead_s(attempt: LocalAttempt) -> float:
+    """Returns how long before its time limit an attempt is to be warned; 0 if it would not notice."""
     spec, lead_s = attempt.job.spec, lead_time_s(attempt)
     if not spec.warn_before_s or lead_s >= spec.timeout_s:
-        lead_s = min(lead_s, spec.timeout_s / 2)  # a task that is warned at its start would never get on
-    return lead_s > 0 and age_s >= spec.timeout_s - lead_s
+        return min(lead_s, spec.timeout_s / 2)  # a task that is warned at its start would never get on
+    return lead_s
+
+
+def is_near_time_limit(attempt: LocalAttempt, age_s: float) -> bool:
+    """Returns whether the warning of its time limit is due."""
+    lead_s = time_limit_lead_s(attempt)
+    return lead_s > 0 and age_s >= attempt.job.spec.timeout_s - lead_s
 
 
 def _may_stop_early(attempt: LocalAttempt) -> bool:

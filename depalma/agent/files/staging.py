@@ -38,7 +38,6 @@ class StagingDirectory:
         )
         self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
         self._committed: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of its last checkpoint
-        self._rests: dict[AttemptRef, DirectoryReport] = {}  #: what `collect` has found besides the outputs
         self.kept_bytes = 0  #: of all files that attempts have left
         self._out = root / "blobs" / "out"
         self._limit_bytes = limit_bytes
@@ -105,11 +104,10 @@ class StagingDirectory:
             return Payload(digest=digest, size_bytes=size_bytes)
         finally:
             part.unlink(missing_ok=True)
-            self._rests[ref] = self._clear(ref)
 
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport) -> DirectoryReport:
         """Keeps the files of an ended attempt that are neither outputs nor unchanged inputs."""
-        found = self._rests.pop(ref, None) or self._clear(ref)
+        found = self._clear(ref)
         return replace(found, in_submit_dir=known.in_submit_dir, disk_bytes=max(known.disk_bytes, found.disk_bytes))
 
     def _clear(self, ref: AttemptRef) -> DirectoryReport:
@@ -128,11 +126,10 @@ class StagingDirectory:
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
-        for ref in [*self._elsewhere, *self._committed, *self._rests]:
+        for ref in [*self._elsewhere, *self._committed]:
             if ref not in live:
                 self._elsewhere.pop(ref, None)
                 self._committed.pop(ref, None)
-                self._rests.pop(ref, None)
         try:
             directories = list(self._root.iterdir())
         except OSError:  # a failed disk, which the health checks report

@@ -93,8 +93,9 @@ class TaskData:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"
-        directory = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
         tail = await self._tails.keep(action.attempt) if action.tail else None
+        self._deliver(ev.FilesStored(action.attempt))
+        directory = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
         self._deliver(
             ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem)
         )

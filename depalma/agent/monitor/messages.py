@@ -56,6 +56,7 @@ class ProcessExit(NamedTuple):
     left_files: bool = False  #: its scratch directory went to `keep_scratch`
     in_submit_dir: bool = False
     left_running: tuple[str, ...] = ()  #: names of the processes that were killed because it had ended
+    was_still_saving: bool = False  #: one of these handles the last signal that it was sent
 
 
 #: In place of a path: the terminal comes with the message, as the three standard streams.
@@ -66,3 +67,5 @@ EXEC_REFUSED, EXEC_TASK_ENDED = "visit_refused", "visit_task_over"
 STUCK = "stuck"
 #: It was killed, or not started, because its lease was over. That is no failure of the task.
 LEASE_OVER = "lease_over"
+#: In the report of a command with a checkpoint: see `was_still_saving`. agent/core turns it into words.
+STILL_SAVING = "still_saving"

@@ -506,8 +506,9 @@ class Monitor:
             self._forget_orphan(pid)
             return
         process.cut_lifeline()
-        if process.slot >= 0 and process.kill_at is None:
+        if process.slot >= 0:
             process.left_running = self._left_running(process)
+            process.was_still_saving = task_signals.may_be_saving(process)
         with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
             os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
         peak_bytes = process.reap()
@@ -598,7 +599,9 @@ class Monitor:
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
-        self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces))
+        self._tell_exit(
+            ProcessExit(process.key, status, began, ended, error, cause.code, *traces, process.was_still_saving)
+        )
         if process.slot >= 0:
             self._start_next(process.slot)
         else:

@@ -75,6 +75,7 @@ class SpawnedProcess:
         "keep_scratch",
         "key",
         "kill_at",
+        "last_signal",
         "leaf",
         "left_files",
         "left_running",
@@ -91,6 +92,7 @@ class SpawnedProcess:
         "status",
         "stuck",
         "usage",
+        "was_still_saving",
         "wrote",
     )  # fmt: skip
 
@@ -120,6 +122,8 @@ class SpawnedProcess:
         self.pipes: list[OutputPipe] = []  #: of its output, as far as the monitor copies it
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
+        self.last_signal = 0  #: the last one that it was sent and could handle
+        self.was_still_saving = False  #: see `ProcessExit`
 
     def extend_lifeline(self, until_s: float) -> None:
         """Tells a sandbox until when it may live."""
@@ -181,6 +185,7 @@ class SpawnedProcess:
         """Asks it to end, also if it is stopped, and has it killed at `kill_at`; at once if that is not `polite`."""
         self.kill_at = kill_at
         if polite:
+            self.last_signal = signal.SIGTERM
             self.signal(signal.SIGTERM)
             self.signal(signal.SIGCONT)
         else:

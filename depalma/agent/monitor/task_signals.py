@@ -14,7 +14,7 @@ _STEP = "DEPALMA_STEP"
 def send(task: SpawnedProcess, named: str) -> None:
     """Sends a signal such as `USR1` or `main:USR1` (model/signals.py) to a command, or to the task of a worker."""
     target, _, name = named.rpartition(":")
-    number = signal.Signals[f"SIG{name}"]
+    number = task.last_signal = signal.Signals[f"SIG{name}"]
     found = {pid: stat for pid in task.pids() if (stat := process_tree.stat(pid))}
     if target == "main":
         chosen = [task.pid]
@@ -28,6 +28,12 @@ def send(task: SpawnedProcess, named: str) -> None:
         chosen = [pid for pid in found if _handles(pid, number)] or list(found)
     for pid in found.keys() & chosen:
         process_tree.send_same(pid, found[pid].start, number)
+
+
+def may_be_saving(task: SpawnedProcess) -> bool:
+    """Returns whether a process that handles the last signal has outlived the main one."""
+    others = [pid for pid in task.pids() if pid != task.pid] if task.last_signal else []
+    return any(_handles(pid, task.last_signal) and not process_tree.is_stuck(pid) for pid in others)
 
 
 def _handles(pid: int, number: int) -> bool:

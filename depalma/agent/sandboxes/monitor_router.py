@@ -27,6 +27,7 @@ from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.monitor.messages import LEASE_OVER, SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
 from depalma.agent.monitor_link import MonitorConnection, MonitorLink
 from depalma.agent.sandboxes.layout import Sandboxes
+from depalma.monitor import boottime
 
 log = logging.getLogger(__name__)
 
@@ -251,7 +252,8 @@ class MonitorRouter(MonitorLink):
 
     def _check(self, sandbox: _Sandbox) -> None:
         sandbox.silent_pings += 1
-        sandbox.idle_pings += not sandbox.keys
+        if boottime() < self._lease[1]:  # during an outage it may keep a command whose files wait for their upload
+            sandbox.idle_pings += not sandbox.keys
         if sandbox.silent_pings == _SILENT_PINGS:
             log.error("the monitor of %s does not answer: it is killed", sandbox.person)
             self._kill(sandbox)

@@ -63,7 +63,7 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
 def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:
     """Adds what only the leader knows of a task on a silent host."""
     attempt = job.running.get(view.index)
-    outage = api.services.sessions.outage_of(view.id, attempt) if attempt is not None else None
+    outage = api.services.sessions.outage_of(job, view.index, attempt) if attempt is not None else None
     return view if outage is None else replace(view, outage=outage)
 
 

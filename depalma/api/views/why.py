@@ -109,7 +109,7 @@ def _outages(api: Api, job: Job) -> Iterator[Outage]:
     for host in api.state.hosts.values():
         if host.state == "suspect" and job.id in host.by_job:
             for (job_id, index, _), attempt in host.attempts.items():
-                outage = api.services.sessions.outage_of(f"{job_id}.{index}", attempt) if job_id == job.id else None
+                outage = api.services.sessions.outage_of(job, index, attempt) if job_id == job.id else None
                 if outage is not None:
                     yield outage
 

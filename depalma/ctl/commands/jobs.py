@@ -326,7 +326,8 @@ def outage_text(outage: Row, task: str) -> str:
     """Returns `h2 silent for 3m05s; this task moves at 14:32:10`."""
     now = time.time()
     moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))
-    return f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} moves at {moves}"
+    verb = "moves" if outage["runs_again"] else "ends"
+    return f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} {verb} at {moves}"
 
 
 def _reason(task: Row) -> str:

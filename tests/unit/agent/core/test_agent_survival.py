@@ -24,7 +24,9 @@ def running(rig_of: Any, spec: JobSpec, *, granted: bool = True) -> Any:
     """Returns a core whose last heartbeat was at 100, and which has run LONG for a second."""
     rig = rig_of()
     rig(WELCOME)
-    rig.assign(LONG, spec=spec)
+    for action in rig.assign(LONG, spec=spec):
+        if isinstance(action, ev.Prepare):
+            rig(ev.Prepared(action.need))
     rig(ev.WorkerReady(1))
     asked = rig.one(rig(ev.Tick(), after_s=1.0), ev.RequestLeases)
     if granted:
@@ -108,7 +110,22 @@ def test_the_next_agent_resumes_what_the_last_one_has_suspended(rig_of: Any) -> 
     new.none(new(ev.Tick(), after_s=3.0), ev.StopCommand)
 
 
-@pytest.mark.parametrize(("outcome", "runs"), [("returned", True), ("succeeded", False)])
-def test_a_recorded_end_counts_but_an_earlier_return_does_not(rig_of: Any, outcome: str, runs: bool) -> None:
-    core = successor(rig_of, running(rig_of, command()), Report(*LONG, outcome)).core
-    assert (LONG in core.attempts, LONG in core.pending) == (runs, not runs)
+def test_an_earlier_return_of_a_running_command_is_not_reported_again(rig_of: Any) -> None:
+    core = successor(rig_of, running(rig_of, command()), Report(*LONG, "returned")).core
+    assert (LONG in core.attempts, LONG in core.pending) == (True, False)
+
+
+def test_a_command_gets_its_time_to_save_although_its_limit_passed_without_an_agent(rig_of: Any) -> None:
+    new = successor(rig_of, running(rig_of, command(timeout_s=10.0, warn_signal="USR1", warn_before_s=3.0)))
+    new.none(new(ev.Tick()), ev.Signal, ev.StopCommand)
+    new.one(new(ev.Tick(), after_s=2.0), ev.Signal)
+    new.none(new(ev.Tick(), after_s=2.5), ev.StopCommand)
+    new.one(new(ev.Tick(), after_s=0.5), ev.StopCommand)
+
+
+@pytest.mark.parametrize(("outcome", "code", "on_disk"), [("succeeded", 0, {LONG: "succeeded"}), ("failed", 85, {})])
+def test_a_certain_outcome_is_on_disk_during_the_last_commit(
+    rig_of: Any, outcome: str, code: int, on_disk: Any
+) -> None:
+    rig = running(rig_of, command(checkpoint="state", checkpoint_exit_code=85))
+    assert rig.outcomes(rig.end(LONG, outcome=outcome, exit_code=code)) == on_disk

@@ -11,6 +11,7 @@ import pytest
 from depalma.agent.files.staging import StagingDirectory
 from depalma.archive import ArchiveError
 from depalma.files import task_files
+from depalma.model.working_directory import DirectoryReport
 
 
 @pytest.fixture
@@ -27,7 +28,10 @@ def collect(done: Path, *globs: str) -> None:
     aside = done.rename(done.parent.parent / "aside")
     stage = StagingDirectory(aside.parent, 1 << 20)  # which begins empty
     aside.rename(done)
-    stage.collect((1, 0, 1), globs)
+    try:
+        stage.collect((1, 0, 1), globs)
+    finally:
+        stage.keep_rest((1, 0, 1), DirectoryReport())
 
 
 def test_a_directory_in_a_directory_a_thousand_times_is_refused(done: Path) -> None:
