@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import signal
 from pathlib import Path
 from typing import Any
@@ -68,10 +69,45 @@ async def test_nothing_that_was_printed_is_lost_at_a_kill(slot: Slot, isolate: b
 
 async def test_output_that_cannot_be_kept_is_not_that_of_the_next_task(slot: Slot) -> None:
     (slot.agent.root / f"output/{slot.job + 1}").write_text("in the way, as a full disk would be")
-    await slot.run("print('first')")
+    await slot.start("print('first')")
+    assert (await slot.report()).error == "its output could not be written: File exists"
     await slot.run("print('second')")
 
     assert await slot.output() == b"second\n"
+
+
+@in_both_kinds_of_worker
+async def test_a_function_fails_if_a_part_of_its_output_finds_no_room(slot: Slot, isolate: bool) -> None:
+    assert slot.agent.process is not None
+    await slot.run("pass", isolate=isolate)
+    limits = resource.prlimit(slot.agent.process.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(slot.agent.process.pid, resource.RLIMIT_FSIZE, (200_000, limits[1]))
+    try:
+        await slot.start("print('x' * 500_000)", "print('x' * 500_000); 1 / 0", "print('fits')", isolate=isolate)
+        returned, raised, fitted = [await slot.report(task) for task in range(3)]
+    finally:
+        resource.prlimit(slot.agent.process.pid, resource.RLIMIT_FSIZE, limits)
+
+    assert (returned.outcome, returned.error_code, returned.result) == ("failed", "bad_outputs", None)
+    assert returned.error == "its output could not be written: File too large"
+    assert (await slot.output()).startswith(b"xxx")
+    assert returned.error in raised.error
+    assert raised.error.endswith("ZeroDivisionError: division by zero\n")
+    assert fitted.outcome == "succeeded"
+
+
+async def test_a_function_fails_if_the_file_for_its_output_cannot_be_created(slot: Slot) -> None:
+    await slot.run("pass")
+    spool = slot.agent.root / "spool"
+    moved = spool.rename(spool.with_name("moved"))
+    try:
+        await slot.start("print('lost', file=sys.stderr)", "pass")
+        printing, silent = await slot.report(0), await slot.report(1)
+    finally:
+        moved.rename(spool)
+
+    assert printing.error == "its output could not be written: No such file or directory"
+    assert silent.outcome == "succeeded"
 
 
 @in_both_kinds_of_worker

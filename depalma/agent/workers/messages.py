@@ -31,6 +31,6 @@ class Outcome(NamedTuple):
     digest: str = ""  #: the name of the file with the pickle otherwise
     size_bytes: int = 0
     error: str = ""  #: empty if it succeeded
-    exit_code: int | None = None  #: this and the rest: of an isolated task whose process died
+    exit_code: int | None = None  #: this and the signal: of an isolated task whose process died
     signal: int | None = None
     error_code: str = ""

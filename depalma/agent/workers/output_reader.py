@@ -17,11 +17,12 @@ _SMALL_BYTES, _PAUSE_S = 4096, 0.005
 class OutputReader:
     """Copies from a pipe to a spool file until it is closed. Errors: OSError, ValueError."""
 
-    def __init__(self, pipe: int, spool: str) -> None:
-        if not stat.S_ISFIFO(os.fstat(pipe).st_mode):
+    def __init__(self, pipe: int, spool: str, loss_pipe: int) -> None:
+        if not all(stat.S_ISFIFO(os.fstat(fd).st_mode) for fd in (pipe, loss_pipe)):
             raise ValueError("its output is no pipe")
         self._pipe = reopen(pipe)
-        _keep_descriptors_available(self._pipe)
+        self._loss_pipe = reopen(loss_pipe)
+        _keep_descriptors_available(self._loss_pipe)
         self._spool = spool
         self._loop = asyncio.get_running_loop()
         self._pause: asyncio.TimerHandle | None = None
@@ -41,7 +42,7 @@ class OutputReader:
         except BlockingIOError:
             return 0  # The worker is copying. The agent never waits for it, since it may be suspended.
         try:
-            return copy_to_spool(self._pipe, self._spool)
+            return copy_to_spool(self._pipe, self._spool, self._loss_pipe)
         finally:
             fcntl.flock(self._pipe, fcntl.LOCK_UN)
 
@@ -50,12 +51,13 @@ class OutputReader:
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._pipe)
-        copy_to_spool(self._pipe, self._spool)
+        copy_to_spool(self._pipe, self._spool, self._loss_pipe)
         os.close(self._pipe)
+        os.close(self._loss_pipe)
 
 
 def _keep_descriptors_available(newest: int) -> None:
-    """Each worker costs the agent four descriptors, and the usual soft limit of 1024 is too low for a large host."""
+    """Each worker costs the agent six descriptors, and the usual soft limit of 1024 is too low for a large host."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if newest > soft // 2:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(2 * soft, hard), hard))

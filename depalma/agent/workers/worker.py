@@ -36,7 +36,7 @@ from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_snapshot import ObjectSnapshot
-from depalma.agent.workers.output_pipes import SUFFIXES, OutputPipe, prepare_streams
+from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.log_levels import LOG_LEVELS
@@ -104,8 +104,6 @@ class Worker:
         self.sock = sock
         self.result_limit_bytes = result_limit_bytes
         self.root = root
-        self.output_limit_bytes = output_limit_bytes
-        self.spool = f"{root}/spool/w{number}"
         self.scratch = f"{root}/scratch/w{number}"
         self.jobs: dict[int, WorkerJob] = {}
         self.pid = os.getpid()
@@ -114,7 +112,8 @@ class Worker:
         self._libraries = libraries
         self._baseline: Baseline | None = None
         self._usage = UsageMeter()
-        self._pipes = [OutputPipe(descriptor, self.spool) for descriptor in SUFFIXES]
+        self._output = WorkerOutput(f"{root}/spool/w{number}", output_limit_bytes)
+        self._exec_marker = f"w{number}.visited".encode()  #: in the spool directory, while users run commands here
         self._log_levels = log_levels.CallerLevels()
         self._task_variables: dict[str, str] = {}  #: of the last task
         self._attempt_and_fence: tuple[int, int] | None = None  #: as the environment has them, if that is known
@@ -130,7 +129,7 @@ class Worker:
 
     def serve(self) -> None:
         """Runs tasks until the agent closes the socket, or one has left this process tainted."""
-        socket.send_fds(self.sock, [marshal.dumps(("ready",))], [pipe.fd for pipe in self._pipes])
+        socket.send_fds(self.sock, [marshal.dumps(("ready",))], self._output.descriptors)
         buffer = memoryview(bytearray(MESSAGE_BYTES))  # `recv` would map and unmap so much for each message
         while True:
             data = buffer[: self.sock.recv_into(buffer)]
@@ -198,11 +197,10 @@ class Worker:
 
         def work() -> Outcome:
             self.pid = os.getpid()
-            for pipe in self._pipes:
-                os.close(pipe.fd)  # They would count against the task's limit of open files.
+            self._output.close()  # Its descriptors would count against the task's limit of open files.
             return self._work(task)
 
-        outcome = isolated.run(work, job.limits, self.scratch, tuple(pipe.spool for pipe in self._pipes))
+        outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
         if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
             self._tell(isolated.learnt)
         self._answer(task, outcome, isolated.usage, started_at)
@@ -211,9 +209,11 @@ class Worker:
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         wrote = False
-        for pipe in self._pipes:
-            if pipe.end_task():
-                wrote |= self._keep_output(task, pipe)
+        if self._output.end_task():
+            wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
+            loss = self._output.take_loss()
+            if loss is not None:
+                outcome = _with_lost_output(outcome, loss)
         left_files = self._renew_scratch(task.keep_scratch)
         self._tell_modules()
         ref = task.job, task.task, task.attempt
@@ -235,18 +235,17 @@ class Worker:
         package = isolated.preload(job.unforkable)
         if package:
             self._say("unforkable", [package])
-        for pipe in self._pipes:
-            if pipe.end_task():
-                os.unlink(pipe.spool)  # What the modules have printed is no output of the next task.
+        if self._output.end_task():
+            self._output.discard()  # What the modules have printed is no output of the next task.
         self._renew_scratch("")
         return not package
 
     def _await_exec_sessions(self) -> None:
         """Waits until what users ran inside the last task is gone: the next one starts alone, in an empty directory."""
-        marker = f"{self.spool}.visited"
-        if not os.access(marker, os.F_OK):
+        marker, directory = self._exec_marker, self._output.directory
+        if not os.access(marker, os.F_OK, dir_fd=directory):
             return
-        while os.path.exists(marker):
+        while os.access(marker, os.F_OK, dir_fd=directory):
             sleep(0.002)  # the agent knows that the task has ended, and kills them
         self._renew_scratch("")
 
@@ -361,23 +360,6 @@ class Worker:
             # The disk is full; a short exception that says the same needs none.
             return self._pack(pickle.dumps(RuntimeError(error.rstrip().rsplit("\n", 1)[-1][:900])))
 
-    def _keep_output(self, task: WorkerTask, pipe: OutputPipe) -> bool:
-        """Moves a spool file to the task's own name. Returns whether it had output that could be kept."""
-        directory = f"{self.root}/output/{task.job}"
-        with suppress(OSError):
-            size_bytes = os.stat(pipe.spool).st_size
-            if size_bytes > self.output_limit_bytes:
-                from depalma.agent.monitor.output_limit import shorten
-
-                shorten(pipe.spool, self.output_limit_bytes)
-            if size_bytes:
-                os.makedirs(directory, mode=0o700, exist_ok=True)
-                os.rename(pipe.spool, f"{directory}/{task.task}.{task.attempt}.{pipe.suffix}")
-                return True
-        with suppress(OSError):
-            os.unlink(pipe.spool)  # It must not become the output of the next task.
-        return False
-
     def _renew_scratch(self, keep: str) -> bool:
         """Gives the next task an empty directory; returns whether this one had to go to `keep`, or to the trash."""
         try:
@@ -399,6 +381,14 @@ class Worker:
                 os.rename(self.scratch, target)
         os.mkdir(self.scratch, 0o700)
         return True
+
+
+def _with_lost_output(outcome: Outcome, reason: str) -> Outcome:
+    """Fails a task whose output is incomplete, since its function saw no error. One that has failed keeps its cause."""
+    message = f"its output could not be written: {reason}"
+    if outcome.error:
+        return outcome._replace(error=f"{message}\n{outcome.error}")  # Summaries show the last line.
+    return Outcome(error=message, error_code="bad_outputs")
 
 
 def describe(problem: BaseException) -> str:

@@ -110,11 +110,12 @@ class WorkerHandle:
                 yield report
 
     def _receive_ready(self) -> None:
-        """Reads the first message, which brings the pipes of the worker's stdout and stderr."""
-        _, pipes, _, _ = socket.recv_fds(self.near, MESSAGE_BYTES, len(SUFFIXES))
+        """Reads the first message, which brings the pipes of the worker's stdout and stderr, and its loss pipe."""
+        _, pipes, _, _ = socket.recv_fds(self.near, MESSAGE_BYTES, len(SUFFIXES) + 1)
         try:
-            for pipe, suffix in zip(pipes, SUFFIXES.values(), strict=True):
-                self._output_readers.append(OutputReader(pipe, f"{self.spool_stem}.{suffix}"))
+            *streams, loss_pipe = pipes
+            for pipe, suffix in zip(streams, SUFFIXES.values(), strict=True):
+                self._output_readers.append(OutputReader(pipe, f"{self.spool_stem}.{suffix}", loss_pipe))
         finally:
             for pipe in pipes:
                 os.close(pipe)
