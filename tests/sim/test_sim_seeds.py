@@ -84,6 +84,7 @@ def test_a_seed_that_fails_fails_the_same_way_ten_times_out_of_ten() -> None:
 NEAR = {
     "any-twin-taken": 73, "joined-ignored": 6, "lease-from-answer": 4, "lease-read": 2, "moved-at-lease": 162,
     "new-leader-impatient": 4, "no-sync": 1, "sent-before-commit": 76, "vote-not-stored": 13,
+    "leader-deadline-earlier": 7, "monitor-deadline-later": 7, "stale-checkpoint-taken": 7,
 }  # fmt: skip
 
 

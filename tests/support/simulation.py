@@ -116,7 +116,7 @@ class Simulation:
             self._mix_clocks(random)
         if jobs:
             self.load = load = (LoneCallLoad if 0.3 <= rng < 0.4 else JobLoad)(self.cluster, random)
-            load.hosts.has_long_leases = self.seed % 2 == 1
+            load.hosts.has_long_leases = self.seed % 4 == 3
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)
             self.fault_injector = FaultInjector(self.cluster, random)

@@ -57,6 +57,8 @@ def test_a_long_task_of_a_silent_host_waits_for_its_deadline_or_an_administrator
         client.declare_host_lost("h1")
 
     cluster.pause("h1")
+    wait_until(lambda: client.host("h1").state == "suspect")
+    assert "host h1, which does not answer" in ctl("logs", str(long.id), code=None).stderr
     cluster.kill("m1", signal.SIGKILL)  # the next leader has only the log to go by
     cluster.restart("m1", wait_s=0)
 

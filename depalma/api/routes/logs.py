@@ -125,9 +125,12 @@ class OutputReader:
         ref = (self._job, self._index, self.attempt)
         known = self._api.state.hosts.get(host)
         here = known is not None and known.state not in ("lost", "down")
+        is_silent = known is not None and known.is_silent  # that may last for hours, so nobody waits for its answer
         patient = here and self._is_over()  # the host has all of the output, and may just be reconnecting
         ask = self._api.services.sessions.queries.output
-        output = await ask(host, ref, self._stream, offset, limit, ASK_S, patient=patient, search=search)
+        output = None
+        if not is_silent:
+            output = await ask(host, ref, self._stream, offset, limit, ASK_S, patient=patient, search=search)
         if output is not None and not output.error:
             ended = output.ended and offset + len(output.data) >= output.size_bytes
             found = None if output.hits is None else (list(output.hits), output.searched_to)

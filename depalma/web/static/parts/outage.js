@@ -3,9 +3,12 @@
 import { html } from "../core/html.js";
 import { hostLink, Notice, when } from "./layout.js";
 
-export const outageNotice = ({ task, host, silent_since, moves_at, runs_again }) => html`
-  <${Notice} tone="idle" icon="clock">
-    ${hostLink(host)} has been silent since ${when(silent_since)}.
-    ${" "}Unless it is heard before, task ${task} ${runs_again ? "moves" : "ends"} at ${when(moves_at)}.
-  <//>
-`;
+export function outageNotice({ task, host, silent_since, moves_at, runs_again }) {
+  const verb = runs_again ? "moves" : "ends";
+  return html`
+    <${Notice} tone="idle" icon="clock">
+      <p>${hostLink(host)} has been silent since ${when(silent_since)}.</p>
+      <p>Unless it is heard before, task ${task} ${verb} at ${when(moves_at)}.</p>
+    <//>
+  `;
+}

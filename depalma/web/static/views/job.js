@@ -12,6 +12,7 @@ import { editJob, JOB_CONTROL, controlJobs } from "../parts/job-actions.js";
 import { elapsed, jobTitle } from "../parts/job-columns.js";
 import { TaskList, TaskMap } from "../parts/job-tasks.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, tags, taskLink } from "../parts/layout.js";
+import { outageNotice } from "../parts/outage.js";
 import { Output } from "../parts/output.js";
 import { FINAL, State, wordOf } from "../parts/state.js";
 import { Onward, Table } from "../parts/table.js";
@@ -174,7 +175,10 @@ function Actions({ job, me }) {
 
 function Body({ job, query, me }) {
   const kept = me.mayRead(job) && !job.archived;
+  const running = useView(job.tasks.running > 0 && `/v1/jobs/${job.id}/tasks`, { state: "running", limit: 100 }).data;
+  const outages = (running?.tasks ?? []).map((task) => task.outage).filter(Boolean);
   return html`
+    ${outages.slice(0, 3).map(outageNotice)}
     ${job.archived &&
     html`
       <${Notice} tone="idle" icon="record">
