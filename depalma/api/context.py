@@ -153,11 +153,15 @@ class Api:
         command = await as_stored(command, self.state)
         lock = self._locks.get(type(command))
         if lock is None:
-            return await self.services.execute(self.permitted(command), self.origin(command))
+            return await self._propose(command)
         async with lock:
             if isinstance(command, AddCode | AppendCode) and self.caller.role != "admin":
                 await self._code_names.check(command, self.caller, self.state)
-            return await self.services.execute(self.permitted(command), self.origin(command))
+            return await self._propose(command)
+
+    async def _propose(self, command: AnyCommand) -> Applied:
+        await self.state_at_rest()  # the job of a paused dry run must not pass for the caller's: its id goes to another
+        return await self.services.execute(self.permitted(command), self.origin(command))
 
     def permitted(self, command: AnyCommand) -> AnyCommand:
         """Returns a command as the caller may propose it now. Errors: Problem."""

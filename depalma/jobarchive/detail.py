@@ -66,6 +66,8 @@ def decode(detail: bytes) -> JobRecord:
 
 def _decoded(data: Raw, kind: Any) -> Any:
     if len(data) > _PIECE_BYTES:
+        if kind is bytes:
+            return _decoder(memoryview).decode(data)  # a column of 80 MB is not copied
         if get_origin(kind) is list:
             entry = _decoder(get_args(kind)[0])
             return [entry.decode(each) for each in _decoder(list[Raw]).decode(data)]

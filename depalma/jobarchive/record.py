@@ -22,7 +22,7 @@ from depalma.model.jobs import Alternative, further_requests
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
-from depalma.state.completions import CompletionsRecord, SharedOutcome
+from depalma.state.completions import Completions, CompletionsRecord, SharedOutcome
 from depalma.state.jobs import NOTHING_DONE, Job
 from depalma.state.queries.views import command_of, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
@@ -191,33 +191,43 @@ def _shuffled(column: list[bytes], size: int, *, drop: int = 0) -> bytes:
     return b"".join(planes)
 
 
-def _in_order(data: bytes, size: int) -> bytes:
-    """Undoes `_shuffled`."""
+def _in_order(data: bytes, size: int, rows: range) -> bytes:
+    """Undoes `_shuffled` for some rows."""
     count, rest = divmod(len(data), size)
     if rest:
         raise BadRecord("a column has a wrong length")
-    made = bytearray(len(data))
+    made = bytearray(size * len(rows))
     for place in range(size):
-        made[place::size] = data[place * count : (place + 1) * count]
+        made[place::size] = data[place * count + rows.start : place * count + rows.stop]
     return bytes(made)
+
+
+def _completions(done: CompletionsRecord, first_index: int) -> Completions:
+    """Unpacks the columns part by part, so that no single copy holds the interpreter for long."""
+    made, count = Completions(first_index), len(done.tasks) // 8
+    for start in range(0, max(1, count), _ROWS):
+        rows = range(start, min(start + _ROWS, count))
+        part = replace(
+            done,
+            tasks=_in_order(done.tasks, 8, rows),
+            started=_in_order(done.started, 8, rows),
+            finished=_in_order(done.finished, 8, rows),
+            outcomes=_in_order(done.outcomes, 4, rows),
+            results=[None] * len(rows),
+            table=done.table[rows.start : rows.stop],  # there are never more outcomes than rows
+            usage=done.usage[8 * rows.start : 8 * rows.stop],
+        )
+        made.extend(part, {})
+    return made
 
 
 def unpack(detail: bytes) -> Job:
     """Returns the job for the views of the state, without its arguments and results. Errors: BadRecord."""
     try:
         stored = details.decode(detail)
+        job = job_of(replace(stored, done=None), {})
         if stored.done is not None:
-            done = stored.done
-            rows = len(done.tasks) // 8
-            stored.done = replace(
-                done,
-                tasks=_in_order(done.tasks, 8),
-                started=_in_order(done.started, 8),
-                finished=_in_order(done.finished, 8),
-                outcomes=_in_order(done.outcomes, 4),
-                results=[None] * rows,
-            )
-        job = job_of(stored, {})
+            job.done = _completions(stored.done, job.first)
         if len(job.done) != sum(job.tally):
             job.done.recount(lambda index: job.states[index - job.first] in FINAL_CODES)
     except (zlib.error, msgspec.MsgspecError, ValueError, TypeError, IndexError, KeyError) as error:

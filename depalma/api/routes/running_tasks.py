@@ -38,7 +38,7 @@ _REQUEUE, _SIGNAL = BodyDecoder(TasksToRequeue), BodyDecoder(SignalToSend)
 
 async def requeue(api: Api, request: web.Request) -> web.StreamResponse:
     """Ends running tasks and queues them again."""
-    wanted: TasksToRequeue = _REQUEUE.decode(request, await api.body(request))
+    wanted: TasksToRequeue = await api.parsed(request, _REQUEUE)
     job = _job_with(api, request, wanted.tasks or ())
     applied = await api.execute(RequeueTasks(idempotency_key(request), job.id, wanted.tasks, now(), wanted.by))
     assert isinstance(applied.value, int)
@@ -47,7 +47,7 @@ async def requeue(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def send_signal(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a signal to running tasks: to all of them, or to none if one cannot be reached. It is not replicated."""
-    wanted: SignalToSend = _SIGNAL.decode(request, await api.body(request))
+    wanted: SignalToSend = await api.parsed(request, _SIGNAL)
     try:
         name = signal_named(wanted.signal)
     except ValueError as error:

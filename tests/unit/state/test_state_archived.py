@@ -232,8 +232,10 @@ def test_a_detail_in_pieces_is_the_msgpack_that_every_release_reads_and_writes(b
     for attempt in (1, 2):
         refs = [(job.id, index, attempt) for index in range(7)]
         bench.assign(*refs)
-        bench.finish(*refs, outcome="failed", error="no")
+        bench.finish(*refs, outcome="failed", error="no", usage=(0.5, 4096))
     whole = archived(job).detail
+    tasks = list(task_views(bench.state, records.unpack(whole)))
+    monkeypatch.setattr(records, "_ROWS", 3)
     monkeypatch.setattr(details, "_PIECE_ENTRIES", 2)
     monkeypatch.setattr(details, "_PIECE_BYTES", 10)
     in_pieces = archived(job).detail
@@ -242,3 +244,4 @@ def test_a_detail_in_pieces_is_the_msgpack_that_every_release_reads_and_writes(b
     assert in_pieces != whole
     assert msgspec.msgpack.decode(zlib.decompress(in_pieces)[1:], type=JobRecord) == expected
     assert details.decode(whole) == details.decode(in_pieces) == expected
+    assert list(task_views(bench.state, records.unpack(in_pieces))) == tasks
