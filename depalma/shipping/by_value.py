@@ -12,7 +12,7 @@ import io
 import operator
 import sys
 from collections.abc import Callable, Iterable
-from types import CellType, CodeType, FunctionType, ModuleType
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 import cloudpickle
@@ -23,6 +23,9 @@ from depalma.shipping.standard_objects import Reduction
 
 #: Each `object()` is looked for in all modules, which takes milliseconds. More than so many are data.
 _MOST_BARE_SENTINELS = 200
+#: Every pickle with steps names several of cloudpickle's functions, and asking it about each would take as long as
+#: pickling a small function.
+_CLOUDPICKLE = cloudpickle.Pickler.__module__
 
 
 class Extras(NamedTuple):
@@ -49,7 +52,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.has_classes = False
         self.extras = Extras()  #: those that are sent
         self.wanted_extras = Extras()
-        #: May give the reduction of any object.
+        #: May give the reduction of any object that is no function, class or module.
         self.reduce_first: Callable[[object], Reduction | None] = lambda _: None
         self._script = vars(sys.modules["__main__"])
         self._script_globals: Applied | None = None
@@ -65,10 +68,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         if kind is Applied:
             return value.__reduce__()
-        if reduced := self.reduce_first(value):
-            return reduced
         if kind is CodeType:
             return self._reduce_code(value)
+        if kind is FunctionType and value.__module__ == _CLOUDPICKLE:
+            return NotImplemented
         if kind is FunctionType or issubclass(kind, type):
             reduced = super().reducer_override(value)
             if reduced is not NotImplemented:
@@ -77,8 +80,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.modules.add(value.__name__)
             if value is sys.modules["__main__"]:  # in a task it is of a class that cloudpickle does not know
                 return __import__, ("__main__",)
-        elif reduced := self._reduce_object(value):
-            return reduced
+        elif kind is not BuiltinFunctionType:
+            reduced = self.reduce_first(value) or self._reduce_object(value)
+            if reduced:
+                return reduced
         # Of an object that is not callable, the class comes by.
         module = getattr(value, "__module__", None) if callable(value) else None
         if type(module) is str:
@@ -155,7 +160,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return class_parts.reduce_class(cls, reduced, is_named=is_named, companions=companions)
 
     def _allow_per_process(self, values: Iterable[object]) -> None:
-        self._per_process.update(id(value) for value in values if type(value) in standard_objects.PER_PROCESS)
+        for value in values:
+            if type(value) in standard_objects.PER_PROCESS:
+                self._per_process.add(id(value))
 
     def _reduce_object(self, value: Any) -> Reduction | None:
         kind: Any = type(value)
