@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -406,3 +407,10 @@ async def test_tasks_that_need_half_a_cpu_run_two_on_a_slot(
     (tmp_path / "release").touch()
     for task in range(5):
         assert (await leader.report((1, task, 1))).outcome == "succeeded"
+
+
+async def test_python_prints_unbuffered_unless_the_job_says_otherwise(renewed: FakeLeader) -> None:
+    argv = (sys.executable, "-Sc", "import os; print('epoch 1'); os.kill(os.getpid(), 9)")
+    for job, env, printed in ((1, {}, b"epoch 1\n"), (2, {"PYTHONUNBUFFERED": ""}, b"")):
+        await renewed.run(JobSpec(kind="command", argv=argv, env=env), job=job)
+        assert (await renewed.ask_output((job, 0, 1))).data == printed

@@ -20,26 +20,31 @@ from depalma.agent.monitor.namespaces import call
 
 #: The most that a program without privileges can make a pipe hold, so one read empties it.
 _PIPE_BYTES = 1024 * 1024
+#: Pipes that stayed empty are kept for the next commands: new ones would cost a short command a tenth more.
+_MOST_SPARE = 4
 _PR_SET_NAME = 15
 _buffer = memoryview(bytearray(_PIPE_BYTES))
 
 
 class OutputPipe:
-    """The reading end of a pipe, and the file that it is copied to. It owns both descriptors."""
+    """A pipe, and the file that it is copied to. With the writing end kept open, its end wakes nobody."""
 
-    __slots__ = ("errno", "file", "pipe")
+    __slots__ = ("errno", "file", "reader", "was_used", "writer")
 
-    def __init__(self, pipe: int, file: int) -> None:
-        self.pipe = pipe
+    def __init__(self, reader: int, writer: int, file: int = -1) -> None:
+        self.reader = reader
+        self.writer = writer
         self.file = file
+        self.was_used = False
         self.errno = 0  #: why some output could not be written
 
     def copy(self) -> int:
         """Copies what is in the pipe now, and returns its size. What the file does not take is dropped."""
         try:
-            size_bytes = os.readv(self.pipe, [_buffer])
+            size_bytes = os.readv(self.reader, [_buffer])
         except BlockingIOError:
             return 0
+        self.was_used = True
         written = 0
         try:
             while written < size_bytes:
@@ -48,43 +53,13 @@ class OutputPipe:
             self.errno = error.errno or 0
         return size_bytes
 
-    def close(self) -> None:
-        """Copies the rest, and closes both descriptors."""
+    def close_file(self) -> None:
+        """Copies the rest, and closes the file."""
         self.copy()
-        os.close(self.pipe)
         try:
             os.close(self.file)
         except OSError as error:  # NFS may report a full disk only now
             self.errno = error.errno or 0
-
-
-def insert_pipes(streams: list[int], pipes: list[OutputPipe], opened: list[int]) -> None:
-    """Replaces standard output and error among the `streams` by pipes, where they are regular files.
-
-    The pipes are added to `pipes`, and their writing ends to `opened`. Errors: OSError.
-    """
-    # Two streams into one file share a pipe, which keeps their order.
-    writers: dict[tuple[int, int], int] = {}
-    for number in (1, 2):
-        if streams[number] < 0:
-            continue
-        status = os.fstat(streams[number])
-        if not stat.S_ISREG(status.st_mode):
-            continue
-        file_id = status.st_dev, status.st_ino
-        if file_id not in writers:
-            reader, writer = os.pipe2(os.O_CLOEXEC)
-            opened += reader, writer
-            pipes.append(_open(reader, streams[number]))
-            writers[file_id] = writer
-        streams[number] = writers[file_id]
-
-
-def _open(reader: int, file: int) -> OutputPipe:
-    # A pipe that its reader has also opened for writing never reports its end, which saves two wake-ups a command.
-    pipe = os.open(f"/proc/self/fd/{reader}", os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
-    leave_spare(pipe, "a pipe for its output")
-    return OutputPipe(pipe, os.dup(file))
 
 
 class OutputCopier:
@@ -93,40 +68,81 @@ class OutputCopier:
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._pipes: dict[int, OutputPipe] = {}
+        self._spare: list[OutputPipe] = []
 
     def fileno(self) -> int:
         """Returns the descriptor to wait for."""
         return self._epoll.fileno()
 
-    def add(self, pipes: list[OutputPipe]) -> None:
-        """Begins to copy these pipes."""
-        for output in pipes:
-            self._pipes[output.pipe] = output
-            self._epoll.register(output.pipe, select.EPOLLIN)
+    def add(self, output: OutputPipe) -> OutputPipe:
+        """Begins to copy a pipe, and returns it."""
+        self._pipes[output.reader] = output
+        self._epoll.register(output.reader, select.EPOLLIN)
+        return output
+
+    def insert_pipes(self, streams: list[int], pipes: list[OutputPipe]) -> None:
+        """Replaces standard output and error among the `streams` by pipes, where they are regular files.
+
+        The pipes are added to `pipes`. Errors: OSError.
+        """
+        # Two streams into one file share a pipe, which keeps their order.
+        by_file: dict[tuple[int, int], OutputPipe] = {}
+        for number in (1, 2):
+            if streams[number] < 0:
+                continue
+            status = os.fstat(streams[number])
+            if not stat.S_ISREG(status.st_mode):
+                continue
+            file_id = status.st_dev, status.st_ino
+            if file_id not in by_file:
+                output = by_file[file_id] = self._spare.pop() if self._spare else self._new_pipe()
+                output.file = os.dup(streams[number])
+                pipes.append(output)
+            streams[number] = by_file[file_id].writer
+
+    def _new_pipe(self) -> OutputPipe:
+        reader, writer = os.pipe2(os.O_CLOEXEC)
+        try:
+            leave_spare(writer, "a pipe for its output")
+        except OSError:
+            os.close(reader)
+            raise
+        os.set_blocking(reader, False)
+        return self.add(OutputPipe(reader, writer))
 
     def copy(self) -> int:
         """Copies what is in the pipes now, and returns its size."""
         return sum(self._pipes[pipe].copy() for pipe, _ in self._epoll.poll(0))
 
-    def finish(self, pipes: list[OutputPipe]) -> int:
-        """Copies the rest of these pipes and closes them. Returns the errno of a write that failed, or 0."""
+    def finish(self, pipes: list[OutputPipe], *, reusable: bool = False) -> int:
+        """Copies the rest of these pipes. Returns the errno of a write that failed, or 0.
+
+        `reusable`: no process can have them open any more.
+        """
         errno = 0
         while pipes:
             output = pipes.pop()
-            if self._pipes.pop(output.pipe, None):
-                self._epoll.unregister(output.pipe)
-            output.close()
+            output.close_file()
+            output.file = -1
             errno = errno or output.errno
+            if reusable and not (output.was_used or output.errno) and len(self._spare) < _MOST_SPARE:
+                os.set_blocking(output.writer, True)  # the command may have changed that
+                self._spare.append(output)
+            else:
+                del self._pipes[output.reader]
+                self._epoll.unregister(output.reader)
+                os.close(output.reader)
+                os.close(output.writer)
         return errno
 
 
 def hand_to_relay(streams: list[int], relay_socket: int) -> None:
     """Inserts pipes for the files that a forked command has opened itself, and sends both to its relay."""
     pipes: list[OutputPipe] = []
-    insert_pipes(streams, pipes, [])
+    OutputCopier().insert_pipes(streams, pipes)
     with socket.socket(fileno=relay_socket) as sock:
         for output in pipes:
-            socket.send_fds(sock, [b"+"], [output.pipe, output.file])
+            socket.send_fds(sock, [b"+"], [output.reader, output.writer, output.file])
 
 
 def relay(_: ChildMessages, descriptors: list[int]) -> NoReturn:
@@ -145,8 +161,7 @@ def relay(_: ChildMessages, descriptors: list[int]) -> NoReturn:
         poller.poll()
         copier.copy()
         with contextlib.suppress(BlockingIOError):
-            fds = socket.recv_fds(sock, 1, 2)[1]
+            fds = socket.recv_fds(sock, 1, 3)[1]
             if not fds:
                 os._exit(copier.finish(pipes))
-            pipes.append(OutputPipe(*fds))
-            copier.add(pipes[-1:])
+            pipes.append(copier.add(OutputPipe(*fds)))

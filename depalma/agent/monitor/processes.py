@@ -31,7 +31,6 @@ from depalma.agent.monitor.messages import (
     ProcessExit,
     SpawnRequest,
 )
-from depalma.agent.monitor.output_pipes import OutputCopier
 from depalma.agent.monitor.process_suspender import ProcessSuspender
 from depalma.agent.monitor.sandbox_links import SandboxLink
 from depalma.agent.monitor.spawner import (
@@ -91,7 +90,7 @@ class Monitor:
         self.spawner = Spawner(self.slot_directories, groups)
         self.suspender = ProcessSuspender(groups)
         self.unkillable = UnkillableProcesses()
-        self.output = OutputCopier()
+        self.output = self.spawner.output
         self._children = process_tree.OwnChildren()
         self.deadlines = Deadlines()
         self.due_s = 0.0  #: the first deadline that is not known to have been kept; 0 = there is none
@@ -286,7 +285,6 @@ class Monitor:
         """Begins to watch a process that has just been started."""
         self.by_pid[process.pid] = self.by_key[process.key] = process
         self.suspender.look_soon()
-        self.output.add(process.pipes)
         if process.relay is not None:
             self.look_after(process.relay)
 
@@ -507,8 +505,7 @@ class Monitor:
             return
         process.cut_lifeline()
         if process.slot >= 0:
-            process.left_running = self._left_running(process)
-            process.was_still_saving = task_signals.may_be_saving(process)
+            self._note_what_is_left(process)
         with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
             os.killpg(pid, signal.SIGKILL)  # the zombie holds the number of its group: this can reach no one else
         peak_bytes = process.reap()
@@ -517,11 +514,17 @@ class Monitor:
             process.cause = process.cause or process.limit_watch.at_end(process.status, peak_bytes)
             process.limit_watch.group.kill()
 
-    def _left_running(self, command: SpawnedProcess) -> tuple[str, ...]:
-        """Returns the names of the processes that a command has left running when it ended."""
-        for pid in self._children() - self.by_pid.keys() - self.unkillable.pids - {command.pid}:
+    def _note_what_is_left(self, command: SpawnedProcess) -> None:
+        """Looks at the processes that a command has left when it ended, before they are killed."""
+        orphans = self._children() - self.by_pid.keys() - self.unkillable.pids - {command.pid}
+        if not orphans:
+            command.ended_alone = not command.exec_processes
+            return
+        for pid in orphans:
             self._attribute(pid)
-        return tuple(sorted({process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}))
+        names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
+        command.left_running = tuple(sorted(names))
+        command.was_still_saving = task_signals.may_be_saving(command)
 
     def sweep(self) -> None:
         """Finds orphans, kills those whose task has ended, and tells the end of tasks of which nothing is left."""
@@ -609,7 +612,7 @@ class Monitor:
 
     def _finish_output(self, process: SpawnedProcess) -> LimitExceeded | None:
         """Copies the rest of the output. If some is lost the task fails: its program saw no error."""
-        errno = self.output.finish(process.pipes)
+        errno = self.output.finish(process.pipes, reusable=process.ended_alone)
         if process.relay is not None and not errno:
             errno = os.waitstatus_to_exitcode(process.relay.status or 0)
         if not errno:

@@ -67,6 +67,7 @@ class SpawnedProcess:
 
     __slots__ = (
         "cause",
+        "ended_alone",
         "ended_at",
         "exec_processes",
         "exec_task",
@@ -122,6 +123,7 @@ class SpawnedProcess:
         self.pipes: list[OutputPipe] = []  #: of its output, as far as the monitor copies it
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
+        self.ended_alone = False  #: no other process of it was there when its main one ended
         self.last_signal = 0  #: the last one that it was sent and could handle
         self.was_still_saving = False  #: see `ProcessExit`
 
@@ -328,6 +330,7 @@ class Spawner:
         self.slots = slots
         self.groups = groups
         self.resolver = ProgramResolver()
+        self.output = output_pipes.OutputCopier()
         self.environments: dict[int, dict[bytes, bytes]] = {}
         self.defaults: dict[bytes, bytes] = {}  #: variables of every process whose environment lacks them
         self._null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
@@ -380,12 +383,11 @@ class Spawner:
                 request, process.in_submit_dir = self._with_directory(request, None)
             program = self.resolver.resolve(request, opened, None)
             if pipes:
-                output_pipes.insert_pipes(program.descriptors, process.pipes, opened)
+                self.output.insert_pipes(program.descriptors, process.pipes)
             process.started_at = time.time()
             process.pid = self._posix_spawn(program, request.terminal)
         except (MayHang, NotImplementedError):  # the `posix_spawn` of conda's Python cannot make a session
-            while process.pipes:
-                process.pipes.pop().close()
+            self.output.finish(process.pipes)
             self._fork(process, request, opened, pipes=pipes)
 
     def _fork(self, process: SpawnedProcess, request: ProgramRequest, opened: list[int], *, pipes: bool) -> None:
@@ -396,7 +398,7 @@ class Spawner:
             request = request._replace(limited=lambda argv, _: [*prefix, *argv])
         descriptors = [stream if isinstance(stream, int) else -1 for stream in streams]
         if pipes:
-            output_pipes.insert_pipes(descriptors, process.pipes, opened)
+            self.output.insert_pipes(descriptors, process.pipes)
             if -1 in descriptors:
                 near, far = (end.detach() for end in socket.socketpair(type=socket.SOCK_SEQPACKET))
                 opened += near, far

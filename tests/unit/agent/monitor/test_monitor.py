@@ -15,8 +15,8 @@ import pytest
 
 from depalma.agent.monitor.cgroups import own_places
 from depalma.agent.monitor.messages import SpawnRequest
+from depalma.agent.monitor.processes import COALESCE_S, boottime
 from depalma.agent.monitor.spawner import FORK_SERVER
-from depalma.monitor import _COALESCE_S, boottime
 
 
 def test_nothing_starts_without_a_lease(monitor) -> None:
@@ -181,11 +181,11 @@ def test_ends_are_told_together_while_more_waits_and_at_once_when_not(monitor, t
     gate.touch()
     monitor.listen(lambda: len(monitor.exits) == 40, "40 ends")
     told = sum(message[0] == "exits" for message in monitor.heard)
-    assert told <= (time.monotonic() - begun) / _COALESCE_S + 2
+    assert told <= (time.monotonic() - begun) / COALESCE_S + 2
     for key in range(41, 1041):  # one that is told in time is enough: those that wait for company all take longer
         monitor.spawn(key, "true", slot=0)
         monitor.exit(key)
-        if time.time() - monitor.exits[key].ended_at < _COALESCE_S:
+        if time.time() - monitor.exits[key].ended_at < COALESCE_S:
             return
     pytest.fail("the last one of a slot waits as if more came")
 

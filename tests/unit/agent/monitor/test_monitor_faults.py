@@ -59,7 +59,7 @@ def test_the_deadline_kills_although_the_log_is_gone(monitor) -> None:
 
 
 def test_the_deadline_kills_although_all_descriptors_are_in_use(monitor) -> None:
-    """A host may have more slots than a process may have files, of which each takes six."""
+    """A host may have more slots than a process may have files, of which each takes eight."""
     used = len(os.listdir(f"/proc/{monitor.process.pid}/fd"))
     resource.prlimit(monitor.process.pid, resource.RLIMIT_NOFILE, (used + 40, used + 40))
     monitor.lease()

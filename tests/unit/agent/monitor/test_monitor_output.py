@@ -59,3 +59,10 @@ def test_processes_that_are_killed_at_the_end_are_named(monitor: Any, script: st
     monitor.spawn(1, "sh", "-c", script)
     assert monitor.exit(1) == (0, "")
     assert monitor.exits[1].left_running == names
+
+
+def test_a_command_that_makes_its_output_non_blocking_does_not_do_so_for_the_next(monitor: Any) -> None:
+    monitor.lease()
+    monitor.spawn(1, sys.executable, "-Sc", "import os; os.set_blocking(1, False); os.set_blocking(2, False)")
+    monitor.spawn(2, sys.executable, "-Sc", "import os; assert os.get_blocking(1) and os.get_blocking(2)")
+    assert monitor.exit(2) == (0, "")
