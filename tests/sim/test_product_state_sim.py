@@ -95,7 +95,7 @@ def test_an_agent_that_is_stopped_while_its_monitor_is_frozen_ends_and_no_order_
     agent.processes.thaw()
     cluster.wait_until(lambda: agent.core is None, within_s=0.1, what="it has ended")
     simulation.load.hosts.masters.close()
-    assert not agent.processes._may_start()
+    assert not agent.processes.lease_until
 
 
 def test_a_machine_that_forgets_its_answers_is_found_out(monkeypatch: pytest.MonkeyPatch) -> None:

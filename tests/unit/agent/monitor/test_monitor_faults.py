@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.monitor.messages import SpawnRequest
+from depalma.agent.monitor.processes import say
 from depalma.agent.monitor.spawner import SlotDirectories, SpawnedProcess
-from depalma.monitor import say
 
 NOBODY = 65534
 
