@@ -151,7 +151,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             force_setattr(self, "gpus", normal(self.gpus))
 
 
-_options_of_0_4 = attrgetter(*JobSpec.__struct_fields__[JobSpec.__struct_fields__.index("survive_s") :])
+FIELDS_OF_0_4 = JobSpec.__struct_fields__[JobSpec.__struct_fields__.index("survive_s") :]
+_options_of_0_4 = attrgetter(*FIELDS_OF_0_4)
 _DEFAULTS_OF_0_4 = _options_of_0_4(JobSpec(kind="command"))
 
 

@@ -36,7 +36,8 @@ _OPERATORS = (
 #: Expansions that only bash has. They also work within double quotes.
 _EXPANSIONS = (
     r"\$\{(?:!\w|#?\w+\[|(?:\w+|[@*])(?:[/^,@]|:[^-=?+]))",
-    r"\$\{?(?:S?RANDOM|SECONDS|PIPESTATUS|BASHPID|BASH_SOURCE|E?UID|HOSTNAME|OSTYPE|EPOCHSECONDS|EPOCHREALTIME)\b",
+    r"\$\[[\w$ ]{1,100}[+*/%][\w$ +*/%-]{1,100}\]",  # the old form of arithmetic
+    r"\$(?:\{#?)?(?:S?RANDOM|SECONDS|PIPESTATUS|BASHPID|BASH_SOURCE|E?UID|HOSTNAME|OSTYPE|EPOCH(?:SECONDS|REALTIME))\b",
     r"\$\(\([^)]{0,200}(?:\*\*|\+\+|--[ )a-z]|[0-9]#|\bS?RANDOM\b|\bSECONDS\b)",
 )
 _HERE_DOCUMENT = r"""<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[A-Za-z_][\w-]*)['"]?"""

@@ -22,8 +22,9 @@ def test_a_new_option_waits_for_all_masters_and_its_task_for_a_new_agent(
         cluster.exchange("m1", today())
         cluster.exchange("h1", today())
         let_lead(cluster, client, "m2")
-        with pytest.raises(Rejected, match="survive_s"):
-            client.command(["true"], survive_s=60)
+        the_new_option_is_refused(client, "upgrade the leader")
+        with pytest.raises(Rejected, match="upgrade the leader"):
+            client.declare_host_lost("h2")
         let_lead(cluster, client, "m1")
         the_new_option_is_refused(client, "upgrade m2 (0.3.0), m3 (0.3.0) first")
         released_features_work(cluster, client)

@@ -56,17 +56,12 @@ class Lab:
         return bool(self.session.get("/v1/masters").get("feature_level", 0) >= LEVEL_0_4)
 
     def act_on_running(self, action: str, tasks: Sequence[View], **fields: str) -> None:
-        """Asks for `signal` or `requeue` of tasks. Errors: Rejected, ValueError."""
+        """Asks for `signal` or `requeue` of tasks. Errors: Rejected."""
         by_job: dict[int, list[int]] = {}
         for task in tasks:
             by_job.setdefault(task["job"], []).append(task["index"])
-        try:
-            for job, indices in by_job.items():
-                self.session.post(f"/v1/jobs/{job}/{action}", {"tasks": indices, **fields})
-        except Rejected as error:
-            if error.code in ("not_found", "method_not_allowed"):
-                raise ValueError(f"masters before 0.4 cannot {action} jobs") from error
-            raise
+        for job, indices in by_job.items():
+            self.session.post(f"/v1/jobs/{job}/{action}", {"tasks": indices, **fields})
 
     def job(self, job: int) -> View:
         """Returns a job. Errors: Rejected."""

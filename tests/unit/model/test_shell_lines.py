@@ -34,6 +34,8 @@ a=xy; echo ${a:1}
 a=xy; echo "it's ${a^^}"
 echo $((2 ** 3))
 test -n "$RANDOM"
+test ${#RANDOM} != 0
+echo $[1+1]
 false | true; echo ${PIPESTATUS[0]}
 cd . && source /dev/null
 function f { echo a; }; f
