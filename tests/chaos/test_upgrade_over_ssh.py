@@ -117,3 +117,29 @@ def test_an_upgrade_goes_back_or_through_and_tasks_go_on(
             assert new != old
             assert on_release(made, rows, new) == {*everybody, "guest"}
         made.ctl("down")
+
+
+@pytest.mark.chaos_extra
+def test_an_upgrade_neither_waits_for_a_command_nor_ends_it(needs: Callable[..., None], tmp_path: Path) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    (environments := tmp_path / "environments").mkdir()
+    with lab("a", tmp_path, environments) as made:
+        made.write({"m1": "a"}, {"h1": "a"})
+        made.ctl("init")
+        made.ctl("up", "--offline")
+        (old,) = environments.glob("*/")
+        with made.client() as client:
+            gate = tmp_path / "gate"
+            job = client.command(["sh", "-c", f"echo a; until [ -e {gate} ]; do sleep 0.5; done; echo b"], survive_s=90)
+            wait_until(lambda: job.tasks("running"), within_s=60, what="the command runs")
+
+            made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
+            rows, said = made.ctl("up", "--offline", "--drain", "5")
+
+            assert not on_release(made, rows, old), said
+            assert old.exists(), "the monitor still runs from it"
+            gate.touch()
+            assert [(task.state, task.attempt) for task in job.wait(60).tasks()] == [("succeeded", 1)]
+            assert job.logs() == "a\nb\n"
+            assert client.submit(pow, 2, 3).result(60) == 8
+        made.ctl("down")
