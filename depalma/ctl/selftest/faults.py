@@ -11,6 +11,7 @@ from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
 from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
 from depalma.ctl.selftest.daemons import Daemons
+from depalma.model.features import LEVEL_0_1, LEVEL_0_4, level_of_release
 
 _STAY = "exec sleep 86400"
 BESIDE_FIRST = 42
@@ -77,7 +78,9 @@ def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
         daemons.check("agent", host)
         slots = _require_only(test, host, own=0)
         # Taking all slots keeps other work away. Unlike a drain, that needs no undoing if this program is killed.
-        job = _running(test, test.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots))
+        job = _running(
+            test, test.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots, **_ends_with_agent(test, host))
+        )
         _require_only(test, host, own=1)
     except Failed as error:
         raise Failed(f"nothing was ended: {error}") from error
@@ -90,6 +93,13 @@ def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
     detail = f"killed the agent of {host}: its task was queued again after {requeued_s:.2f} s"
     detail += f", {_second_attempt(test, job, host)}; {host} was back after {back_s:.1f} s"
     return Result("ok", detail, {"requeued_s": requeued_s, "back_s": back_s})
+
+
+def _ends_with_agent(test: Selftest, host: str) -> dict[str, float]:
+    """Returns the option that keeps the next agent from taking a command over; releases before 0.4 need none."""
+    cluster_level = test.client.get("/v1/masters").get("feature_level", LEVEL_0_1)
+    agent_level = level_of_release(test.client.host(host).version)
+    return {"survive_s": 0.0} if min(cluster_level, agent_level) >= LEVEL_0_4 else {}
 
 
 def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:
