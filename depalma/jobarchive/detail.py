@@ -66,8 +66,10 @@ def decode(detail: bytes) -> JobRecord:
 
 def _decoded(data: Raw, kind: Any) -> Any:
     if len(data) > _PIECE_BYTES:
-        if kind is bytes:
-            return _decoder(memoryview).decode(data)  # a column of 80 MB is not copied
+        view = memoryview(data)
+        if kind is bytes and view[:1] == _BIN_32:
+            # A column of 80 MB is not copied. The memoryviews that msgspec 0.19 decodes are not reliable.
+            return view[len(_BIN_32) + 4 :]
         if get_origin(kind) is list:
             entry = _decoder(get_args(kind)[0])
             return [entry.decode(each) for each in _decoder(list[Raw]).decode(data)]
