@@ -38,6 +38,7 @@ _SIGILL = 4
 #: How agents begin to say that they could not fetch or unpack something (agent/files/task_data.py).
 _NEED = re.compile(r"stage:|tree:|[0-9a-f]{20}: ")
 _NOT_STARTED = ("the command cannot be started", "its argument cannot be written", "no worker process could be started")
+_OUTPUT_NOT_WRITTEN = "its output could not be written"
 
 
 def duration_s(report: Report) -> float:
@@ -52,7 +53,8 @@ def cause_of(report: Report, stderr: str = "") -> Cause | None:
         return UNPREPARED if _NEED.match(error) else None
     if report.outcome == "timed_out":
         return HANGING if "hangs in the kernel" in error or "it had not begun" in error else None
-    if report.outcome != "failed" or report.error_code:
+    lost_output = report.error_code == "bad_outputs" and _OUTPUT_NOT_WRITTEN in error  # as on a failed disk
+    if report.outcome != "failed" or (report.error_code and not lost_output):
         return None
     # The monitor has words of its own only for a program that it could not start.
     is_refused = report.exit_code in (126, 127) and report.tail is None and report.result is None
