@@ -23,10 +23,10 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
-import aiohttp
+import aiohttp  # bin/quickstart makes a .venv with it
 import msgspec
 
-from depalma.api.app import ROUTES  # bin/quickstart makes a .venv with it
+from depalma.api.app import ROUTES
 from depalma.api.route import Mode
 from depalma.master import Master, spare_old_objects
 from depalma.model import Dependency

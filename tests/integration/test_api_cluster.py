@@ -19,6 +19,7 @@ from depalma.audit.log import AuditQuery
 from depalma.config import ClusterConfig, MasterConfig, load_secrets
 from depalma.local.directory import free_ports
 from depalma.master import Master
+from depalma.model.features import CURRENT_LEVEL
 from depalma.model.wire import FrameReader
 from tests.support.certificates import throwaway_secrets
 
@@ -37,8 +38,7 @@ class Cluster:
 
     def formed(self) -> bool:
         """Whether all have applied what the leader began with, and can help to elect another."""
-        replicas = [master.replica for master in self.masters.values()]
-        return all(replica.has_joined and replica.applied_index for replica in replicas)
+        return all(one.replica.has_joined and one.state.feature_level == CURRENT_LEVEL for one in self.masters.values())
 
     async def elected(self) -> Master:
         await eventually(lambda: self.leader() and all(master.replica.leader_id for master in self.masters.values()))
@@ -122,8 +122,8 @@ async def test_one_key_is_one_job_whichever_master_is_asked(cluster: Cluster) ->
 
 async def test_a_stale_read_is_answered_by_the_one_that_was_asked(cluster: Cluster) -> None:
     (follower, _) = await cluster.followers()
-    before = follower.replica.applied_index
-    await cluster.ask(follower, "POST", "/v1/jobs", json=BODY)
+    _, _, written = await cluster.ask(follower, "POST", "/v1/jobs", json=BODY)
+    before = int(written["Depalma-Index"]) - 1
     path = f"/v1/jobs/1?consistency=stale&wait=10s&index={before}"
     status, job, headers = await cluster.ask(follower, "GET", path)
     assert (status, job["id"], headers["Depalma-Master"]) == (200, 1, follower.master_id)
