@@ -1,4 +1,4 @@
-"""Modified masters: one that puts malformed commands into the log, and one of a newer release with one more command."""
+"""Modified masters: with malformed commands in the log, of a newer release, or with a planted bug."""
 
 from __future__ import annotations
 
@@ -12,7 +12,12 @@ import msgspec
 
 from chaos.poison import poison
 from depalma.consensus.replica import Replica
-from depalma.state.commands import Applied, CommandRejected
+from depalma.leader.leases import Leases
+from depalma.master import Master
+from depalma.model import HostFacts
+from depalma.state.commands import AnyCommand, Applied, CommandRejected, CommitCheckpoint
+from depalma.state.commands.origin import Origin
+from depalma.state.handlers import checkpoints
 from depalma.state.machine import ClusterStateMachine, Outcome
 from depalma.state.steps import Steps
 
@@ -23,6 +28,8 @@ ONE_IN = 20
 NEWER = "DEPALMA_CHAOS_NEWER"
 #: a command that this release does not know
 LATER = msgspec.msgpack.encode(["chaos.later", 1])
+#: a key of `_BUGS`; the scenarios must notice each of them
+BUG = "DEPALMA_CHAOS_BUG"
 
 
 def install() -> None:
@@ -32,6 +39,8 @@ def install() -> None:
     if NEWER in os.environ:
         know_later()
         before_each_proposal(LaterOnce(Path(os.environ[NEWER])))
+    if BUG in os.environ:
+        _BUGS[os.environ[BUG]]()
 
 
 def before_each_proposal(extra: Callable[[bytes], Iterable[bytes]]) -> None:
@@ -86,3 +95,32 @@ def know_later() -> None:
         return Applied("later", self.state.version)
 
     ClusterStateMachine._apply = apply  # type: ignore[method-assign]
+
+
+def _move_attempts_early() -> None:
+    """The leader goes by the host's lease, while the monitor goes by the attempt's own."""
+    left_s = Leases.left_s
+
+    def of_host(self: Leases, host: str, facts: HostFacts | None, now: float, own_lease_s: float = 0.0) -> float:
+        return left_s(self, host, facts, now)
+
+    Leases.left_s = of_host  # type: ignore[method-assign]
+
+
+def _accept_stale_commits() -> None:
+    """Each commit is followed by an earlier one of its task under a stale fence, and the state does not check that."""
+    execute = Master.execute
+    first_commits: dict[tuple[int, int], CommitCheckpoint] = {}
+
+    async def followed_by_stale(self: Master, command: AnyCommand, origin: Origin | None = None) -> Applied:
+        applied = await execute(self, command, origin)
+        if isinstance(command, CommitCheckpoint):
+            first = first_commits.setdefault(command.attempt[:2], command)
+            await execute(self, msgspec.structs.replace(first, fence=0))
+        return applied
+
+    Master.execute = followed_by_stale  # type: ignore[method-assign]
+    checkpoints.is_live = lambda state, command: True
+
+
+_BUGS = {"early-deadline": _move_attempts_early, "stale-commit": _accept_stale_commits}

@@ -9,6 +9,7 @@ from random import SystemRandom
 
 import pytest
 
+from chaos import variants
 from chaos.scenarios import SCENARIOS
 
 #: Times are stretched: this machine may run other things. What is broken stays broken on any machine.
@@ -32,3 +33,15 @@ def test_fault(name: str, needs: Callable[..., None], tmp_path: Path) -> None:
 
     sys.stdout.write("\n".join(lines) + "\n")  # `pytest -rP` shows what was measured
     assert report.verdict == "pass", "\n".join(lines)
+
+
+@pytest.mark.chaos_extra
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(("bug", "words"), [("early-deadline", "_cut_briefly"), ("stale-commit", "resumed from")])
+def test_the_long_counters_find_a_planted_bug(bug, words, needs, tmp_path, monkeypatch):
+    scenario = SCENARIOS["F30"]
+    needs(*scenario.needs)
+    monkeypatch.setenv(variants.BUG, bug)
+    report = scenario.execute(tmp_path, seed=1, whole=False, slack=SLACK)
+    assert report.verdict == "BROKEN"
+    assert any(words in violation for violation in report.violations), report.violations
