@@ -135,13 +135,13 @@ class Authentication:
         return browser_token(self._secret, caller.token, self._hash_of(caller.token), expires_at)
 
     def _hash_of(self, token_id: str) -> str:
-        user = self._services.machine.state.people.by_token.get(token_id)
+        user = self._services.machine.state.users.by_token.get(token_id)
         if user is not None:
             return user.tokens[token_id].hash
         return self._shared_hash if token_id == SHARED else ""
 
     def _of_user(self, token_id: str) -> Caller:
-        user = self._services.machine.state.people.by_token[token_id]
+        user = self._services.machine.state.users.by_token[token_id]
         expires_at, now = user.tokens[token_id].expires_at, time.time()
         if now >= expires_at:
             advice = f"ask an administrator for a new one (depalmactl user token {user.name})"
@@ -173,7 +173,7 @@ class Authentication:
         user, proven = job.spec.user, bool(job.submitted_by)
         role: Role = "user"
         if proven:
-            person, now = state.people.by_name.get(job.submitted_by), time.time()
+            person, now = state.users.by_name.get(job.submitted_by), time.time()
             if person is None or user not in (person.name, *person.submits_for):
                 raise UnknownToken(advice)
             if all(each.expires_at <= now for each in person.tokens.values()):

@@ -23,7 +23,7 @@ def access_of(state: ClusterState) -> Access:
     """Returns a copy, without when tokens were last used."""
     users = tuple(
         replace(user, tokens={name: replace(token, used_at=None) for name, token in user.tokens.items()})
-        for user in state.people.by_name.values()
+        for user in state.users.by_name.values()
     )
     hosts = tuple(name for name, host in state.hosts.items() if not host.removing)
     return Access(users, hosts, tuple(state.masters), state.revocations)
@@ -37,14 +37,14 @@ def without_tokens(access: Access) -> Access:
 def impose(access: Access, state: ClusterState) -> None:
     """Gives a state in which nothing runs these users and revocations, and removes the hosts that are not named."""
     if access.people != access_of(state).people:
-        state.people = Users()
+        state.users = Users()
         for user in access.people:
-            state.people.put(user)
+            state.users.put(user)
     revoked_since = access.revocations.hosts[len(state.revocations.hosts) :]  # another machine may have the name now
     state.revocations = access.revocations
     at = state.events.records[-1].at
     for host in list(state.hosts.values()):
-        if host.person not in state.people.by_name:
+        if host.person not in state.users.by_name:
             host.person = ""
         if host.name not in access.hosts or host.name in revoked_since:
             host.removing = host.removing or "it was removed after the backup was saved"

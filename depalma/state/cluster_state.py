@@ -57,10 +57,37 @@ class ClusterState:
     """The jobs, the hosts and the code log. Only `machine.apply` changes it; read it on the same thread."""
 
     __slots__ = (
-        "_trees", "age_s", "audit", "changes", "code", "counted_requests", "dedup", "dependents", "events",
-        "feature_level", "host_index", "hosts", "invitations", "is_in_use", "jobs", "limits", "masters", "nested",
-        "next_job", "origin", "people", "quotas", "ready", "removed", "revocations", "schedules", "shares", "term",
-        "timers", "version", "webhooks",
+        "_trees",
+        "age_s",
+        "audit",
+        "changes",
+        "code",
+        "counted_requests",
+        "dedup",
+        "dependents",
+        "events",
+        "feature_level",
+        "host_index",
+        "hosts",
+        "invitations",
+        "is_in_use",
+        "jobs",
+        "limits",
+        "masters",
+        "nested",
+        "next_job",
+        "origin",
+        "quotas",
+        "ready",
+        "removed",
+        "revocations",
+        "schedules",
+        "shares",
+        "term",
+        "timers",
+        "users",
+        "version",
+        "webhooks",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -78,7 +105,7 @@ class ClusterState:
         self.code: list[CodeEntry] = []  #: entry n stands at n - 1
         self.dedup = RequestDedup()
         self.events = EventLog()
-        self.people = Users()
+        self.users = Users()
         self.audit: deque[AuditEntry] = deque(maxlen=KEEP_ENTRIES)
         self.origin: Origin | None = None  #: of the command that is being applied
         self.is_in_use = False  #: a long command or computation has paused, and readers wait; see DESIGN.md

@@ -116,7 +116,7 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.JoinHost: joining.join_host,
     commands.RevokeHost: revoking.revoke_host,
     commands.AddUser: users.add_user,
-    commands.SetUser: users.set_person,
+    commands.SetUser: users.set_user,
     commands.RemoveUser: users.remove_user,
     commands.AddToken: users.add_token,
     commands.RevokeTokens: users.revoke_tokens,
@@ -185,7 +185,7 @@ def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | N
         entry = entry_of(command, origin, outcome.value, state.version)
         state.audit.append(entry)
         state.changes.audited.append(entry)
-        state.events.sign(first_event, origin.person, claimed=not origin.proven and bool(state.people.by_name))
+        state.events.sign(first_event, origin.person, claimed=not origin.proven and bool(state.users.by_name))
     if type(command) not in _OF_TASKS:
         state.host_index.note(state.changes.hosts, state.hosts)
     if state.events.fresh:

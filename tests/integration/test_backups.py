@@ -176,7 +176,7 @@ async def test_an_older_backup_brings_back_no_token_and_no_host(lab: Lab, tmp_pa
     async with restored(lab.place, tmp_path / "new") as (master, said):
         assert "is damaged or missing; it is passed over" in said
         assert (master.state.jobs, list(master.state.hosts)) == ({}, ["h1"])
-        assert (list(master.state.people.by_name), master.state.people.by_token) == (["ada"], {})
+        assert (list(master.state.users.by_name), master.state.users.by_token) == (["ada"], {})
         assert master.state.revocations.tokens == ("b" * 64,)
         term, next_job = master.term, master.state.next_job
         await Lab(master, tmp_path).back_up()

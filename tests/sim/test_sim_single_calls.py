@@ -22,5 +22,5 @@ def test_single_calls_are_sent_from_the_apply_callback_and_no_check_fails(monkey
 
     monkeypatch.setattr(TaskMessages, "assign_at_once", recording)
 
-    assert {run(seed).load for seed in (7, 16, 25)} == {"LoneCallLoad"}
+    assert {run(seed).load for seed in (7, 16, 25)} == {"SingleCallLoad"}
     assert len(sent) > 5

@@ -19,7 +19,7 @@ from tests.support.catch_up import CatchUp
 from tests.support.fault_injector import FaultInjector
 from tests.support.job_load import JobLoad
 from tests.support.ledger_load import LedgerLoad
-from tests.support.single_call_load import LoneCallLoad
+from tests.support.single_call_load import SingleCallLoad
 
 #: virtual seconds with faults, and of the whole run
 FAULTS_S = 20.0
@@ -115,7 +115,7 @@ class Simulation:
         if random.random() < 0.7:
             self._mix_clocks(random)
         if jobs:
-            self.load = load = (LoneCallLoad if 0.3 <= rng < 0.4 else JobLoad)(self.cluster, random)
+            self.load = load = (SingleCallLoad if 0.3 <= rng < 0.4 else JobLoad)(self.cluster, random)
             load.hosts.has_long_leases = self.seed % 4 == 3
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)

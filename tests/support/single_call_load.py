@@ -15,7 +15,7 @@ from tests.support.job_load import JobClient, JobLoad
 from tests.support.sim_processes import SURE
 
 
-class LoneCallLoad(JobLoad):
+class SingleCallLoad(JobLoad):
     """The agents and checks of a JobLoad, with one such client."""
 
     def __init__(self, cluster: SimCluster[ClusterStateMachine], random: Random) -> None:

@@ -12,7 +12,7 @@ from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
-from depalma.api.routes.users import known_person
+from depalma.api.routes.users import known_user
 from depalma.api.schemas import (
     DrainToBegin,
     Empty,
@@ -179,14 +179,14 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     _check_labels(labels)
     dropped = tuple(key for key, value in wanted.labels.items() if value is None)
     if wanted.person:
-        known_person(api, wanted.person, "person")  # before anything else is changed
+        known_user(api, wanted.person, "person")  # before anything else is changed
     key, applied = idempotency_key(request), Applied(None, api.state.version)
     if wanted.person is None or wanted != HostChange(person=wanted.person):
         numbers = wanted.priority, wanted.slots, wanted.gpus
         applied = await api.execute(
             SetHost(key, name, now(), wanted.groups, *numbers, labels, dropped, wanted.resources)
         )
-    if wanted.person is not None and api.state.people.by_name:
+    if wanted.person is not None and api.state.users.by_name:
         applied = await api.execute(SetHostUser(key, name, wanted.person, now()))
     return _host(api, request, name, applied)
 

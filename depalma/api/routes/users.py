@@ -79,7 +79,7 @@ async def whoami(api: Api, request: web.Request) -> web.StreamResponse:
         others=caller.others,
         submits_for=caller.submits_for,
         hosts=_hosts_by_user(api).get(caller.name, ()) if caller.is_in_person else (),
-        has_people=bool(api.state.people.by_name),
+        has_people=bool(api.state.users.by_name),
     )
     return api.reply(request, identity)
 
@@ -87,7 +87,7 @@ async def whoami(api: Api, request: web.Request) -> web.StreamResponse:
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the users by name; for all but administrators, only the caller."""
     uses, hosts = await _latest_uses(api), _hosts_by_user(api)
-    users = [user for name, user in sorted(api.state.people.by_name.items()) if _is_in_charge(api, name)]
+    users = [user for name, user in sorted(api.state.users.by_name.items()) if _is_in_charge(api, name)]
     return api.reply(request, UserList([_view(user, hosts, uses) for user in users]))
 
 
@@ -117,7 +117,7 @@ def _token_fields(api: Api, key: str, valid_s: float) -> tuple[str, str, float, 
 async def _give_token(api: Api, request: web.Request, command: AddUser | AddToken) -> web.StreamResponse:
     applied = await api.execute(command)
     token_id = f"{applied.value:012x}"  # of the first request, if this one repeats it
-    user = api.state.people.by_token.get(token_id)
+    user = api.state.users.by_token.get(token_id)
     if user is None or user.name != command.name:
         raise Problem(
             "rejected", "this Idempotency-Key was used for a token that is revoked or another's; take a new one"
@@ -133,7 +133,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: UserChange = await api.parsed(request, _CHANGE)
     name = _checked_name(request.match_info["user"])
     applied = await api.execute(SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
-    view = _view(known_person(api, name), _hosts_by_user(api), api.authentication.used_at)
+    view = _view(known_user(api, name), _hosts_by_user(api), api.authentication.used_at)
     return api.reply(request, view, version=applied.version)
 
 
@@ -178,7 +178,7 @@ def _hosts_by_user(api: Api) -> dict[str, tuple[str, ...]]:
     return {user: tuple(hosts) for user, hosts in found.items()}
 
 
-def known_person(api: Api, name: str, field: str = "name") -> User:
+def known_user(api: Api, name: str, field: str = "name") -> User:
     """Returns the user of a name. Errors: Problem unknown_user, bad_field."""
     user = find_user(api.state, name, field)
     if isinstance(user, CommandRejected):
@@ -211,7 +211,7 @@ async def _latest_uses(api: Api) -> dict[str, float]:
     uses: dict[str, float] = {}
     for status in await master_statuses(api):
         for token_id, at in status.token_uses.items():
-            user = api.state.people.by_token.get(token_id)
+            user = api.state.users.by_token.get(token_id)
             if user is not None and at > uses.get(token_id, user.tokens[token_id].used_at or 0.0):
                 uses[token_id] = at
     return uses
@@ -219,7 +219,7 @@ async def _latest_uses(api: Api) -> dict[str, float]:
 
 async def note_uses(api: Api) -> None:
     """Puts the last uses of all tokens into one entry of the log, if this master leads and there are new ones."""
-    known, authentication = api.state.people.by_token, api.authentication
+    known, authentication = api.state.users.by_token, api.authentication
     authentication.used_at = {token_id: at for token_id, at in authentication.used_at.items() if token_id in known}
     if known and api.leads and (uses := await _latest_uses(api)):
         try:

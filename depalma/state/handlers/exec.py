@@ -31,7 +31,7 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | CommandReject
         return ref
     host = job.running[ref[1]].host
     shown = " ".join(command.argv)[:MAX_SHOWN] or SHELL
-    if state.people.by_name:
+    if state.users.by_name:
         shown = program_of(shown)
     detail: Detail = {"by": command.by, "command": shown, "tty": command.tty}
     state.events.add("task.visited", command.at, host=host, refs=(ref,), detail=detail)

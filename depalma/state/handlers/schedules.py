@@ -102,7 +102,7 @@ def drop_schedule(state: ClusterState, name: str, at: float) -> None:
 
 def _lost_permission(state: ClusterState, schedule: Schedule) -> str:
     """Returns why the user who added a schedule could not submit its job now; empty if they could."""
-    person, user = state.people.by_name.get(schedule.submitted_by), schedule.spec.user
+    person, user = state.users.by_name.get(schedule.submitted_by), schedule.spec.user
     if person is None or (person.role != "viewer" and user in (person.name, *person.submits_for)):
         return ""
     return f"{person.name} may no longer submit jobs of {user}"

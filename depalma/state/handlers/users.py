@@ -46,7 +46,7 @@ def user_name_problem(field: str, name: str) -> CommandRejected | None:
 def find_user(state: ClusterState, name: str, field: str = "name") -> User | CommandRejected:
     """Returns the user of a name, or the refusal."""
     return (
-        state.people.by_name.get(name)
+        state.users.by_name.get(name)
         or user_name_problem(field, name)
         or CommandRejected("unknown_user", f"there is no user {name}; see: depalmactl user ls")
     )
@@ -60,12 +60,12 @@ def add_user(state: ClusterState, command: AddUser) -> Applied | CommandRejected
     wrong = user_name_problem("name", name) or _permissions_problem(state, command.role, command.submits_for)
     if wrong := wrong or _token_problem(state, command):
         return wrong
-    if name in state.people.by_name:
+    if name in state.users.by_name:
         advice = f"for a new token: depalmactl user token {name}"
         return CommandRejected("name_taken", f"there is a user {name} already; {advice}")
-    if len(state.people.by_name) >= MAX_USERS:
+    if len(state.users.by_name) >= MAX_USERS:
         return CommandRejected("too_many", f"there are {MAX_USERS} users, the most that there may be; remove some")
-    if not state.people.by_name:
+    if not state.users.by_name:
         cut_earlier_events(state.events)
     user = User(name, command.role, tuple(dict.fromkeys(command.submits_for)), command.at, {})
     return _give_token(state, "user.add", user, command)
@@ -82,20 +82,20 @@ def add_token(state: ClusterState, command: AddToken) -> Applied | CommandReject
         oldest = min(user.tokens.values(), key=lambda token: token.expires_at)
         if oldest.expires_at > command.at:
             return CommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
-        state.people.revoke(oldest.id)
+        state.users.revoke(oldest.id)
     return _give_token(state, "user.token", user, command)
 
 
 def _give_token(state: ClusterState, kind: str, user: User, command: AddUser | AddToken) -> Applied:
     user.tokens[command.token_id] = Token(command.token_id, command.token_hash, command.at, command.expires_at)
-    state.people.put(user)
+    state.users.put(user)
     number = int(command.token_id, 16)
     state.dedup.keep(kind, command.request, number, command.at)
     return Applied(number, state.version)
 
 
 def _token_problem(state: ClusterState, command: AddUser | AddToken) -> CommandRejected | None:
-    if not TOKEN_ID.fullmatch(command.token_id) or command.token_id in state.people.by_token:
+    if not TOKEN_ID.fullmatch(command.token_id) or command.token_id in state.users.by_token:
         return bad_field("token_id", command.token_id, "12 lower-case hex digits that no other token has")
     wrong = bad_digest("token_hash", command.token_hash)
     return wrong or range_problem("expires_at", command.expires_at, command.at, LATEST_AT)
@@ -108,7 +108,7 @@ def _permissions_problem(state: ClusterState, role: str, submits_for: tuple[str,
     return next((each for each in found if isinstance(each, CommandRejected)), None)
 
 
-def set_person(state: ClusterState, command: SetUser) -> Applied | CommandRejected:
+def set_user(state: ClusterState, command: SetUser) -> Applied | CommandRejected:
     """Changes the role of a user, or for whom they submit; it holds for all their tokens at once."""
     if known := state.dedup.find("user.set", command.request):
         return Applied(known.value, state.version)
@@ -132,9 +132,9 @@ def remove_user(state: ClusterState, command: RemoveUser) -> Applied | CommandRe
     if isinstance(user, CommandRejected):
         return user
     for token_id in list(user.tokens):
-        state.people.revoke(token_id)
-    del state.people.by_name[user.name]
-    for other in state.people.by_name.values():
+        state.users.revoke(token_id)
+    del state.users.by_name[user.name]
+    for other in state.users.by_name.values():
         other.submits_for = tuple(name for name in other.submits_for if name != user.name)
     for host in state.hosts.values():
         if host.person == user.name:
@@ -162,7 +162,7 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | Comma
         return CommandRejected("unknown_token", f"{user.name} has no token with this id; theirs are: {ids}")
     revoked = list(user.tokens) if command.token_id is None else [command.token_id]
     for token_id in revoked:
-        state.people.revoke(token_id)
+        state.users.revoke(token_id)
     numbers = tuple(int(token_id, 16) for token_id in revoked)
     state.dedup.keep("user.revoke", command.request, numbers, command.at)
     return Applied(numbers, state.version)
@@ -171,7 +171,7 @@ def revoke_tokens(state: ClusterState, command: RevokeTokens) -> Applied | Comma
 def note_token_uses(state: ClusterState, command: NoteTokenUses) -> Applied | CommandRejected:
     """Moves the last use of tokens forward."""
     for token_id, used_at in command.uses.items():
-        user = state.people.by_token.get(token_id)
+        user = state.users.by_token.get(token_id)
         if user is not None and (user.tokens[token_id].used_at or 0.0) < used_at <= LATEST_AT:
             user.tokens[token_id].used_at = used_at
     return Applied(None, state.version)

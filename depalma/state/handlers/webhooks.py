@@ -234,7 +234,7 @@ def _by_problem(by: str) -> CommandRejected | None:
 
 def _shown_url(state: ClusterState, url: str) -> str:
     """Returns the URL without its query, which may be a secret; with users also without its path."""
-    return without_paths(url) if state.people.by_name else url.partition("?")[0]
+    return without_paths(url) if state.users.by_name else url.partition("?")[0]
 
 
 def _unknown(name: str) -> CommandRejected:

@@ -126,7 +126,7 @@ class EventsPiece(_Piece, tag="events"):
 
 
 class UsersPiece(_Piece, tag="people"):
-    people: list[User]
+    users: list[User]
 
 
 class MastersPiece(_Piece, tag="masters"):
@@ -225,7 +225,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
         _batches("older", state.dedup.older.items()),
         _batches("events", state.events.records),
         _audit(list(state.audit)),
-        _batches("people", state.people.by_name.values()),
+        _batches("people", state.users.by_name.values()),
         _batches("masters", state.masters.values()),
         _batches("schedules", state.schedules.values()),
         _batches("webhooks", state.webhooks.by_name.values()),
@@ -370,8 +370,8 @@ class _Reader:
                 state.events.records.extend(piece.events)
                 state.audit.extend(piece.audit)
             case UsersPiece():
-                for user in piece.people:
-                    state.people.put(user)
+                for user in piece.users:
+                    state.users.put(user)
             case MastersPiece():
                 state.masters.update((each.id, each) for each in piece.masters)
             case SchedulesPiece():

@@ -486,7 +486,7 @@ async def test_uses_of_all_tokens_take_one_entry(lab: Lab) -> None:
     for _ in range(2):
         await note_uses(lab.bench.app[API])
     assert state.version == version + 1
-    used = [name for name, user in state.people.by_name.items() if any(t.used_at for t in user.tokens.values())]
+    used = [name for name, user in state.users.by_name.items() if any(t.used_at for t in user.tokens.values())]
     assert used == ["ann", "ada"]
 
 
