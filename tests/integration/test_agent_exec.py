@@ -95,15 +95,15 @@ async def run(leader: FakeLeader, *argv: str, job: int = 1, until: Path | None =
 
 
 async def test_surroundings_are_those_of_the_task_and_streams_are_apart(leader: FakeLeader, tmp_path: Path) -> None:
-    script = f"pwd; env | sort; touch {tmp_path}/ready; exec sleep 3020"
+    script = f"(pwd; env | sort) >{tmp_path}/surroundings; touch {tmp_path}/ready; exec sleep 3020"
     await run(leader, "sh", "-c", script, until=tmp_path / "ready", env={"COLOUR": "a b"}, gpus=1)
-    told = await leader.ask_output((1, 0, 1))
+    told = (tmp_path / "surroundings").read_text()
 
     user = await User(leader).enter("sh", "-c", "pwd; env | sort; printf 'e\\0\\377' >&2; exit 3")
 
     assert await user.over() == (3, "")
     own = [line for line in user.output[1].decode().splitlines() if not line.startswith("DEPALMA_PROCESS=")]
-    its = [line for line in told.data.decode().splitlines() if not line.startswith("DEPALMA_PROCESS=")]
+    its = [line for line in told.splitlines() if not line.startswith("DEPALMA_PROCESS=")]
     assert own == its
     assert "COLOUR=a b" in own
     assert user.output[2] == b"e\0\xff"
