@@ -11,13 +11,15 @@ from datetime import datetime
 from enum import Enum
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any
 
 from msgspec import Struct
 
 from depalma.client import functions
 from depalma.client.alternatives import alternatives_of
 from depalma.client.functions import Function
+from depalma.client.options import FunctionOptions as FunctionOptions
+from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
 from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.function_names import name_of
@@ -31,72 +33,6 @@ from depalma.shipping.pickling import Packed
 #: What replaces `{}` in the command of one task.
 CommandArgument = str | float | os.PathLike[str]
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
-
-
-class JobOptions(TypedDict, total=False):
-    """Options of every kind of job. Times in seconds."""
-
-    name: str
-    user: str
-    priority: int  #: higher goes first
-    tags: Sequence[str]
-    group: str  #: only hosts of this group
-    on_host: str  #: only this host
-    env: Mapping[str, str]
-    cpus: float
-    memory: int | str  #: bytes, or like "2G": what a task needs, and may use; "4G..32G" doubles it on demand
-    cpu_time_s: float  #: of all processes of a task
-    max_processes: int
-    max_files: int  #: open at once in a process
-    max_output: int | str  #: bytes, or like "10M", of stdout and stderr together
-    scratch: int | str  #: bytes, or like "10G", in the scratch directory
-    gpus: float  #: GPUs of each task alone; below 1, in hundredths: a fraction of one that it shares
-    resources: Mapping[str, int]  #: countable resources of its host, such as licences
-    alternatives: Sequence[Mapping[str, Any]]  #: other resource requests, the best first: {"cpus": 16}
-    labels: Sequence[str]  #: rules for the labels of its host: "disk=ssd", "ram_gb>64"
-    prefer: Sequence[str]  #: preferred labels
-    limits: Mapping[str, int]  #: tag: at most this many tasks with it at once, in the whole cluster
-    preempt: bool  #: preempts restartable tasks of lower priority
-    pack: bool  #: fill one host after the other, instead of spreading tasks
-    gang: int | str  #: this many tasks start together or none of them; "all": all of the job
-    isolate: bool  #: each task of a function in a process of its own
-    inputs: Sequence[str | os.PathLike[str]]  #: files and directories to put into the scratch directory, or "PATH=NAME"
-    stdin: str | os.PathLike[str] | bytes  #: what each task of a command reads: a file here, or the bytes themselves
-    outputs: Sequence[str]  #: globs of files in the scratch directory to keep: `task.outputs()`
-    max_running: int  #: at most this many tasks at once
-    retries: int  #: further attempts after a failure
-    backoff_s: float  #: before the next attempt; doubles each time, up to an hour
-    retry_exit_codes: Sequence[int]  #: of a command: only after these (128+n: signal n); empty = any
-    timeout_retries: int  #: further attempts after a timeout, if these count apart
-    lost_retries: int  #: further attempts after a lost host (no limit)
-    start_within_s: float  #: the job is cancelled if none of its tasks has started after this time
-    task_start_within_s: float  #: a task that was not placed on a host after this time is cancelled
-    timeout_s: float
-    grace_s: float  #: between SIGTERM and SIGKILL
-    restartable: bool
-    survive_s: float  #: how long an attempt may go on without a leader (a quarter of the time that it has run)
-    checkpoint: str | os.PathLike[str]  #: a directory in the scratch directory that follows the task
-    checkpoint_every_s: float  #: commit it so often, as soon as its files have stopped changing
-    checkpoint_exit_code: int  #: a command that exits with it has its checkpoint committed and runs again
-    signal: str | int  #: like "USR1@120": the warning before an eviction or the time limit, and how long before
-    resume_on_timeout: int  #: so many times, a task is queued again at its time limit
-    hold: bool
-    code_index: int
-    stdout: str
-    stderr: str
-    start_at: float | datetime  #: nothing starts before: seconds since the epoch, or a time (without zone: local)
-    open: bool  #: tasks may be added (`job.add`) until it is closed (`job.close`)
-    after: object  #: a job (id or handle), "42:fail", or several: what has to end first, and how (ok, fail, any)
-    after_each: object  #: the same, task by task: each waits for that job's task of equal index
-
-
-class FunctionOptions(JobOptions, total=False):
-    """Options of a job of functions."""
-
-    cwd: str | os.PathLike[str]  #: where tasks run instead of a scratch directory; "." is the caller's directory
-    echo: bool | None  #: whether what tasks print is shown here; by default the client's `echo` decides
-
-
 _OPTIONS = frozenset(JobOptions.__annotations__)
 _SIZES = {"memory": "memory_bytes", "max_output": "max_output_bytes", "scratch": "scratch_bytes"}
 
