@@ -44,8 +44,8 @@ if TYPE_CHECKING:
     from depalma.client.job import JobHandle as JobHandle
     from depalma.client.job import TaskHandle as TaskHandle
     from depalma.client.methods.cluster import CodeVersion as CodeVersion
+    from depalma.client.options import JobOptions
     from depalma.client.progress import progress
-    from depalma.client.specs import JobOptions
     from depalma.errors import (
         CheckpointFailed,
         ConfigError,
@@ -80,7 +80,7 @@ _HOME = {
     "checkpoint": "depalma.client.in_task",
     "should_stop": "depalma.client.in_task",
     "CheckpointFailed": "depalma.errors",
-    "JobOptions": "depalma.client.specs",
+    "JobOptions": "depalma.client.options",
     "Graph": "depalma.client.graphs",
     "AsyncGraph": "depalma.client.aio",
     "GraphError": "depalma.client.graphs",

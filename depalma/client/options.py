@@ -1,0 +1,147 @@
+"""The keywords by which Python programs say what a job needs. The manual's reference is made from these docstrings."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, TypedDict
+
+
+class JobOptions(TypedDict, total=False):
+    """Options of every kind of job. Times are in seconds. A size is a number of bytes, or a text such as `"2G"`."""
+
+    # Who and what
+    name: str
+    """The name in lists of jobs. Default: that of the program or function."""
+    user: str
+    """Whose job it is. Default: the user of your token, or your login name."""
+    tags: Sequence[str]
+    """Words by which jobs can be found, limited and accounted for. Default: none."""
+    env: Mapping[str, str]
+    """Further environment variables. Their values are shown to nobody. Default: none."""
+    code_index: int
+    """The version of the code log that tasks import from. Default: the newest at submission."""
+
+    # Resources of each task
+    cpus: float
+    """CPUs for each task. Default: 1."""
+    memory: int | str
+    """The memory that a task needs and may use. With a range such as `"4G..32G"`, a task that runs out of memory runs
+    again with twice as much. Default: no limit."""
+    gpus: float
+    """GPUs for each task. A number below 1, in hundredths, is a part of a shared GPU. Default: 0."""
+    resources: Mapping[str, int]
+    """Countable resources of the host, such as `{"licence": 1}`. Default: none."""
+    alternatives: Sequence[Mapping[str, Any]]
+    """Other requests with which a task may run, the best first, such as `[{"cpus": 16}]`. Default: none."""
+
+    # Limits of each task
+    timeout_s: float
+    """An attempt that runs longer is ended. Default: no limit."""
+    grace_s: float
+    """The time between SIGTERM and SIGKILL when a task is ended. Default: 5."""
+    cpu_time_s: float
+    """The CPU time of all processes of a task together. Default: no limit."""
+    max_processes: int
+    """How many processes a task may have at once. Default: no limit."""
+    max_files: int
+    """How many files each process may have open at once. Default: the host's limit."""
+    max_output: int | str
+    """The size of stdout and stderr together, beyond which the task is ended. Default: no limit."""
+    scratch: int | str
+    """The disk space of the scratch directory. Default: no limit."""
+    isolate: bool
+    """Whether each call of a function gets a process of its own. Default: False."""
+
+    # Where tasks run
+    group: str
+    """Use only the hosts of this group. Default: any host."""
+    on_host: str
+    """Use only this host. Default: any host."""
+    labels: Sequence[str]
+    """Rules that the labels of a host must meet, such as `"disk=ssd"` or `"ram_gb>64"`. Default: none."""
+    prefer: Sequence[str]
+    """Rules as for `labels`. Hosts that meet more of them come first. Default: none."""
+    pack: bool
+    """Whether to fill one host after the other, instead of spreading the tasks. Default: False."""
+    gang: int | str
+    """This many tasks start together, or none of them does. `"all"` means the whole job. Default: each task starts
+    alone."""
+
+    # When tasks run
+    priority: int
+    """Jobs with a higher number go first. Default: 0."""
+    preempt: bool
+    """Whether the job may evict restartable tasks of a lower priority. Default: False."""
+    max_running: int
+    """How many of its tasks may run at once. Default: no limit."""
+    limits: Mapping[str, int]
+    """For each tag, how many tasks with it may run at once in the whole cluster. Default: none."""
+    hold: bool
+    """Whether the job waits until it is released. Default: False."""
+    open: bool
+    """Whether `job.add` may add tasks until `job.close` is called. Default: False."""
+    start_at: float | datetime
+    """The earliest start, in seconds since the epoch or as a time, which is local if it has no zone. Default: at
+    once."""
+    start_within_s: float
+    """The job is cancelled if none of its tasks has started after this time. Default: it waits."""
+    task_start_within_s: float
+    """A task is cancelled if it has no host after this time. Default: it waits."""
+    after: object
+    """One or several jobs, by id or handle, that must succeed first. `"42:fail"` waits for a failure, and `"42:any"`
+    for any end. Default: none."""
+    after_each: object
+    """As `after`, but each task waits only for that job's task of the same index. Default: none."""
+
+    # Files
+    inputs: Sequence[str | os.PathLike[str]]
+    """Files and directories to put into the scratch directory. `"PATH=NAME"` renames one. Default: none."""
+    outputs: Sequence[str]
+    """Patterns of the files to keep when a task has succeeded. `task.outputs()` fetches them. Default: none."""
+    stdin: str | os.PathLike[str] | bytes
+    """What each task of a command reads: a file on this machine, or the bytes themselves. Default: nothing."""
+    stdout: str
+    """A file on the host that gets the standard output. Default: it is kept for `logs`."""
+    stderr: str
+    """A file on the host that gets the standard error. Default: it is kept for `logs`."""
+
+    # After a failure
+    retries: int
+    """Further attempts after a task has failed or timed out. Default: 0."""
+    backoff_s: float
+    """The pause before the next attempt. It doubles each time, up to an hour. Default: from 0.1 up to 30."""
+    retry_exit_codes: Sequence[int]
+    """Retry a command only after these exit codes. Signal n is 128 + n. Default: any."""
+    timeout_retries: int
+    """Further attempts after a timeout. Default: timeouts count among `retries`."""
+    lost_retries: int
+    """Further attempts after the loss of a host. Default: no limit."""
+    restartable: bool
+    """Whether a task may run again when its host was lost. Default: True."""
+
+    # Long tasks
+    survive_s: float
+    """How long an attempt may go on without a leader. Default: a quarter of the time that it has run, up to 30
+    minutes."""
+    checkpoint: str | os.PathLike[str]
+    """A directory in the scratch directory that follows the task to its next attempt. Default: none."""
+    checkpoint_every_s: float
+    """Commit the checkpoint this often, once its files have stopped changing. Default: only when the task asks."""
+    checkpoint_exit_code: int
+    """A command that exits with this code has its checkpoint committed, and runs again. Default: none."""
+    signal: str | int
+    """The warning before an eviction or the time limit. `"USR1@120"` sends SIGUSR1 two minutes before. Default:
+    none."""
+    resume_on_timeout: int
+    """How many times a task is queued again at its time limit, without using a retry. Default: 0."""
+
+
+class FunctionOptions(JobOptions, total=False):
+    """Options of a job of functions, beside those of every job."""
+
+    cwd: str | os.PathLike[str]
+    """The directory in which tasks run. `"."` is the caller's. Default: a scratch directory."""
+    echo: bool | None
+    """Whether what tasks print is shown here. Default: the client's `echo` decides."""
