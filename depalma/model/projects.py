@@ -1,0 +1,31 @@
+"""What a job brings of its user's project: a snapshot of the source, and a locked environment. [pure]
+
+The two are separate, so that editing code never builds anything. Both are made once, at submission
+(`depalma/project/`); hosts only install what they are given.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class CondaPackage(Struct, frozen=True, array_like=True):
+    """One file of a solved conda environment."""
+
+    url: str  #: without credentials
+    sha256: str
+
+
+class Environment(Struct, frozen=True, omit_defaults=True, kw_only=True):
+    """Everything that decides what a host installs. Equal environments have equal bytes, and so one digest.
+
+    It never holds credentials, or paths of the machine that submitted it.
+    """
+
+    #: A request as `uv python find` takes it, such as `3.12` or `3.12.1`; empty if the conda packages decide.
+    python: str = ""
+    #: The text of a `pylock.toml` (PEP 751) for all platforms; empty if no Python packages are needed. A file has a
+    #: `url`, or a `path` that is its name in `Project.wheels`. There are no entries for directories or repositories.
+    pylock: str = ""
+    #: The conda packages for each platform, such as `linux-64`, in the order of installing. They come before `pylock`.
+    conda: dict[str, tuple[CondaPackage, ...]] = {}
