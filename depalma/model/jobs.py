@@ -69,6 +69,24 @@ class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
             force_setattr(self, "gpus", normal(self.gpus))
 
 
+class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
+    """The source and the Python environment that a job brings with it (model/projects.py)."""
+
+    source: Payload | None = None  #: a stored tree, the snapshot of the project's directory; None = no source
+    directory: str = ""  #: where in the snapshot the tasks start; empty = at its top
+    import_paths: tuple[str, ...] = ()  #: directories of the snapshot with the project's own packages, such as `src`
+    environment: Payload | None = None  #: a blob with the JSON of an `Environment`; its digest identifies it
+    wheels: Payload | None = None  #: a stored flat tree with the package files that the client brought
+    interpreter: str = ""  #: the path of a Python that the hosts share, instead of an environment
+    # The other fields only describe the project.
+    name: str = ""
+    packages_from: str = ""  #: such as `uv.lock`
+    package_count: int = 0
+    python: str = ""  #: the version of the environment's Python, such as `3.12`
+    git_commit: str = ""
+    git_dirty: bool = False  #: the directory had changes that were not committed
+
+
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
     """The specification of a job; stored once a job, not for each task.
 
@@ -145,6 +163,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     warn_before_s: float = 0.0  #: so long before; 0 = a minute
     resume_on_timeout: int = 0  #: so many time limits only queue the task again, and cost no retry
     memory_max_bytes: int = 0  #: a task that is killed for memory runs again with twice as much, up to this
+    project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
