@@ -5,7 +5,6 @@
 
 Prints one JSON line a call: the median of what it takes more than `python -c pass`, in milliseconds, as time and as
 CPU time (which a busy machine disturbs less). Rounds are interleaved, so that what disturbs, disturbs all calls alike.
-`goal_ms` is the bar of docs/architecture.md.
 """
 
 from __future__ import annotations
@@ -23,8 +22,7 @@ from collections.abc import Mapping, Sequence
 
 from depalma import LocalCluster, __version__  # bin/quickstart makes a .venv with it
 
-#: Call → what it may take beyond bare Python, in milliseconds.
-GOALS_MS = {"--version": 70, "jobs -o json": 150, "jobs": 220, "submit -q -- true": 220, "run -q -- true": 300}
+CALLS = ("--version", "jobs -o json", "jobs", "submit -q -- true", "run -q -- true")
 
 
 def timed(argv: Sequence[str], environment: Mapping[str, str]) -> tuple[float, float]:
@@ -58,7 +56,7 @@ def main() -> int:
             "DEPALMA_MASTERS": ",".join(cluster.masters),
             "DEPALMA_TOKEN_FILE": cluster.token_file,
         }
-        taken: dict[str, list[tuple[float, float]]] = {call: [] for call in ("", *GOALS_MS)}
+        taken: dict[str, list[tuple[float, float]]] = {call: [] for call in ("", *CALLS)}
         for _ in range(options.rounds):
             for call, times in taken.items():
                 ctl = [sys.executable, "-m", "depalma.ctl", *call.split()]
@@ -66,8 +64,8 @@ def main() -> int:
     bare, bare_cpu = medians(taken.pop(""))
     for call, times in taken.items():
         wall, cpu = medians(times)
-        line = {"benchmark": "cli", "call": call, "more_ms": wall - bare, "goal_ms": GOALS_MS[call]}
-        line |= {"cpu_more_ms": cpu - bare_cpu, "bare_ms": bare, "ok": wall - bare <= GOALS_MS[call]}
+        line = {"benchmark": "cli", "call": call, "more_ms": wall - bare}
+        line |= {"cpu_more_ms": cpu - bare_cpu, "bare_ms": bare}
         print(json.dumps({name: round(v, 1) if isinstance(v, float) else v for name, v in line.items()}))
     return 0
 

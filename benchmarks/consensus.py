@@ -40,8 +40,6 @@ from tests.support.certificates import CLUSTER, throwaway_secrets
 #: how long a round takes
 ROUND_S = 1.5
 PROFILED = 20
-#: by replicas and waiting commands
-GOALS = {(3, 1): {"goal_p50_ms": 2.5, "goal_p99_ms": 6}, (3, 1000): {"goal_operations_per_s": 40_000}}
 
 
 class Counter:
@@ -222,7 +220,7 @@ def measure(cluster: Cluster, replicas: int, work: Work, rounds: int) -> None:
         p50_ms=round(statistics.median(times), 2), p99_ms=round(times[int(0.99 * len(times))], 2),
         leader_cpu_us=middle(lambda turn, leader, everybody: 1e6 * leader / len(turn.milliseconds)),
         all_cpu_us=middle(lambda turn, leader, everybody: 1e6 * everybody / len(turn.milliseconds)),
-        n=len(times), rounds=rounds, **GOALS.get((replicas, work.waiting), {}),
+        n=len(times), rounds=rounds,
     )  # fmt: skip
 
 

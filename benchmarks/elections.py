@@ -149,7 +149,7 @@ def observe(cluster: LocalCluster, minutes: float) -> None:
     after = metrics(cluster)
     busy_now, stolen_now = busy_s()
     say(
-        "elections", value=terms(before, after), unit="new terms", goal=0, minutes=round(took / 60, 2),
+        "elections", value=terms(before, after), unit="new terms", minutes=round(took / 60, 2),
         leader_changes=sum("leads in term" in line for line in told(cluster)) - 1, load1_highest=round(max(loads), 1),
         cores_busy=round((busy_now - busy) / took, 2), cores_stolen=round((stolen_now - stolen) / took, 3),
         newest_snapshot=snapshots(cluster), commands_applied=max(

@@ -27,7 +27,6 @@ from depalma.model import JobSpec, Payload
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
-GOAL_MS = 20
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
 
@@ -98,9 +97,7 @@ class Bench:
                 answered.append(whole_s)
         self.say(f"{name}_import", imported)
         median_s = statistics.median(answered)
-        over = (
-            {"over_plain_ms": round(1000 * (median_s - self.plain[name]), 3), "goal_ms": GOAL_MS} if self.plain else {}
-        )
+        over = {"over_plain_ms": round(1000 * (median_s - self.plain[name]), 3)} if self.plain else {}
         self.say(f"{name}_order_to_report", answered, **over)
         return median_s
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The longest stretch for which each large request holds a master's event loop. The goal is 100 ms at most.
+"""The longest stretch for which each large request holds a master's event loop.
 
     benchmarks/large_requests.py [--scale 1] [--hosts 100] [--only chain bodies ...]
 
@@ -37,7 +37,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 from tests.support.large_commands import AT, SHAPES, Shape, post_for, spec
 from tests.support.one_master import FACTS, agent, eventually, running_master
 
-GOAL_S = 0.1
+NOTABLE_S = 0.1
 LARGE_HOST = msgspec.structs.replace(FACTS, memory_bytes=1 << 30)
 #: What makes a read as large as it may be.
 QUERIES = {
@@ -81,10 +81,10 @@ class Run:
         self.total_s[what] = self.total_s.get(what, 0.0) + time.process_time() - began
 
     def report(self) -> None:
-        """Prints the slowest of what was measured since the last report, and all that missed the goal."""
+        """Prints the slowest of what was measured since the last report, and all that took notably long."""
         worst_s = max(self.longest_s.values(), default=0.0)
         for what, longest_s in self.longest_s.items():
-            if longest_s >= min(worst_s, GOAL_S):
+            if longest_s >= min(worst_s, NOTABLE_S):
                 figures = {"longest_ms": round(1000 * longest_s), "total_s": round(self.total_s[what], 2)}
                 print(json.dumps({"benchmark": self.name, "what": what[:60], **figures}), flush=True)
         self.longest_s, self.total_s = {}, {}

@@ -5,7 +5,7 @@
     benchmarks/latency.py --release 0.3        # that release too
     benchmarks/latency.py --trace              # each hop of `Client.submit(f).result()`, with its time
 
-Makes `.venv-ray`. Prints one JSON line a system and measure, in ms; `by_ray` divides by Ray's figure. While a system
+Makes `.venv-peers`. Prints one JSON line a system and measure, in ms; `by_ray` divides by Ray's figure. While a system
 waits for its turn it runs idle. The masters' directories are in TMPDIR, which should be on a real disk.
 """
 
@@ -25,6 +25,7 @@ from pathlib import Path
 
 from python_peers import ROOT, SLOTS, enter_environment, timed
 from releases import unpack
+from rows import print_row
 
 Measures = dict[str, Callable[[], object]]
 CALLS = {"submit": 100, "executor": 100, "run": 3, "run_by_context": 3}  #: of one turn
@@ -131,6 +132,9 @@ def compare(release: str | None, rounds: int) -> None:
         if system != "ray" and measure in ("submit", "executor"):
             line["by_ray"] = {name: round(ms / ray[name], 2) for name, ms in figures(seconds).items()}
         print(json.dumps(line))
+    one_call, one_run = figures(taken["today", "submit"]), figures(taken["today", "run_by_context"])
+    print_row("one call at a time, `client.submit(f).result()`", "ms", one_call["median"], {"Ray": ray["median"]})
+    print_row("`depalmactl run -- true`, with the start of Python", "ms", one_run["median"])
 
 
 def main() -> None:
@@ -140,7 +144,7 @@ def main() -> None:
     parser.add_argument("--trace", action="store_true")
     parser.add_argument("--side", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    enter_environment(ROOT / ".venv-ray", "ray")
+    enter_environment()
     if options.side:
         take_turns(options.side)
     elif options.trace:

@@ -6,7 +6,7 @@ a thousand simulated ones (`agents.py`). Needs the extra `browser`, Chromium, an
     benchmarks/page.py --scale 0.02       fewer hosts, tasks, bytes and seconds: to try it
     benchmarks/page.py --only cold,drag   some of: cold, output, crowd, million, change, drag, tabs, day, failover
 
-Prints a JSON line a measure with its goal. Times in the browser are taken by the page's own clock.
+Prints a JSON line a measure. Times in the browser are taken by the page's own clock.
 
 - `crowd`: fifty real tabs would take the cores that the cluster needs. So one tab shows which views each page watches,
   and fifty sockets of fifty users watch those, spread over the masters. They are read after a turn, since
@@ -195,23 +195,23 @@ def heap_mb(page: Page) -> float:
     return sum(used.get(part, 0) for part in ("usedSize", "embedderHeapUsedSize", "backingStorageSize")) / MB
 
 
-def opening(lab: Lab, name: str, view: str, goal_kb: int) -> None:
+def opening(lab: Lab, name: str, view: str) -> None:
     """Loads a view with an empty cache: once for the time, once with the socket in sight for the bytes."""
     with lab.tab(view) as page:
-        say(f"{name}_shown", 1000 * seen_at(page, SHOWN) - page.evaluate("performance.timeOrigin"), "ms", goal=1000)
+        say(f"{name}_shown", 1000 * seen_at(page, SHOWN) - page.evaluate("performance.timeOrigin"), "ms")
         processes = lab.browser.new_browser_cdp_session().send("SystemInfo.getProcessInfo")["processInfo"]
         own = max(psutil.Process(each["id"]).memory_full_info().uss for each in processes if each["type"] == "renderer")
-        say(f"{name}_memory", own / MB, "MB", goal=100, heap=round(heap_mb(page), 1))
+        say(f"{name}_memory", own / MB, "MB", heap=round(heap_mb(page), 1))
     with lab.tab(view, own_socket=True) as page:
         files = page.evaluate("performance.getEntries().reduce((sum, each) => sum + (each.transferSize ?? 0), 0)")
         data = len(zlib.compress(page.evaluate("received.join('')").encode(), 1))
-        say(f"{name}_transferred", (files + data) / 1000, "KB", goal=goal_kb, socket_kb=data / 1000)
+        say(f"{name}_transferred", (files + data) / 1000, "KB", socket_kb=data / 1000)
 
 
 def cold(lab: Lab) -> None:
     """The first view."""
     lab.load()
-    opening(lab, "cold", "/", 150)
+    opening(lab, "cold", "/")
 
 
 def output(lab: Lab) -> None:
@@ -225,14 +225,14 @@ def output(lab: Lab) -> None:
     with lab.tab("/schedules") as page:
         shown = ms_until(page, f"{READY} [data-output] *", lambda: visit(page, f"/tasks/{job}.0"))
         assert "last step" in page.text_content("[data-output]")
-        say("output_end_shown", shown, "ms", goal=300, size_mb=size_bytes / MB)
+        say("output_end_shown", shown, "ms", size_mb=size_bytes / MB)
         # The second text has only letters that are in every line, so no part of the file is ruled out quickly; the
         # third also one that is a capital there, so all of the file is put into lower case.
         for kind, text in (("", "out of memory"), ("_common", "last step"), ("_capitals", "last gb")):
             name = f"output_first_hit{kind}"
             page.fill("[data-output-search]", "")
             page.locator("[data-hit]").wait_for(state="detached")
-            say(name, ms_until(page, "[data-hit]", partial(page.fill, "[data-output-search]", text)), "ms", goal=2000)
+            say(name, ms_until(page, "[data-hit]", partial(page.fill, "[data-output-search]", text)), "ms")
 
 
 @contextmanager
@@ -321,8 +321,8 @@ def crowd(lab: Lab) -> None:
     (points,) = in_turns(3, lambda: 100 * cpu_s(leader))
     without, with_tabs = statistics.mean(points[::2]), statistics.mean(points[1::2])
     tasks = lab.ask("GET", "/v1/summary")["finished_per_s"]
-    say("crowd_leader_cpu", with_tabs - without, "points", goal=5, without=round(without, 1), tasks_per_s=tasks)
-    say("crowd_busiest_tab", max(rates), "KB/s", goal=5, mean=round(statistics.mean(rates), 2))
+    say("crowd_leader_cpu", with_tabs - without, "points", without=round(without, 1), tasks_per_s=tasks)
+    say("crowd_busiest_tab", max(rates), "KB/s", mean=round(statistics.mean(rates), 2))
     # The later jobs take over if the first ends too early.
     jobs = [lab.million(), *(lab.submit(**NOOP, argv=[], count=5_000_000, group="real", priority=-1) for _ in range(2))]
     wait_for(lambda: lab.done(jobs[0]), lambda done: done >= lab.scaled(20_000))
@@ -331,13 +331,13 @@ def crowd(lab: Lab) -> None:
     assert not lab.ask("GET", f"/v1/jobs/{job}")["finished_at"], "the load has ended meanwhile: take fewer turns"
     calls_per_s, costs = round(statistics.median(calls[::2])), list(map(truediv, working, calls))
     for name, (ratio, error) in (("", plain_ratio(calls)), ("_at_equal_speed", ratio_at_equal_speed(calls, costs))):
-        say(f"crowd_calls{name}", 100 * ratio, "%", goal=97, error=round(100 * error, 1), calls_per_s=calls_per_s)
+        say(f"crowd_calls{name}", 100 * ratio, "%", error=round(100 * error, 1), calls_per_s=calls_per_s)
 
 
 def million(lab: Lab) -> None:
     """A finished job of a million tasks, which nobody has looked at before."""
     wait_for(lambda: lab.ask("GET", f"/v1/jobs/{lab.million()}?until=final&wait=60s")["finished_at"], bool, 600)
-    opening(lab, "million", f"/jobs/{lab.million()}", 300)
+    opening(lab, "million", f"/jobs/{lab.million()}")
 
 
 def next_row(lab: Lab) -> str:
@@ -356,7 +356,7 @@ def change(lab: Lab) -> None:
             for _ in range(lab.scaled(25, 5)):
                 time.sleep(random.random() / 4)
                 took.append(ms_until(page, next_row(lab), lambda: lab.submit(hold=True)))
-            say(name, p95(took), "ms", goal=500, n=len(took))
+            say(name, p95(took), "ms", n=len(took))
 
 
 def drag(lab: Lab) -> None:
@@ -375,7 +375,7 @@ def drag(lab: Lab) -> None:
         frames = [after - before for before, after in pairwise(page.evaluate("drawn"))]
     # The page's clock has steps of 0.1 ms; a frame that is missed takes 33 ms.
     on_time = 100 * sum(frame < 17 for frame in frames) / len(frames)
-    say("drag_frames_on_time", on_time, "%", goal=95, p95_ms=round(p95(frames), 1), n=len(frames))
+    say("drag_frames_on_time", on_time, "%", p95_ms=round(p95(frames), 1), n=len(frames))
 
 
 def tabs(lab: Lab) -> None:
@@ -391,7 +391,7 @@ def tabs(lab: Lab) -> None:
         began = time.time()
         lab.submit(hold=True, name="tabs")
         took = [seen_at(page, row) - began for page in pages]
-    say("tabs_live", len(took), "tabs", goal=20, slowest_ms=round(1000 * max(took)))
+    say("tabs_live", len(took), "tabs", slowest_ms=round(1000 * max(took)))
 
 
 def day(lab: Lab) -> None:
@@ -403,7 +403,7 @@ def day(lab: Lab) -> None:
         for name, seconds, every in (("day_growth", 120, 250), ("day_growth_all_drawn", lab.options.day_s, 1)):
             before = heap_mb(page)
             ticks = page.evaluate(REPLAY, [lab.scaled(seconds), TICKS_A_DAY, every])
-            say(name, heap_mb(page) - before, "MB", goal=10, ticks=ticks, part_of_a_day=round(ticks / TICKS_A_DAY, 3))
+            say(name, heap_mb(page) - before, "MB", ticks=ticks, part_of_a_day=round(ticks / TICKS_A_DAY, 3))
 
 
 def failover(lab: Lab) -> None:
@@ -418,9 +418,9 @@ def failover(lab: Lab) -> None:
         }""")
         killed = time.time()
         lab.cluster.kill(leader)
-        say("failover_marked", 1000 * (seen_at(page, "false") - killed), "ms", goal=1000)
+        say("failover_marked", 1000 * (seen_at(page, "false") - killed), "ms")
         kept = page.get_by_role("searchbox").first.input_value() == "half a thou"
-        say("failover_live_after_kill", 1000 * (seen_at(page, "true") - killed), "ms", goal=1000, typed_is_kept=kept)
+        say("failover_live_after_kill", 1000 * (seen_at(page, "true") - killed), "ms", typed_is_kept=kept)
 
 
 MEASURES = {each.__name__: each for each in (output, cold, crowd, million, change, drag, tabs, day, failover)}

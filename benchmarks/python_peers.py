@@ -4,7 +4,7 @@
     benchmarks/python_peers.py
     benchmarks/python_peers.py --only grid_search --rounds 5
 
-Makes `.venv-peers` with the peers. Prints one JSON line a measure: for each system the seconds of the first round, in
+Makes `.venv-peers` with the peers. Prints two JSON lines a measure: for each system the seconds of the first round, in
 which workers still import, and the median of the others. Each round has new data.
 """
 
@@ -25,10 +25,20 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from rows import print_row
+
 ROOT = Path(__file__).resolve().parents[1]
 VENV = ROOT / ".venv-peers"
 SLOTS = 2
 BACKENDS = ("depalma", "loky", "dask")
+WORK = {
+    "grid_search": "scikit-learn's `GridSearchCV`: 30 fits on a matrix of 32 MB",
+    "short_grid_search": "`GridSearchCV` with fits a quarter as long",
+    "closure": "100 calls of a function that refers to 10 MB",
+    "submissions": "2,000 × `client.submit`, until all are acknowledged",
+    "no_ops": "20,000 no-op functions by an executor's `map`",
+    "first_result": "a new process, until it has a result from a module of its own",
+}
 
 
 def timed(work: Callable[[], object]) -> float:
@@ -123,16 +133,18 @@ def measure(only: list[str], rounds: int) -> None:
             disk_mb = round((disk_bytes(cluster.directory) - before) / 1e6, 1)
             later = [{system: run() for system, run in measures[name].items()} for _ in range(rounds)]
             medians = {system: round(median(each[system] for each in later), 3) for system in first}
-            print(json.dumps({"measure": name, "first_s": first, "median_s": medians, "disk_mb": disk_mb}), flush=True)
+            print(json.dumps({"measure": name, "first_s": first, "disk_mb": disk_mb}), flush=True)
+            ours = medians.pop("depalma")
+            print_row(WORK[name], "s", ours, medians)
 
 
-def enter_environment(venv: Path = VENV, extra: str = "peers") -> None:
+def enter_environment() -> None:
     """Starts this program again in the environment of the peers, unless it runs there."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package is compiled
-    if Path(sys.prefix).resolve() != venv.resolve():
-        make = '. "$0"; ensure_venv "$1" "$2"'
-        subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", venv, extra], check=True)
-        os.execv(venv / "bin" / "python", [str(venv / "bin" / "python"), *sys.argv])
+    if Path(sys.prefix).resolve() != VENV.resolve():
+        make = '. "$0"; ensure_venv "$1" peers "$2"'
+        subprocess.run(["bash", "-euc", make, ROOT / "bin" / "environment.sh", VENV, sys.executable], check=True)
+        os.execv(VENV / "bin" / "python", [str(VENV / "bin" / "python"), *sys.argv])
 
 
 def main() -> None:

@@ -7,7 +7,7 @@
     benchmarks/run.py --tls                  the API speaks TLS
     benchmarks/run.py --dir FOLDER           put the masters' disks there (a RAM disk would flatter the numbers)
 
-Prints one JSON line a measure; the first line describes the machine. `goal` is the figure of docs/architecture.md.
+Prints one JSON line a measure; the first line describes the machine.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
+
+from rows import print_row
 
 from depalma import Client, LocalCluster, __version__  # bin/quickstart makes a .venv with it
 
@@ -58,7 +60,8 @@ def python_tasks(cluster: LocalCluster, client: Client, scale: float) -> None:
         job = client.map(nothing, range(count), name="nothing")
         done = sum(1 for _ in job.results())
         rates.append(done / (time.monotonic() - started))
-    say("python_tasks", statistics.median(rates), "tasks/s", goal=5000, tasks=count, runs=rounded(rates))
+    say("python_tasks", statistics.median(rates), "tasks/s", tasks=count, runs=rounded(rates))
+    print_row("no-op functions by `client.map`", "tasks/s", statistics.median(rates))
 
 
 @measure
@@ -71,7 +74,8 @@ def command_tasks(cluster: LocalCluster, client: Client, scale: float) -> None:
         job = client.command(["/bin/true"], array=count, name="true").wait()
         rates.append(count / (time.monotonic() - started))
         assert job.exit_code == 0, job.view()
-    say("command_tasks", statistics.median(rates), "tasks/s", goal=1200, tasks=count, runs=rounded(rates))
+    say("command_tasks", statistics.median(rates), "tasks/s", tasks=count, runs=rounded(rates))
+    print_row("an array of `/bin/true`", "tasks/s", statistics.median(rates))
 
 
 @measure
@@ -92,14 +96,14 @@ def output_tasks(cluster: LocalCluster, client: Client, scale: float) -> None:
 def latency(cluster: LocalCluster, client: Client, scale: float) -> None:
     """From the submission of one Python function to its result, one at a time."""
     times = [timed(lambda: client.submit(nothing, 0).result()) for _ in range(int(500 * scale))]
-    say_times("submit_to_result", times, goal_p50_ms=6, goal_p99_ms=25)
+    say_times("submit_to_result", times)
 
 
 @measure
 def writes(cluster: LocalCluster, client: Client, scale: float) -> None:
     """Acknowledged writes as a client sees them: a job that is submitted on hold, over HTTP, on two disks at least."""
     times = [timed(lambda: held_job(client)) for _ in range(int(1000 * scale))]
-    say_times("lone_write", times, goal_p50_ms=2.5, goal_p99_ms=6)
+    say_times("lone_write", times)
     clients, each = 16, int(300 * scale)
     started = time.monotonic()
     threads = [threading.Thread(target=lambda: [held_job(client) for _ in range(each)]) for _ in range(clients)]
@@ -127,15 +131,19 @@ def failover(cluster: LocalCluster, client: Client, scale: float) -> None:
         cluster.kill(leader)
         cluster.restart(leader)
         wait_until_equal(client)
-    say_times("failover_write", writes_s, goal_p50_ms=350, goal_p99_ms=800)
-    say_times("failover_task", starts_s, goal_p50_ms=350, goal_p99_ms=800)
+    say_times("failover_write", writes_s)
+    say_times("failover_task", starts_s)
+    print_row("the leader is killed, until the next acknowledged write", "ms", 1000 * statistics.median(writes_s))
 
 
 @measure
 def agent_loss(cluster: LocalCluster, client: Client, scale: float) -> None:
     """SIGKILL of an agent → its task runs elsewhere."""
     times = [lose_agent(cluster, client) for _ in range(max(2, int(5 * min(1.0, scale * 3))))]
-    say_times("agent_loss", times, goal_p99_ms=2000)
+    say_times("agent_loss", times)
+    print_row(
+        "an agent is killed, until its task with `--survive 0` runs elsewhere", "ms", 1000 * statistics.median(times)
+    )
 
 
 # ---------------------------------------------------------------- tools

@@ -6,7 +6,7 @@ of small jobs.
     benchmarks/scale.py --only hosts            some of: queue, submits, hosts, where
     benchmarks/scale.py --dir FOLDER            put the masters' disks there (a RAM disk would flatter the numbers)
 
-Three real masters as processes, each write synced to disk. Prints a JSON line a measure with its goal; the first line
+Three real masters as processes, each write synced to disk. Prints a JSON line a measure; the first line
 describes the machine. Two cores are not enough for a cluster and those who use it, so what is not measured gives way:
 
 - `queue`, `submits`: everything shares the cores, clients included, as in `run.py`.
@@ -37,6 +37,7 @@ from urllib.parse import urlsplit
 
 import psutil  # bin/quickstart makes a .venv with it
 import run as whole
+from rows import print_row
 from run import say, wait_for
 from snapshots import metrics, stall
 
@@ -139,7 +140,7 @@ class Looker(threading.Thread):
         self._over.set()
         self.join()
         for name, took in self.took_s.items():
-            times(f"{name}_{when}", took, goal_worst_ms=100)
+            times(f"{name}_{when}", took)
 
 
 def times(name: str, seconds: Sequence[float], **more: object) -> None:
@@ -190,7 +191,7 @@ def queue(directory: Path) -> None:
             rate, job = rate_of(caller, MILLION + WARM + MEASURED)
             full.append(rate)
             if turn == 2:
-                say("memory_million_queued", memory(cluster)[0], "MiB", goal=400, masters=memory(cluster))
+                print_row("a master's memory with a million queued tasks", "MiB", memory(cluster)[0])
                 looker = Looker(cluster, job)
                 time.sleep(3)
                 looker.stop("with_a_million")
@@ -199,7 +200,10 @@ def queue(directory: Path) -> None:
         ratios = [with_it / without for with_it, without in zip(full, empty, strict=True)]
         say("dispatch_empty_queue", statistics.median(empty), "tasks/s", runs=whole.rounded(empty))
         say("dispatch_million_queued", statistics.median(full), "tasks/s", runs=whole.rounded(full))
-        say("dispatch_ratio", statistics.median(ratios), "", goal=0.9, runs=[round(each, 2) for each in ratios])
+        say("dispatch_ratio", statistics.median(ratios), "", runs=[round(each, 2) for each in ratios])
+        print_row(
+            "the rate of tasks with a million queued, relative to an empty queue", "times", statistics.median(ratios)
+        )
         memory_of_jobs(cluster)
 
 
@@ -208,7 +212,7 @@ def memory_of_jobs(cluster: LocalCluster) -> None:
     before, jobs = memory(cluster)[0], 10_000
     spec = {"kind": "command", "argv": ["/bin/true"], "count": MILLION // jobs, "on_host": "nowhere"}
     submit_all(cluster, spec)
-    say("memory_million_in_10000_jobs", memory(cluster)[0], "MiB", goal=400, before=before, masters=memory(cluster))
+    say("memory_million_in_10000_jobs", memory(cluster)[0], "MiB", before=before, masters=memory(cluster))
 
 
 # ---------------------------------------------------------------- many small jobs
@@ -232,7 +236,7 @@ def submits(directory: Path) -> None:
             used = {
                 who: round(1e6 * (spent(cluster)[who] - before[who]) / len(took)) for who in ("leader", "followers")
             }
-            say(f"submits_{name}", rate, "jobs/s", goal=1000, clients=CLIENTS, jobs=len(took), us_a_job=used)
+            say(f"submits_{name}", rate, "jobs/s", clients=CLIENTS, jobs=len(took), us_a_job=used)
             times(f"submit_{name}", took)
         wait_for(
             lambda: caller.ask("/v1/jobs?name=noop&state=queued,running,blocked&limit=1")[1]["jobs"], lambda j: not j
@@ -352,9 +356,11 @@ class Simulated:
         beats = sum(each["beats"] for each in seen) / len(seen)
         tasks = (seen[-1]["finished"] - seen[0]["finished"]) / (len(seen) - 1)
         say(
-            f"leader_core_{name}", share, "%", goal=50, agents=int(seen[-1]["connected"]), beats_per_s=round(beats),
+            f"leader_core_{name}", share, "%", agents=int(seen[-1]["connected"]), beats_per_s=round(beats),
             tasks_per_s=round(tasks), agents_core_percent=round(100 * (cpu_s(self.process.pid) - own) / passed),
         )  # fmt: skip
+        if name == "busy":
+            print_row(f"the leader's core with {AGENTS:,} agents and {tasks:.0f} tasks a second", "%", share)
         answered = [each for each in seen if "worst_ms" in each]
         say(
             f"heartbeat_answer_{name}", statistics.median(each["p50_ms"] for each in answered), "ms",

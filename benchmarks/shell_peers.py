@@ -3,13 +3,12 @@
 
     benchmarks/shell_peers.py 0.3
 
-Makes `.venv-peers` with HyperQueue; GNU parallel takes part if it is installed. Prints one JSON line a system.
+Makes `.venv-peers` with HyperQueue; GNU parallel takes part if it is installed. Prints the medians as a JSON line.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import shutil
 import subprocess
@@ -25,6 +24,7 @@ from typing import Any
 
 from python_peers import enter_environment
 from releases import ROOT, unpack
+from rows import print_row
 
 run = partial(subprocess.run, check=True, capture_output=True)
 
@@ -56,7 +56,7 @@ def hyperqueue(tasks: int, ends: ExitStack) -> Callable[[], Any]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("release", help="a commit of this checkout's history")
+    parser.add_argument("release", nargs="?", help="also measure a release such as 0.3, or a commit")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--tasks", type=int, default=10_000)
     options = parser.parse_args()
@@ -64,8 +64,10 @@ def main() -> None:
     with ExitStack() as ends:
         directory = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-peers-")))
         (directory / "arguments").write_text("".join(f"{number}\n" for number in range(options.tasks)))
-        unpack(options.release, directory)
-        systems = {"today": depalma(ROOT, directory, ends), options.release: depalma(directory, directory, ends)}
+        systems = {"today": depalma(ROOT, directory, ends)}
+        if options.release:
+            unpack(options.release, directory)
+            systems[options.release] = depalma(directory, directory, ends)
         if shutil.which("parallel"):
             systems["GNU parallel"] = partial(run, ["parallel", "-j2", "true", "::::", directory / "arguments"])
         systems["HyperQueue"] = hyperqueue(options.tasks, ends)
@@ -74,8 +76,9 @@ def main() -> None:
             started = time.perf_counter()
             systems[name]()
             taken[name].append(round(time.perf_counter() - started, 2))
-    for name, seconds in taken.items():
-        print(json.dumps({"system": name, "median_s": median(seconds), "runs": seconds}))
+    medians = {name: median(seconds) for name, seconds in taken.items()}
+    ours = medians.pop("today")
+    print_row(f"`depalmactl map --wait` of {options.tasks:,} × `true`", "s", ours, medians)
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@
 The pure core of a leader in its everyday: every slot is taken, a few tasks end, others take their places. Prints a
 JSON line a case: microseconds a task for planning, assigning and finishing; what a round costs that finds no room
 (`idle_round_us`: a leader looks after every commit); and `ratio`, the whole by that of the first case of its row.
-`goal_ratio` is for the whole of a row: what it may grow by from its smallest case to its largest.
 """
 
 from __future__ import annotations

@@ -6,9 +6,8 @@
     benchmarks/snapshots.py --result-bytes 2000      larger results that cannot be compressed
     benchmarks/snapshots.py --only snapshot,restart
 
-Prints JSON lines. `goal` is the figure of issue 3: no stall of the leader's loop above 100 ms, at most twice the
-state's memory, a restart within 15 s, half of the commit rate while a replica is brought up. What the machine does to
-a master without any snapshot is measured in the same run and stands beside it as `without`.
+Prints JSON lines. What the machine does to a master without any snapshot is measured in the same run, and stands beside
+each figure as `without`.
 """
 
 from __future__ import annotations
@@ -306,15 +305,15 @@ def stall(before: dict[str, float], after: dict[str, float]) -> float:
 def tell_snapshots(rows: dict[str, list[tuple[float, ...]]], state_bytes: int) -> None:
     """Prints the worst and the median of the runs."""
     columns = {kind: list(zip(*runs, strict=True)) for kind, runs in rows.items()}
-    for place, (name, unit, scale, worst, goal) in enumerate((
-        ("snapshot_loop_stall_at_most", "ms", 1000, max, 100), ("snapshot_slowest_healthz", "ms", 1000, max, None),
-        ("snapshot_slowest_write", "ms", 1000, max, None), ("snapshot_writes", "writes/s", 1, min, None),
-        ("snapshot_memory", "x state", 1, max, 2), ("snapshot_time", "s", 1, max, None),
-        ("snapshot_child_time", "s", 1, max, None),
+    for place, (name, unit, scale, worst) in enumerate((
+        ("snapshot_loop_stall_at_most", "ms", 1000, max), ("snapshot_slowest_healthz", "ms", 1000, max),
+        ("snapshot_slowest_write", "ms", 1000, max), ("snapshot_writes", "writes/s", 1, min),
+        ("snapshot_memory", "x state", 1, max), ("snapshot_time", "s", 1, max),
+        ("snapshot_child_time", "s", 1, max),
     )):  # fmt: skip
         values, plain = columns["with"][place], columns["without"][place]
         say(name, scale * worst(values), unit, median=round(scale * statistics.median(values), 3),
-            without=round(scale * worst(plain), 3), n=len(values), **({"goal": goal} if goal else {}))  # fmt: skip
+            without=round(scale * worst(plain), 3), n=len(values))  # fmt: skip
 
 
 def measure_restart(cluster: LocalCluster) -> None:
@@ -325,7 +324,7 @@ def measure_restart(cluster: LocalCluster) -> None:
     began = time.monotonic()
     cluster.restart(follower, wait_s=0)
     until(lambda: ready(url_of(cluster, follower)))
-    say("restart_of_one", time.monotonic() - began, "s", goal=15)
+    say("restart_of_one", time.monotonic() - began, "s")
     names = [process.id for process in cluster.processes]
     for name in names:
         cluster.kill(name)
@@ -334,7 +333,7 @@ def measure_restart(cluster: LocalCluster) -> None:
         cluster.restart(name, wait_s=0)
     with cluster.client(deadline_s=120) as client:
         client.command(["true"], hold=True)
-    say("restart_of_all_until_a_write", time.monotonic() - began, "s", goal=15)
+    say("restart_of_all_until_a_write", time.monotonic() - began, "s")
 
 
 def ready(url: str) -> bool:
@@ -363,8 +362,8 @@ def measure_lagging(cluster: LocalCluster) -> None:
         during = load_.rate(began, ended)
         say("lagging_replica_brought_up", ended - began, "s", n=1)
         say("lagging_writes", during, "writes/s", without=round(alone, 1))
-        say("lagging_share_of_rate", 100 * during / alone, "%", goal=50)
-        say("lagging_loop_stall_at_most", 1000 * stall(earlier, metrics(cluster, leader)), "ms", goal=100)
+        say("lagging_share_of_rate", 100 * during / alone, "%")
+        say("lagging_loop_stall_at_most", 1000 * stall(earlier, metrics(cluster, leader)), "ms")
         say("lagging_slowest_write", 1000 * load_.slowest_s(began, ended), "ms",
             without=round(1000 * load_.slowest_s(began - 5, began), 1))  # fmt: skip
 

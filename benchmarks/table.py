@@ -1,47 +1,79 @@
 #!/usr/bin/env python3
-"""Turns the lines of benchmarks/run.py into a Markdown table.
+"""Runs the benchmarks of docs/scale.md one after the other, and writes their table into that page.
 
-benchmarks/run.py | tee numbers.jsonl | benchmarks/table.py
+    benchmarks/table.py        on an otherwise idle machine, as root (some hosts are network namespaces)
+
+Each JSON line of a benchmark that has the key `work` becomes a row (see `print_row` in rows.py).
 """
 
 from __future__ import annotations
 
 import json
+import shlex
+import subprocess
 import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
 
-TITLES = {
-    "python_tasks": "no-op Python tasks",
-    "command_tasks": "`/bin/true` tasks",
-    "submit_to_result": "submit → result, one at a time",
-    "lone_write": "one acknowledged write, over HTTP",
-    "writes": "acknowledged writes, 16 clients",
-    "failover_write": "SIGKILL of the leader → next acknowledged write",
-    "failover_task": "SIGKILL of the leader → next task started",
-    "agent_loss": "SIGKILL of an agent → its task runs elsewhere",
-}
+from run import machine
 
-
-def cell(line: dict[str, object]) -> str:
-    """Returns a value as users read it."""
-    value = float(str(line["value"]))
-    number = f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
-    if line["unit"] != "ms":
-        return f"{number} {line['unit'].replace('/', ' / ')}"  # type: ignore[attr-defined]
-    return f"median {number} ms, worst of {line['n']}: {float(str(line['worst_ms'])):,.0f} ms"
+BENCHMARKS = Path(__file__).resolve().parent
+PAGE = BENCHMARKS.parent / "docs" / "scale.md"
+BEGIN, END = "<!-- benchmarks/table.py writes from here -->\n", "<!-- to here -->\n"
+COMMANDS = (
+    "run.py --only python_tasks,command_tasks,failover,agent_loss",
+    "latency.py --rounds 5",
+    "shell_peers.py --tasks 2000 --rounds 1",
+    "python_peers.py --only grid_search closure no_ops --rounds 1",
+    "scale.py --only queue,hosts",
+)
+TIME_UNITS = ("s", "ms", "µs")
 
 
-def main() -> int:
-    """Reads standard input. Returns the exit code."""
-    print("| measure | |\n|---|---|")
-    for text in sys.stdin:
-        line = json.loads(text)
-        if "machine" in line:
-            print(f"{line['machine']}, {line['cpus']} cores, fdatasync {line['fdatasync_p50_ms']} ms, "
-                  f"load {line['load1']}", file=sys.stderr)  # fmt: skip
-        elif line["benchmark"] in TITLES:
-            print(f"| {TITLES[line['benchmark']]} | {cell(line)} |")
-    return 0
+def figure(value: float, unit: str) -> str:
+    number = f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
+    return f"{number} {unit}".strip()
+
+
+def others_cell(line: dict) -> str:
+    """Lists what Depalma is compared with. Times that are shorter than Depalma's are bold."""
+    texts = []
+    for name, value in line.get("others", {}).items():
+        text = f"{name}: {figure(value, line['unit'])}"
+        is_faster = line["unit"] in TIME_UNITS and value < line["depalma"]
+        texts.append(f"**{text}**" if is_faster else text)
+    return "<br>".join(texts)
+
+
+def rows_of(command: str) -> Iterator[str]:
+    script, *arguments = shlex.split(command)
+    output = subprocess.check_output([sys.executable, BENCHMARKS / script, *arguments], text=True)
+    lines = [json.loads(text) for text in output.splitlines() if text.startswith("{")]
+    command_cell = f"`{command}`"
+    for line in lines:
+        if "work" in line:
+            yield f"| {line['work']} | {figure(line['depalma'], line['unit'])} | {others_cell(line)} | {command_cell} |"
+            command_cell = "the same"
+
+
+def main() -> None:
+    facts = machine(Path(tempfile.gettempdir()))
+    table = [
+        f"The machine: {facts['machine']}, {facts['cpus']} cores, {facts['memory_gib']:.0f} GiB of memory, "
+        f"Python {facts['python']}. A sync of its disk takes {facts['fdatasync_p50_ms']:.1f} ms.",
+        "",
+        "| work | Depalma | compared with | command in `benchmarks/` |",
+        "|---|---|---|---|",
+    ]
+    for command in COMMANDS:
+        for row in rows_of(command):
+            print(row, flush=True)
+            table.append(row)
+    page = PAGE.read_text()
+    before, after = page.partition(BEGIN)[0], page.partition(END)[2]
+    PAGE.write_text(before + BEGIN + "\n" + "\n".join(table) + "\n\n" + END + after)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()
