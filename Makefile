@@ -19,4 +19,4 @@ bench:
 	.venv/bin/python benchmarks/run.py --quick
 
 clean:
-	rm -rf .venv .venv-* .quickstart .dev .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf .venv .venv-* site .quickstart .dev .pytest_cache .mypy_cache .ruff_cache .hypothesis

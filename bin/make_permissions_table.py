@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the table of permissions at the end of docs/operations/users.md from the route table."""
+"""Writes the table of permissions in docs/reference/permissions.md from the route table."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from depalma.api.app import ROUTES
 from depalma.api.route_permissions import Permission
 
-PAGE = Path(__file__).parents[1] / "docs" / "operations" / "users.md"
+PAGE = Path(__file__).parents[1] / "docs" / "reference" / "permissions.md"
 HEADING = "| route | what | who may |\n|---|---|---|\n"
 
 

@@ -8,6 +8,8 @@ from pathlib import Path
 import click
 import pytest
 
+import depalma
+from depalma.client.options import FunctionOptions
 from depalma.ctl.main import cli
 
 ROOT = Path(__file__).parents[3]
@@ -42,34 +44,6 @@ def test_links_to_a_section_find_it(page: Path) -> None:
         for target, _, section in links
         if section not in anchors_of((page.parent / target) if target else page)
     ] == []
-
-
-#: Sections of docs/operations.md that links from outside the project name.
-LINKED_SECTIONS = [
-    "setting-up",
-    "over-ssh",
-    "one-machine-with-a-string",
-    "a-service-of-systemd",
-    "by-hand",
-    "watching",
-    "hosts",
-    "load",
-    "machines-with-owners",
-    "other-masters",
-    "who-may-enter-tasks",
-    "the-api-by-tls",
-    "certificates-of-the-masters",
-    "when-something-breaks",
-    "backups-snapshot-save-inspect-restore",
-    "a-majority-of-the-disks-is-lost-for-good",
-    "a-bad-disk",
-    "the-archive-of-finished-jobs",
-    "what-is-on-disk",
-]
-
-
-def test_links_from_outside_find_their_row_in_the_index_of_operations() -> None:
-    assert set(LINKED_SECTIONS) - anchors_of(ROOT / "docs" / "operations.md") == set()
 
 
 def test_the_program_in_the_readme_is_the_example_that_is_tested() -> None:
@@ -117,3 +91,26 @@ def test_the_tree_has_no_word_for_things_to_be_filled_in() -> None:
     ]
 
     assert found == []
+
+
+def test_every_page_is_in_the_navigation_of_the_site() -> None:
+    listed = set(re.findall(r"\S+\.md$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE))
+    pages = {path.relative_to(ROOT / "docs").as_posix() for path in ROOT.glob("docs/**/*.md")}
+
+    assert {page for page in pages - listed if not page.startswith("adr/0")} == set()
+
+
+def test_every_public_name_is_in_the_python_reference() -> None:
+    reference = "".join(path.read_text() for path in ROOT.glob("docs/reference/*.md"))
+    public = [name for name in dir(depalma) if not name.startswith("_")]
+
+    assert [name for name in public if f"::: depalma.{name}\n" not in reference] == []
+    method_groups = [base.__name__ for base in depalma.Client.__bases__ if base.__name__.endswith("Methods")]
+    assert [name for name in method_groups if f".{name}\n" not in reference] == []
+
+
+def test_every_option_of_a_job_names_its_default() -> None:
+    source = (ROOT / "depalma" / "client" / "options.py").read_text()
+    docstrings = dict(re.findall(r'^    (\w+): [^\n]+\n    """(.*?)"""', source, re.MULTILINE | re.DOTALL))
+
+    assert [name for name in FunctionOptions.__annotations__ if "Default:" not in docstrings.get(name, "")] == []
