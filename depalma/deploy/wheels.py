@@ -6,6 +6,7 @@ A wheel is a zip of the files in a distribution's record. It is made without a b
 from __future__ import annotations
 
 import base64
+import contextlib
 import hashlib
 import importlib.metadata
 import importlib.util
@@ -117,13 +118,22 @@ def _installed(distribution: Distribution) -> Iterator[Member]:
         yield from _unrecorded(distribution)
         return
     for file in distribution.files or ():
+        path = Path(str(distribution.locate_file(file)))
+        is_program = file.parts[0] == ".." and file.parent.name == "bin"
+        if is_program and _is_compiled(path):  # such as uv
+            yield f"{_stem(distribution)}.data/scripts/{file.name}", path
         if file.parts[0] == ".." or "__pycache__" in file.parts or file.suffix == ".pth":
             continue
         if file.parts[0].endswith(".dist-info") and file.name in _LEFT_OUT:
             continue
-        path = Path(str(distribution.locate_file(file)))
         if path.is_file():
             yield file.as_posix(), path
+
+
+def _is_compiled(program: Path) -> bool:
+    with contextlib.suppress(OSError), program.open("rb") as file:
+        return file.read(2) != b"#!"
+    return False
 
 
 def _unrecorded(distribution: Distribution) -> Iterator[Member]:

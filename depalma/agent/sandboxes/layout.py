@@ -47,14 +47,18 @@ class Sandboxes:
     def request(self, key: int, user: str) -> SpawnRequest:
         """Returns what makes the agent's monitor start a user's sandbox."""
         settings, own = self._config.settings, self._root / "people" / user
+        trees, environments = self._root / "trees" / user, self._root / "environments" / user
+        for directory in (trees, environments):  # A sandbox shows only what exists when it starts.
+            with contextlib.suppress(OSError):
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         paths: list[tuple[Path | str, str]] = [
             *((path, READ) for path in (*_software(), str(self._file))),
             *((path, HIDDEN) for path in _homes()),
             *((path, SHARED) for path in settings.shared_folders),
             *((path, HIDDEN) for path in self._secrets()),
             *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
-            *((path, READ) for path in (self._root / "code", own / "given")),
-            *((path, OWN) for path in (own / "work", own / "home")),
+            *((path, READ) for path in (self._root / "code", trees, own / "given")),
+            *((path, OWN) for path in (own / "work", own / "home", environments)),
         ]
         variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
         variables |= {sandbox.DIRECTORY: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}

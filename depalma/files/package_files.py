@@ -1,0 +1,328 @@
+"""Finds out which files of a lock a platform needs, and gets them. Hosts and clients both do that.
+
+uv resolves and installs, but it has no command that downloads wheels and keeps them, so that they can be passed on.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import os
+import platform
+import re
+import shutil
+import ssl
+import subprocess
+import tempfile
+import threading
+import time
+import tomllib
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import cache
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+import uv
+from packaging import tags
+from packaging.markers import Marker
+from packaging.utils import canonicalize_name, parse_wheel_filename
+
+from depalma.errors import DepalmaError
+from depalma.model.environments import Platform
+
+PARALLEL_DOWNLOADS = 8
+_SILENT_S = 30.0
+_PAUSES_S = (0.1, 1.0)  #: before the second and the third try of a download
+_BLOCK_BYTES = 1 << 20
+_LAST_LINES = 30
+_PYTHON_VERSION = re.compile(r"3\.(?P<minor>\d+)(?:\.(?P<patch>\d+))?(?:[abrc]+\d+)?(?P<free_threaded>t?)")
+_FILE_NAME = re.compile(r"\w[\w.+!=~-]{0,240}", re.ASCII)
+_OLD_MANYLINUX = {17: "manylinux2014", 12: "manylinux2010", 5: "manylinux1"}
+# Loading the system's CAs takes longer than a small download, so all threads share one context.
+_tls_context = cache(ssl.create_default_context)
+_TLS_LOCK = threading.Lock()
+
+
+class PackageProblem(DepalmaError):
+    """A package cannot be selected, downloaded, built or installed."""
+
+
+class Unreachable(PackageProblem):
+    """A file cannot be downloaded on this machine, but perhaps on another one."""
+
+
+class PackageFile(NamedTuple):
+    """A wheel, a source distribution or a conda package."""
+
+    name: str  #: of the file
+    url: str  #: empty if the client has brought it
+    sha256: str  #: empty if its index gives none
+    package: str = ""
+    version: str = ""
+
+    @property
+    def is_wheel(self) -> bool:
+        return self.name.endswith(".whl")
+
+
+def this_platform() -> Platform:
+    """Returns the platform of this machine."""
+    name, version = platform.libc_ver()
+    return Platform(platform.machine(), f"glibc {version}" if name == "glibc" else "musl")
+
+
+def is_file_name(name: str) -> bool:
+    """Returns whether a package file may have this name, which then cannot lead out of its directory."""
+    return _FILE_NAME.fullmatch(name) is not None
+
+
+def package_file(url: str, sha256: str, *, name: str = "", package: str = "", version: str = "") -> PackageFile:
+    """Returns a checked `PackageFile`, by default with the name that the URL ends in. Errors: PackageProblem."""
+    name = name or unquote(urlsplit(url).path.rpartition("/")[2])
+    if not is_file_name(name):
+        raise PackageProblem(f"{name!r} is not the name of a package file")
+    if not re.fullmatch(r"(?:[0-9a-fA-F]{64})?", sha256):
+        raise PackageProblem(f"the lock gives {sha256!r} for {name}, which is no SHA-256 hash")
+    return PackageFile(name, url, sha256.lower(), package, version)
+
+
+# ---------------------------------------------------------------- selecting
+
+
+class Target:
+    """A version of CPython, such as `3.12`, `3.12.1` or `3.13t`, on a platform. Errors: PackageProblem."""
+
+    def __init__(self, python: str, host: Platform) -> None:
+        version = _PYTHON_VERSION.search(python)
+        if version is None:
+            raise PackageProblem(f"{python!r} is not a version of Python, such as 3.12")
+        minor = int(version["minor"])
+        self.text = f"Python {python} on {host.machine} with {host.libc}"
+        abi, platforms = f"cp3{minor}{version['free_threaded']}", _platform_tags(host)
+        supported = [
+            *tags.cpython_tags((3, minor), [abi], platforms),
+            *tags.compatible_tags((3, minor), f"cp3{minor}", platforms),
+        ]
+        self._ranks = {tag: rank for rank, tag in enumerate(dict.fromkeys(supported))}
+        # A client does not know the hosts' patch releases, so it takes what the oldest or the newest would need.
+        patches = [version["patch"]] if version["patch"] else ["0", "99"]
+        self._markers = [_marker_values(f"3.{minor}", patch, host) for patch in patches]
+
+    def needs(self, marker: str) -> bool:
+        """Returns whether a package with this environment marker is to be installed."""
+        return not marker or any(Marker(marker).evaluate(values) for values in self._markers)
+
+    def best_wheel(self, names: Iterable[str]) -> str | None:
+        """Returns the name of the most specific wheel that runs there."""
+        ranked = []
+        for name in names:
+            _, _, build, wheel_tags = parse_wheel_filename(name)
+            ranked += [(-self._ranks[tag], build, name) for tag in wheel_tags if tag in self._ranks]
+        return max(ranked)[-1] if ranked else None
+
+    def wheel_for(self, sdist: PackageFile, names: Iterable[str]) -> str | None:
+        """Returns which of these files can stand in for a source distribution."""
+        wheels = [name for name in names if name.endswith(".whl")]
+        package = canonicalize_name(sdist.package)
+        of_package = [name for name in wheels if parse_wheel_filename(name)[0] == package]
+        return self.best_wheel(name for name in of_package if sdist.version in ("", name.split("-")[1]))
+
+
+def _platform_tags(host: Platform) -> list[str]:
+    systems = ["musllinux_1_2", "musllinux_1_1"]
+    if host.libc.startswith("glibc"):
+        systems = []
+        for minor in range(int(host.libc.split(".")[1]), 4, -1):
+            systems.append(f"manylinux_2_{minor}")
+            if minor in _OLD_MANYLINUX:
+                systems.append(_OLD_MANYLINUX[minor])
+    return [f"{system}_{host.machine}" for system in (*systems, "linux")]
+
+
+def _marker_values(version: str, patch: str, host: Platform) -> dict[str, str]:
+    return {
+        "implementation_name": "cpython",
+        "implementation_version": f"{version}.{patch}",
+        "os_name": "posix",
+        "platform_machine": host.machine,
+        "platform_python_implementation": "CPython",
+        "platform_release": "6.0",  # Real ones are no valid versions, and only markers for macOS compare them.
+        "platform_system": "Linux",
+        "python_full_version": f"{version}.{patch}",
+        "python_version": version,
+        "sys_platform": "linux",
+    }
+
+
+def files_of(lock_text: str, python: str, host: Platform) -> list[PackageFile]:
+    """Returns a file for each package of a `pylock.toml` that is needed: its best wheel, or else its source.
+
+    `packaging.pylock` does the same, but Snakemake cannot be installed beside a release that has it.
+
+    Errors: PackageProblem.
+    """
+    target = Target(python, host)
+    try:
+        packages = tomllib.loads(lock_text).get("packages", [])
+        return [_file_of(package, target) for package in packages if target.needs(package.get("marker", ""))]
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise PackageProblem(f"the lock is not a valid pylock.toml: {type(error).__name__}: {error}") from error
+
+
+def _file_of(package: dict[str, Any], target: Target) -> PackageFile:
+    name, version = package["name"], package.get("version", "")
+
+    def file_for(entry: dict[str, Any]) -> PackageFile:
+        file_name = entry.get("name") or os.path.basename(entry.get("path", ""))
+        sha256 = entry.get("hashes", {}).get("sha256", "")
+        return package_file(entry.get("url", ""), sha256, name=file_name, package=name, version=version)
+
+    wheels = {file.name: file for file in map(file_for, package.get("wheels", []))}
+    best = target.best_wheel(wheels)
+    if best is not None:
+        return wheels[best]
+    other = package.get("archive") or package.get("sdist")
+    if other is None:
+        raise PackageProblem(f"{name} {version} has no wheel for {target.text}, and no source distribution")
+    return file_for(other)
+
+
+# ---------------------------------------------------------------- downloading
+
+
+def download(
+    files: Iterable[PackageFile], directory: Path, headers_for: Callable[[str], Mapping[str, str]] = lambda url: {}
+) -> None:
+    """Downloads those of the files that are not in the directory yet. Errors: PackageProblem, OSError."""
+
+    def fetch(file: PackageFile) -> None:
+        target = directory / file.name
+        if not (target.exists() and has_right_hash(file, target)):
+            download_file(file, target, headers_for(file.url))
+
+    with ThreadPoolExecutor(PARALLEL_DOWNLOADS) as threads:
+        list(threads.map(fetch, files))
+
+
+def has_right_hash(file: PackageFile, path: Path) -> bool:
+    """Returns whether a path has the contents that the lock asks for."""
+    with path.open("rb") as stream:
+        return not file.sha256 or hashlib.file_digest(stream, "sha256").hexdigest() == file.sha256
+
+
+def download_file(file: PackageFile, target: Path, headers: Mapping[str, str]) -> None:
+    """Downloads a file, which appears at `target` only whole and checked. Errors: PackageProblem, OSError."""
+    if not file.url:
+        raise PackageProblem(f"{file.name} has no URL, and has not come with the job")
+    with tempfile.TemporaryDirectory(dir=target.parent, prefix=".download-") as temporary:
+        partial = Path(temporary, file.name)
+        for pause_s in (*_PAUSES_S, None):
+            try:
+                sha256 = _save(file.url, headers, partial)
+                break
+            except Unreachable:
+                if pause_s is None:
+                    raise
+                time.sleep(pause_s)
+        if file.sha256 and sha256 != file.sha256:
+            raise PackageProblem(f"{file.name} has the SHA-256 hash {sha256}, but the lock expects {file.sha256}")
+        partial.rename(target)
+
+
+def _save(url: str, headers: Mapping[str, str], path: Path) -> str:
+    """Writes what a URL has to a file, and returns its SHA-256 hash."""
+    digest = hashlib.sha256()
+    with path.open("wb") as stream:
+        for block in _blocks(url, headers):
+            digest.update(block)
+            stream.write(block)
+    return digest.hexdigest()
+
+
+def _blocks(url: str, headers: Mapping[str, str]) -> Iterable[bytes]:
+    """Yields the body of a URL. As a generator it cannot take errors of the disk for errors of the network."""
+    try:
+        with _open(url, headers, _SILENT_S) as response:
+            yield from iter(lambda: response.read(_BLOCK_BYTES), b"")
+            if response.length:
+                raise ConnectionError("the connection ended before the file did")
+    except urllib.error.HTTPError as error:
+        error.close()
+        problem = PackageProblem if error.code in (404, 410) else Unreachable
+        raise problem(f"{url} cannot be downloaded: HTTP {error.code} {error.reason}") from None
+    except (OSError, http.client.HTTPException) as error:
+        raise Unreachable(f"{url} cannot be downloaded: {getattr(error, 'reason', error)}") from None
+
+
+def is_reachable(url: str, timeout_s: float) -> bool:
+    """Returns whether this machine can download a file without credentials."""
+    try:
+        # Not HEAD, which fails on servers that redirect to signed URLs.
+        _open(url, {"Range": "bytes=0-0"}, timeout_s).close()
+    except urllib.error.HTTPError as error:
+        error.close()
+        return False
+    except (OSError, ValueError, http.client.HTTPException, PackageProblem):
+        return False
+    return True
+
+
+def _open(url: str, headers: Mapping[str, str], timeout_s: float) -> http.client.HTTPResponse:
+    if not url.startswith(("http://", "https://")):
+        raise PackageProblem(f"{url} cannot be downloaded: it is neither an http nor an https URL")
+    request = urllib.request.Request(url, headers={"User-Agent": "depalma"})
+    for name, value in headers.items():
+        request.add_unredirected_header(name, value)  # Credentials must not follow a redirect to another server.
+    with _TLS_LOCK:
+        context = _tls_context() if url.startswith("https:") else None
+    response: http.client.HTTPResponse = urllib.request.urlopen(request, timeout=timeout_s, context=context)
+    return response
+
+
+# ---------------------------------------------------------------- running uv
+
+
+def uv_program() -> str:
+    """Returns the path of the uv that was installed with Depalma, or else of one on PATH. Errors: PackageProblem."""
+    try:
+        return uv.find_uv_bin()
+    except FileNotFoundError:
+        found = shutil.which("uv")
+    if found is None:
+        raise PackageProblem("the program uv is missing: install Depalma again, with its dependencies")
+    return found
+
+
+def run_tool(*words: str | Path, variables: Mapping[str, str] | None = None) -> str:
+    """Runs a program and returns its output. Errors: PackageProblem with the last lines of its messages."""
+    environment = {**os.environ, "NO_COLOR": "1", **(variables or {})}
+    done = subprocess.run(
+        words, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False
+    )
+    if done.returncode:
+        lines = (done.stderr or done.stdout).strip().splitlines()[-_LAST_LINES:]
+        raise PackageProblem("\n".join(lines) or f"{words[0]} has ended with code {done.returncode}")
+    return done.stdout.strip()
+
+
+def build_wheel(source: Path, python: str, directory: Path) -> Path:
+    """Builds a wheel of a source distribution in `directory`. `python` is a version or a path.
+
+    Errors: PackageProblem, OSError.
+    """
+    with tempfile.TemporaryDirectory(dir=directory, prefix=".build-") as temporary:
+        run_tool(uv_program(), "build", "--wheel", "--python", python, "--out-dir", temporary, source)
+        (wheel,) = Path(temporary).glob("*.whl")
+        return wheel.rename(directory / wheel.name)
+
+
+def fetch_python(version: str, host: Platform, directory: Path) -> None:
+    """Has uv download the archive of a Python into `directory`. Errors: PackageProblem."""
+    request = f"cpython-{version}-linux-{host.machine}-{'gnu' if host.libc.startswith('glibc') else 'musl'}"
+    with tempfile.TemporaryDirectory() as unused:  # uv cannot download without installing.
+        words = ["python", "install", "--no-bin", "--install-dir", unused, request]
+        run_tool(uv_program(), *words, variables={"UV_PYTHON_CACHE_DIR": str(directory)})

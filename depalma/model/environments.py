@@ -1,0 +1,72 @@
+"""What masters, agents and clients tell each other about the environments of projects on hosts. [pure]"""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+
+from depalma.model.jobs import JobSpec
+
+#: A host keeps at most so many environments, which bounds the replicated state.
+MAX_ENVIRONMENTS = 200
+#: How the name of a need of an attempt begins, if that is an environment (agent/core).
+ENVIRONMENT_NEED = "environment:"
+
+#: Why an installation has failed. `lock`: it would fail on every host of that platform. `network`: it needs files that
+#: this host cannot download. `host`: anything else that may be better on another host, such as a full disk.
+FailureKind = Literal["lock", "network", "host"]
+
+
+class Platform(NamedTuple):
+    """What decides which compiled packages run on a host."""
+
+    machine: str  #: such as `x86_64`
+    libc: str  #: such as `glibc 2.36`, or `musl`
+
+    @property
+    def conda_name(self) -> str:
+        """The name that conda has for it, such as `linux-64`."""
+        return "linux-64" if self.machine == "x86_64" else f"linux-{self.machine}"
+
+
+class EnvironmentCheck(Struct, frozen=True, forbid_unknown_fields=True):
+    """A client's question before it submits: what can the hosts not get by themselves?"""
+
+    urls: tuple[str, ...] = ()  #: of one package file for each server that the lock names
+    python: str = ""  #: the version that the project needs, such as `3.12`
+
+
+class PlatformNeeds(Struct, frozen=True):
+    """What a client has to bring for the hosts of one platform."""
+
+    machine: str
+    libc: str
+    unreachable: tuple[str, ...]  #: those of the URLs that none of these hosts can download without credentials
+    needs_python: bool  #: none of them has that Python, and they reach none of the servers
+
+
+class ClusterNeeds(Struct, frozen=True):
+    """The answer to an `EnvironmentCheck`."""
+
+    platforms: tuple[PlatformNeeds, ...]
+
+
+def environment_key(spec: JobSpec, *, authenticated: bool) -> str:
+    """Returns the name under which hosts keep the environment of a job, `USER@DIGEST`; empty if it brings none.
+
+    Jobs of the shared token have no user in it, whatever name they claim, so they never use that user's environments.
+    """
+    if spec.project is None or spec.project.environment is None:
+        return ""
+    return f"{spec.user if authenticated else ''}@{spec.project.environment.digest}"
+
+
+def user_of(key: str) -> str:
+    """Returns in whose sandbox an environment is; empty if it is in none."""
+    return key.rpartition("@")[0]
+
+
+def digest_of(key: str) -> str:
+    """Returns the digest of an environment's description."""
+    return key.rpartition("@")[2]
