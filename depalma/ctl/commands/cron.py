@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
+from datetime import UTC, datetime, tzinfo
 from typing import Any
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import click
 
 from depalma.ctl.command import SubGroup
 from depalma.ctl.render.output import Column, show_rows, show_value
-from depalma.ctl.render.text_format import ago, clean, moment
+from depalma.ctl.render.text_format import ago, clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
@@ -20,7 +23,7 @@ _COLUMNS = (
     Column("NAME", lambda one: one["name"]),
     Column("CRON", lambda one: one["cron"]),
     Column("ZONE", lambda one: one["zone"]),
-    Column("NEXT", lambda one: moment(one["next_at"])),
+    Column("NEXT", lambda one: _time_in_zone(one, "next_at")),
     Column("LAST JOB", lambda one: one["last_job"], right=True),
     Column("RUNS", lambda one: one["runs"], right=True),
     Column("SKIPPED", lambda one: one["skipped"], right=True),
@@ -35,14 +38,14 @@ _COLUMNS = (
     "cron", cls=SubGroup, examples=("depalmactl cron ls", "depalmactl cron add nightly '0 3 * * *' -- ./backup")
 )
 def cron() -> None:
-    """Submit jobs on a schedule: exactly one job a tick, whichever master leads."""
+    """Submit jobs on a schedule. Each scheduled time gives exactly one job, even if a master fails."""
 
 
 @cron.command(
     "add",
     examples=(
         "depalmactl cron add nightly '0 3 * * *' --zone Europe/Berlin -- ./backup",
-        "depalmactl cron add poll '*/5 * * * mon-fri' --overlap skip --timeout 10m -- ./poll",
+        "depalmactl cron add poll '*/5 * * * mon-fri' --overlap skip -- ./poll",
     ),
 )
 @spec_options(files=True, array=True)
@@ -53,7 +56,7 @@ def cron() -> None:
     default="one",
     show_default=True,
     metavar="POLICY",
-    help="After ticks missed without a leader: one job for all, one each (all), none.",
+    help="How many jobs to submit for times that were missed during an outage: one, all or none.",
 )
 @click.option(
     "--overlap",
@@ -61,7 +64,7 @@ def cron() -> None:
     default="run",
     show_default=True,
     metavar="POLICY",
-    help="While its last job is not over: run another, or skip the tick.",
+    help="What to do if the last job has not ended yet: run another one, or skip this time.",
 )
 @click.argument("schedule", metavar="NAME")
 @click.argument("times", metavar="CRON")
@@ -78,9 +81,10 @@ def add(
     overlap: str,
     **options: Any,
 ) -> None:
-    """Submit CMD as a job at each tick of CRON: MINUTE HOUR DAY MONTH WEEKDAY, or like @daily.
+    """Submit a command or a script on a schedule.
 
-    A shell line or a script is taken as by `run`. A script that is sent along stays as it is now.
+    CRON is 'MINUTE HOUR DAY MONTH WEEKDAY', or a word such as @daily. A script or a project is stored as it is now,
+    so later edits do not change the schedule's jobs.
     """
     session: CliSession = ctx.obj
     if options.get("after") or options.get("after_each"):
@@ -101,7 +105,7 @@ def add(
     )
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
-    session.narrate(f"schedule {clean(view['name'])}: next at {moment(view['next_at'])}")
+    session.narrate(f"schedule {clean(view['name'])}: next at {_time_in_zone(view, 'next_at')}")
 
 
 @cron.command("ls", examples=("depalmactl cron ls", "depalmactl cron ls -o wide"))
@@ -117,11 +121,11 @@ def ls(session: CliSession) -> None:
 def show(session: CliSession, schedule: str) -> None:
     """Show one schedule."""
     view = session.get(_path(schedule))
-    last = f"{moment(view['last_at'])} ({ago(view['last_at'])})" if view["last_at"] is not None else "-"
+    last = f"{_time_in_zone(view, 'last_at')} ({ago(view['last_at'])})" if view["last_at"] is not None else "-"
     lines = [
         ("Schedule", view["name"]),
         ("Cron", f"{view['cron']} ({view['zone']})"),
-        ("Next", moment(view["next_at"])),
+        ("Next", _time_in_zone(view, "next_at")),
         ("Last", last),
         ("Last job", view["last_job"]),
         ("Runs", view["runs"]),
@@ -138,11 +142,22 @@ def show(session: CliSession, schedule: str) -> None:
 @click.argument("schedule", metavar="NAME")
 @click.pass_obj
 def remove(session: CliSession, schedule: str) -> None:
-    """Remove a schedule; its jobs stay."""
+    """Remove a schedule. The jobs that it has submitted are kept."""
     session.send("DELETE", _path(schedule))
     if session.structured or session.output == "name":
         show_value(session, {"name": schedule}, [], key="name")
     session.narrate(f"schedule {clean(schedule)}: removed")
+
+
+def _time_in_zone(schedule: Mapping[str, Any], key: str) -> str:
+    """Returns a time of a schedule in the zone that its cron line is written for, with the name of that zone."""
+    if schedule[key] is None:
+        return "-"
+    try:
+        zone: tzinfo = ZoneInfo(schedule["zone"])
+    except ZoneInfoNotFoundError:  # The masters know the zone, but this machine does not.
+        zone = UTC
+    return datetime.fromtimestamp(schedule[key], zone).strftime("%Y-%m-%d %H:%M:%S %Z")
 
 
 def _path(name: str) -> str:

@@ -27,7 +27,8 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
     context_settings=PASS_THROUGH,
     examples=(
         "depalmactl run -- echo hello",
-        "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test; echo $?",
+        "depalmactl run --project . -- python train.py",
+        "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test",
         "depalmactl run --gpus 1 -- bash",
         "depalmactl run --on-host h1 -- hostname",
         "depalmactl run 'ls | wc -l' > count.txt",
@@ -36,23 +37,27 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
 )
 @spec_options()
 @click.option(
-    "-t/-T", "--tty/--no-tty", default=None, help="Run it on this terminal (as a bare shell is); -T, --no-tty: do not."
+    "-t/-T",
+    "--tty/--no-tty",
+    default=None,
+    help="Connect the command to this terminal, or do not (default: only for a shell such as bash).",
 )
-@click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass on the standard input, as --stdin - does.")
+@click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass your stdin to the command.")
 @click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
 def run(ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, passes_stdin: bool, **options: Any) -> None:
-    """Submit a command, a shell line or a script, stream its output, and exit with its exit code.
+    """Run a command or a script on the cluster, and show its output here.
 
-    Ctrl-C cancels the job; if the terminal closes, it goes on. The output continues across retries and leader changes.
-    Exit codes: the job's own, 128+n for signal n, 125 when Depalma itself failed.
+    Ctrl-C cancels the job. If the terminal closes, the job goes on.
+
+    It exits with the job's exit code, with 128+n if signal n ended the job, and with 125 if Depalma itself failed.
     """
     session: CliSession = ctx.obj
     session.passes_job_code = True
     if tty and (options["stdin"] or session.structured):
         raise click.UsageError("with --tty, input and output are the terminal's: leave out --stdin and -o")
     if passes_stdin and options["stdin"] not in (None, "-"):
-        raise click.UsageError("-i or --stdin FILE, not both")
+        raise click.UsageError("give -i or --stdin FILE, not both")
     if tty is None:
         tty = wants_terminal(words) and not (options["stdin"] or session.structured)
     if passes_stdin and not tty:

@@ -63,52 +63,72 @@ class _Map(CliCommand):
     context_settings=PASS_THROUGH,
     examples=(
         "depalmactl map 'gzip -k {}' ::: /data/*.log",
+        "depalmactl map --project . 'python train.py --rate {}' ::: 0.1 0.01",
         "ls /data/*.png | depalmactl map --retries 2 'convert {} {.}.jpg'",
         "depalmactl map --colsep , 'convert {1} {2}' :::: names.csv",
         "depalmactl map --keep-order --tag './fit {1} {2}' ::: a b ::: 0.1 0.2",
-        "depalmactl map -j 4 --joblog log --resume-failed -- ./fetch --url {} ::: http://a http://b",
-        "depalmactl map 'expr 2 \"*\" {}' ::: $(seq 100)",
+        "depalmactl map -j 4 --joblog log --resume-failed ./fetch :::: urls.txt",
     ),
 )
-@click.option("-0", "--null", is_flag=True, help="Arguments of files and stdin end with NUL, as of find -print0.")
-@click.option("-a", "--arg-file", "files", multiple=True, metavar="FILE", help="As :::: FILE. May be repeated.")
+@click.option("-0", "--null", is_flag=True, help="Read arguments that end with NUL, as find -print0 writes them.")
 @click.option(
-    "-C", "--colsep", type=Parsed("colsep", parse_colsep), metavar="REGEX", help="Split arguments into {1}, {2}, …"
+    "-a",
+    "--arg-file",
+    "files",
+    multiple=True,
+    metavar="FILE",
+    help="Read the arguments from this file. May be repeated.",
 )
-@click.option("--link", is_flag=True, help="Take one argument of each source at a time; shorter sources repeat.")
 @click.option(
-    "-r", "--no-run-if-empty", "skip_empty", is_flag=True, help="Leave out empty arguments; succeed if none is left."
+    "-C",
+    "--colsep",
+    type=Parsed("colsep", parse_colsep),
+    metavar="REGEX",
+    help="Split each argument into columns: {1}, {2} and so on.",
 )
-@click.option("--literal-braces", is_flag=True, help="Replace only {}; other braces are the command's own.")
-@click.option("--dry-run", "--dryrun", is_flag=True, help="Only print the commands; submit nothing.")
+@click.option(
+    "--link", is_flag=True, help="Pair the lists of arguments instead of combining them. Shorter lists repeat."
+)
+@click.option(
+    "-r", "--no-run-if-empty", "skip_empty", is_flag=True, help="Skip empty arguments, and succeed if none is left."
+)
+@click.option("--literal-braces", is_flag=True, help="Replace only {}, and leave other braces as they are.")
+@click.option("--dry-run", "--dryrun", is_flag=True, help="Print the commands, but submit nothing.")
 @click.option("--print", "prints", is_flag=True, help="Wait, and print the output of each task when it ends.")
-@click.option("-k", "--keep-order", is_flag=True, help="As --print, in the order of the arguments.")
+@click.option("-k", "--keep-order", is_flag=True, help="Wait, and print the output in the order of the arguments.")
 @click.option(
-    "--tag-lines", is_flag=True, help="As --print, the arguments before each line. Also: --tag without a value."
+    "--tag-lines",
+    is_flag=True,
+    help="Wait, and print each line with its argument before it. --tag without a value does the same.",
 )
-@click.option("--tagstring", "--tag-string", metavar="TEXT", help="As --tag-lines, with this text, such as {/}.")
+@click.option("--tagstring", "--tag-string", metavar="TEXT", help="Like --tag-lines, but with this text, such as {/}.")
 @click.option("-u", "--ungroup", is_flag=True, help="Wait, and print output as it comes.")
-@click.option("--line-buffer", "--lb", is_flag=True, help="As --ungroup, in whole lines.")
+@click.option("--line-buffer", "--lb", is_flag=True, help="Wait, and print whole lines as they come.")
 @click.option("--eta", "--progress", "--bar", is_flag=True, help="Wait, and show progress and time left on stderr.")
-@click.option("--joblog", "log", metavar="FILE", help="Wait, and write a line for each task that ends; +FILE appends.")
+@click.option("--joblog", "log", metavar="FILE", help="Wait, and log each task that ends to this file. +FILE appends.")
 @click.option("--resume", is_flag=True, help="Run only what is not in the joblog.")
-@click.option("--resume-failed", is_flag=True, help="Run only what has not succeeded by the joblog.")
+@click.option("--resume-failed", is_flag=True, help="Run only what the joblog does not list as succeeded.")
 @click.option(
     "--halt", "--halt-on-error", type=Parsed("halt", parse_halt), metavar="WHEN",
-    help="Wait, and give up early: now,fail=1, soon,fail=20%, now,success=1.",
+    help="Wait, and stop early. WHEN is like now,fail=1 or soon,fail=20% or now,success=1.",
 )  # fmt: skip
 @spec_options(files=True, hold=True, max_running=True)
-@click.option("--open", "is_open", is_flag=True, help="Leave it open for further tasks: see add, close.")
+@click.option(
+    "--open", "is_open", is_flag=True, help="Keep the job open, so that `add` can add tasks until you `close` it."
+)
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
 @click.argument("words", nargs=-1, required=True, metavar="'CMD {}' [::: A B C | :::: FILE…]", type=click.UNPROCESSED)
 @click.pass_context
 def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -> None:
-    """Submit one job with a task for each argument after `:::`, for each line of the files after `::::`, or of stdin.
+    """Run a command once for each argument, as one job.
 
-    `{}` stands for the argument (default: at the end); `{.}` is without its extension, `{/}` without its directory,
-    `{/.}` without both, `{//}` its directory, `{#}` its number, `{%}` the slot. Several `:::` give all combinations, as
-    `{1}`, `{2}`, …; `:::+` pairs with the one before. One word with spaces in it is a shell command, in which an
-    argument is always one safely quoted word; several words run as given. docs/map.md compares it with GNU parallel.
+    The arguments follow `:::`, or are the lines of the files after `::::`, or the lines of stdin.
+
+    `{}` stands for the argument. Without it, the argument goes at the end. `{.}` is the argument without its extension,
+    `{/}` without its directory, and `{/.}` without both. `{//}` is its directory, `{#}` its number, `{%}` the slot.
+
+    Several `:::` give all combinations, as `{1}`, `{2}` and so on. `:::+` pairs a list with the one before it.
+    A command in quotes runs in a shell, where each argument is safely quoted. The options follow GNU parallel.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -209,7 +229,7 @@ def _rows(session: CliSession, command_words: Sequence[str], words: Sequence[str
         sources = [Source([value for source in sources for value in source.values])]
     rows = rows_of(sources, link=options["link"], colsep=options["colsep"], skip_empty=options["skip_empty"])
     if empty := rows.count(("",)):
-        session.narrate(f"note: {count(empty, 'empty argument')}; -r leaves such out")
+        session.narrate(f"note: {count(empty, 'empty argument')}; -r skips them")
     return rows
 
 

@@ -41,14 +41,14 @@ OPTIONS = (
         multiple=True,
         type=AFTER,
         metavar="JOB[:ok|fail|any]",
-        help="Wait for the end of this job. Repeatable.",
+        help="Start when this job has succeeded (ok, the default), failed, or ended in any way. May be repeated.",
     ),
     click.option(
         "--after-each",
         multiple=True,
         type=AFTER,
         metavar="JOB[:ok|fail|any]",
-        help="Each task waits for the task of this job with the same index. Repeatable.",
+        help="Each task waits for the task of this job with the same index. May be repeated.",
     ),
 )
 

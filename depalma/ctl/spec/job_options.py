@@ -38,20 +38,20 @@ from depalma.model.quantities import parse_size_range
 F = TypeVar("F", bound=Callable[..., Any])
 
 _COMMON = (
-    click.option("--name", metavar="NAME", help="Name of the job."),
-    click.option("--tag", "tags", multiple=True, metavar="TAG", help="A tag to find it by; may be repeated."),
-    click.option("--priority", type=int, metavar="N", help="Higher runs first (0)."),
-    click.option("--group", metavar="GROUP", help="Only on hosts of this group."),
-    click.option("--on-host", metavar="HOST", help="Only on this host."),
-    click.option("--cpus", type=Number(0, min_open=True), metavar="N", help="CPUs a task needs (1)."),
+    click.option("--name", metavar="NAME", help="A name for the job (default: the name of the program)."),
+    click.option("--tag", "tags", multiple=True, metavar="TAG", help="A tag to find the job by. May be repeated."),
+    click.option("--priority", type=int, metavar="N", help="Jobs with a higher number start first (default: 0)."),
+    click.option("--group", metavar="GROUP", help="Run only on hosts of this group."),
+    click.option("--on-host", metavar="HOST", help="Run only on this host."),
+    click.option("--cpus", type=Number(0, min_open=True), metavar="N", help="CPUs for each task (default: 1)."),
     click.option(
         "--memory",
         type=Parsed("size", parse_size_range),
         metavar="SIZE[..MAX]",
-        help="Memory a task needs, such as 500M or 2G; it is killed if it uses more. "
+        help="Memory for each task, such as 500M or 2G. A task that uses more is killed. "
         "With 4G..32G it then runs again with twice as much, up to 32G.",
     ),
-    click.option("--gpus", type=GPUS, metavar="N", help="GPUs for each task alone; 0.5: half of a shared one."),
+    click.option("--gpus", type=GPUS, metavar="N", help="GPUs for each task. With 0.5, two tasks share one GPU."),
     click.option(
         "--resource",
         "resources",
@@ -65,7 +65,7 @@ _COMMON = (
         "labels",
         multiple=True,
         metavar="RULE",
-        help="Only on hosts whose labels match: K=V, K!=V, 'K in A,B', K, 'K>N', 'K<N'. May be repeated.",
+        help="Run only on hosts whose labels match: K=V, K!=V, 'K in A,B', K, 'K>N', 'K<N'. May be repeated.",
     ),
     click.option("--prefer", multiple=True, metavar="RULE", help="Prefer hosts whose labels match. May be repeated."),
     click.option(
@@ -74,7 +74,7 @@ _COMMON = (
         multiple=True,
         metavar="TAG=N",
         callback=parse_counts,
-        help="At most N tasks with this tag at once, in the whole cluster; the job has the tag. May be repeated.",
+        help="Give the job this tag, and run at most N tasks with it at once in the cluster. May be repeated.",
     ),
     click.option(
         "--or",
@@ -82,14 +82,14 @@ _COMMON = (
         multiple=True,
         metavar="NAME=VALUE,…",
         callback=parse_alternatives,
-        help="Alternative request of a task: cpus, memory, gpus, resources. May be repeated.",
+        help="Other resources that a task can also run with, such as cpus=16,memory=8G. May be repeated.",
     ),
-    click.option("--preempt", is_flag=True, help="Preempt restartable tasks of lower priority."),
+    click.option("--preempt", is_flag=True, help="Stop tasks of lower priority to make room. They run again later."),
     click.option("--pack", is_flag=True, help="Fill one host after the other, instead of spreading tasks."),
-    click.option("--cpu-time", type=DURATION, metavar="TIME", help="CPU time a task may use: 90, 15m, 1h30m."),
-    click.option("--max-processes", type=Whole(1), metavar="N", help="Processes a task may have at once."),
-    click.option("--max-files", type=Whole(16), metavar="N", help="Files each process may have open."),
-    click.option("--max-output", type=SIZE, metavar="SIZE", help="Bytes a task may write to stdout and stderr."),
+    click.option("--cpu-time", type=DURATION, metavar="TIME", help="The CPU time that a task may use, such as 15m."),
+    click.option("--max-processes", type=Whole(1), metavar="N", help="How many processes a task may have at once."),
+    click.option("--max-files", type=Whole(16), metavar="N", help="How many files each process may have open."),
+    click.option("--max-output", type=SIZE, metavar="SIZE", help="How much a task may write to stdout and stderr."),
     click.option("--scratch", type=SIZE, metavar="SIZE", help="Disk space that a task's scratch directory may use."),
     click.option(
         "--input",
@@ -103,17 +103,17 @@ _COMMON = (
         "outputs",
         multiple=True,
         metavar="GLOB",
-        help="Files of the scratch directory to keep; get them with result --output. May be repeated.",
+        help="Keep these files when a task ends. Get them with `result --output`. May be repeated.",
     ),
     click.option(
-        "--stdin", metavar="FILE", help="Stdin of each task: a local file, or - for the stdin of this command."
+        "--stdin", metavar="FILE", help="Each task reads this local file on stdin. With -, it reads your stdin."
     ),
-    click.option("--retries", type=Whole(0), metavar="N", help="Further attempts after a task failed (0)."),
+    click.option("--retries", type=Whole(0), metavar="N", help="Run a failed task again up to N times (default: 0)."),
     click.option(
         "--backoff",
         type=DURATION,
         metavar="TIME",
-        help="Wait before the next attempt; doubles each time, up to an hour (0).",
+        help="Wait this long before a retry. The wait doubles each time, up to an hour (default: 0).",
     ),
     click.option(
         "--retry-exit-code",
@@ -121,62 +121,81 @@ _COMMON = (
         multiple=True,
         type=Whole(1, 255),
         metavar="CODE",
-        help="Retry only after this exit code (128+n: signal n). May be repeated.",
+        help="Retry only after this exit code. Signal n counts as 128+n. May be repeated.",
     ),
     click.option(
         "--timeout-retries",
         type=Whole(0),
         metavar="N",
-        help="Further attempts after a timeout (as --retries).",
+        help="Retry up to N times after a timeout (default: it counts among --retries).",
     ),
-    click.option("--lost-retries", type=Whole(0), metavar="N", help="Further attempts after a lost host (no limit)."),
+    click.option(
+        "--lost-retries",
+        type=Whole(0),
+        metavar="N",
+        help="Retry up to N times when the host is lost (default: no limit).",
+    ),
     click.option(
         "--at",
         "start_at",
         type=MOMENT,
         metavar="TIME",
-        help="Start no earlier than 2026-11-27T03:00, 03:00 (the next), +2h.",
+        help="Do not start before this time, such as 03:00, +2h or 2026-11-27T03:00.",
     ),
     click.option(
-        "--start-within", type=DURATION, metavar="TIME", help="Cancel the job if no task of it has started by then."
+        "--start-within", type=DURATION, metavar="TIME", help="Cancel the job if it has not started within this time."
     ),
     click.option(
         "--task-start-within",
         type=DURATION,
         metavar="TIME",
-        help="Cancel each task that is not placed on a host by then.",
+        help="Cancel each task that has not got a host within this time.",
     ),
     click.option(
-        "--timeout", "time_limit", type=DURATION, metavar="TIME", help="Kill an attempt after this: 90, 15m, 1h30m."
+        "--timeout",
+        "time_limit",
+        type=DURATION,
+        metavar="TIME",
+        help="The time limit of each task, such as 90s, 15m or 2d (default: none).",
     ),
     click.option(
-        "--grace", type=DURATION, metavar="TIME", help="Time between SIGTERM and SIGKILL when a task is stopped (5s)."
+        "--grace",
+        type=DURATION,
+        metavar="TIME",
+        help="Time between SIGTERM and SIGKILL when a task is stopped (default: 5s).",
     ),
     click.option(
         "--env",
         multiple=True,
         metavar="K=V",
-        help="Set an environment variable; K alone copies yours. May be repeated.",
+        help="Set an environment variable. Without =V, it gets your value. May be repeated.",
     ),
     click.option(
         "--cwd",
         metavar="DIR",
-        help="Directory to run in, on the host (a scratch directory; for a script or ./program this one, if shared).",
+        help="Run in this directory of the host. By default, a script or ./program runs in the current directory "
+        "if the host shares it, and all else in a scratch directory.",
     ),
-    click.option("--in-scratch", is_flag=True, help="Run a script in a scratch directory even if this one is shared."),
+    click.option(
+        "--in-scratch", is_flag=True, help="Run a script in a scratch directory, even if the host shares yours."
+    ),
     *long_job_options.OPTIONS,
     *mail_options.OPTIONS,
-    click.option("--user", metavar="USER", help="Owner of the job (your login name)."),
+    click.option("--user", metavar="USER", help="The user that the job belongs to (default: your login name)."),
+    click.option("--not-restartable", is_flag=True, help="Do not run a task again if its host is lost."),
     click.option(
-        "--not-restartable", is_flag=True, help="Do not run a task again if its host is lost; it ends as lost."
+        "--code-index", type=Whole(0), metavar="N", help="Use this version of the code log (default: the newest)."
     ),
-    click.option("--code-index", type=Whole(0), metavar="N", help="Run with this code index (the newest)."),
 )
 _FILES = (
-    click.option("--stdout", metavar="FILE", help="A file on the host for stdout; %j job, %t task, %a attempt."),
-    click.option("--stderr", metavar="FILE", help="The same for stderr."),
+    click.option(
+        "--stdout",
+        metavar="FILE",
+        help="Write stdout to this file on the host. %j is the job, %t the task, %a the attempt.",
+    ),
+    click.option("--stderr", metavar="FILE", help="Write stderr to this file on the host."),
 )
-_HOLD = click.option("--hold", is_flag=True, help="Submit the job held: it starts after `release`.")
+_HOLD = click.option("--hold", is_flag=True, help="Do not start the job until you `release` it.")
 _ARRAY = click.option("--array", type=ARRAY, metavar="A-B[%N]", help="Run one task for each index, at most N at once.")
 _GANG = click.option(
     "--gang",
@@ -184,11 +203,34 @@ _GANG = click.option(
     flag_value=ALL,
     metavar="[N]",
     callback=parse_gang,
-    help="Start N tasks together or none of them; without N: all tasks of the job.",
+    help="Start N tasks together or none of them (default: all tasks of the job).",
 )
 _MAX_RUNNING = click.option(
-    "-j", "--max-running", "--jobs", type=Whole(0), metavar="N", help="At most N tasks at once (0: no limit)."
+    "-j", "--max-running", "--jobs", type=Whole(0), metavar="N", help="Run at most N tasks at once (default: no limit)."
 )
+
+#: How the help of every command that submits is divided.
+OPTION_GROUPS = {
+    "Common options": (
+        "--project", "--cpus", "--memory", "--gpus", "--timeout", "--name", "--array", "--max-running", "--wait",
+        "--like", "--dry-run", "--tty", "--pass-stdin",
+    ),
+    "Packages and variables": ("--with", "--python", "--no-project", "--env", "--code-index"),
+    "Files": ("--input", "--output", "--data", "--cwd", "--in-scratch", "--stdin", "--stdout", "--stderr"),
+    "Where it runs": ("--group", "--on-host", "--label", "--prefer", "--resource", "--or", "--gang", "--pack"),
+    "When it starts": (
+        "--after", "--after-each", "--file", "--at", "--hold", "--priority", "--preempt", "--limit", "--start-within",
+        "--task-start-within",
+    ),
+    "Retries": (
+        "--retries", "--backoff", "--retry-exit-code", "--timeout-retries", "--lost-retries", "--not-restartable",
+    ),
+    "Long jobs": (
+        "--checkpoint", "--checkpoint-every", "--checkpoint-exit-code", "--signal", "--resume-on-timeout", "--survive",
+        "--grace",
+    ),
+    "Limits of a task": ("--cpu-time", "--scratch", "--max-output", "--max-processes", "--max-files"),
+}  # fmt: skip
 
 
 def spec_options(
@@ -220,7 +262,7 @@ def build_spec(
     array: TaskRange | None = options.get("array")
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
-        raise click.UsageError("--cwd or --in-scratch, not both")
+        raise click.UsageError("give --cwd or --in-scratch, not both")
     has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
     if not has_directory and (script or submit_directory.is_program_here(argv)):
         if options.get("checkpoint"):

@@ -22,7 +22,7 @@ OPTIONS = (
         "--survive",
         type=DURATION,
         metavar="TIME",
-        help="How long a task may go on while its host reaches no master (a quarter of the time it has run).",
+        help="How long a task may go on while its host reaches no master (default: a quarter of the time it has run).",
     ),
     click.option(
         "--checkpoint",
@@ -46,13 +46,14 @@ OPTIONS = (
         "--signal",
         type=Parsed("signal", parse_signal_option),
         metavar="NAME[@TIME]",
-        help="Warn a task with this signal so long (60s) before it is evicted or reaches its time limit: USR1@120.",
+        help="Warn a task with this signal before it is evicted or reaches its time limit. "
+        "USR1@120 warns 120 seconds before (default: 60).",
     ),
     click.option(
         "--resume-on-timeout",
         type=Whole(0),
         metavar="N",
-        help="Up to N times, queue a task again at its time limit; it goes on from its checkpoint.",
+        help="Queue a task again at its time limit, up to N times. It goes on from its checkpoint.",
     ),
 )
 

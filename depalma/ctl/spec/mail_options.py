@@ -23,13 +23,13 @@ OPTIONS = (
         "--mail-type",
         type=Parsed("events", _types),
         metavar="WHEN[,…]",
-        help="Send mail at begin, end, fail, requeue, time_limit, all, … as in Slurm.",
+        help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all.",
     ),
     click.option(
         "--mail-user",
         type=Parsed("addresses", lambda text: ",".join(recipients_of(text))),
         metavar="ADDRESS[,…]",
-        help="Who gets the mail (the job's user).",
+        help="Who gets the mail (default: the job's user).",
     ),
 )
 
