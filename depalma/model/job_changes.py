@@ -1,0 +1,62 @@
+"""What can be changed in a submitted job, and how its attempts keep the resources that they were given. [pure]
+
+Each attempt names its request by a number, its `alternative`. When the resources of a job that has run are changed, the
+old requests keep their numbers and the new ones follow them. So hosts, quotas and accounting stay exact.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from depalma.model.jobs import Alternative, JobSpec, further_requests, spec_as
+
+#: Most requests that a job remembers. Agents count on numbers below 1,000.
+MAX_EARLIER_REQUESTS = 900
+
+
+class JobChanges(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
+    """New values for fields of a job's specification. What is not given stays as it is."""
+
+    cpus: float | None = None
+    memory_bytes: int | None = None
+    memory_max_bytes: int | None = None
+    gpus: int | float | None = None
+    resources: dict[str, int] | None = None
+    timeout_s: float | None = None
+    group: str | None = None
+    on_host: str | None = None
+    labels: tuple[str, ...] | None = None
+    max_running: int | None = None
+    retries: int | None = None
+    priority: int | None = None
+    start_at: float | None = None
+
+    def given(self) -> dict[str, Any]:
+        """Returns the fields that are to change."""
+        return {name: value for name, value in asdict(self).items() if value is not None}
+
+
+def changed_spec(spec: JobSpec, changes: dict[str, Any]) -> JobSpec:
+    """Returns a specification with new values. An option that these make meaningless is dropped."""
+    spec = replace(spec, **changes)
+    if "memory_max_bytes" not in changes and not 0 < spec.memory_bytes <= spec.memory_max_bytes:
+        spec = replace(spec, memory_max_bytes=0)
+    if "resume_on_timeout" not in changes and not spec.timeout_s:
+        spec = replace(spec, resume_on_timeout=0)
+    return spec
+
+
+def requests_of(spec: JobSpec) -> tuple[Alternative, ...]:
+    """Returns all that an attempt may be given: the first request, then its alternatives or steps of memory."""
+    first = Alternative(cpus=spec.cpus, memory_bytes=spec.memory_bytes, gpus=spec.gpus, resources=spec.resources)
+    return (first, *further_requests(spec))
+
+
+def spec_of_attempt(spec: JobSpec, earlier_requests: tuple[Alternative, ...], number: int) -> JobSpec:
+    """Returns the specification with the resources of an attempt that has the request of this number."""
+    if number < len(earlier_requests):
+        return replace(spec, **asdict(earlier_requests[number]))
+    return spec_as(spec, number - len(earlier_requests))

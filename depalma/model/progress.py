@@ -1,0 +1,91 @@
+"""What tasks report about themselves, and what they use while they run (docs/progress.md). [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+#: The name under which a task reports how far it is, from 0 to 1.
+PROGRESS = "progress"
+#: A curve is thinned to at most this many points.
+MAX_POINTS = 256
+#: Most tasks whose curves one request asks for.
+MAX_CURVE_TASKS = 20
+
+#: The last value of each name. None stands for NaN and infinity, which JSON does not have.
+LastValues = tuple[tuple[str, float | None], ...]
+#: A time in seconds, and the value then.
+Point = tuple[float, float]
+
+
+class TaskSample(Struct, frozen=True, array_like=True, gc=False):
+    """A running attempt as its agent sees it now. Only the leader has samples; they are not replicated."""
+
+    job: int
+    task: int
+    attempt: int
+    counted_since: float  #: its start, moved by the time that it was suspended: the time limit counts from here
+    values: LastValues = ()
+    ends_at: float | None = None  #: estimated from its progress
+    cpus: float | None = None
+    memory_bytes: int | None = None
+
+
+class AttemptCurves(Struct, array_like=True, gc=False):
+    """What a host keeps of one attempt. Times are seconds since the epoch."""
+
+    curves: dict[str, list[Point]] = {}
+    cpus: list[Point] = []
+    memory_bytes: list[Point] = []
+
+
+class Progress(Struct, frozen=True):
+    """How far a task or a job is, by what its tasks have reported."""
+
+    fraction: float | None  #: from 0 to 1
+    ends_at: float | None  #: an estimate
+    values: dict[str, float | None]  #: the last value of each name; in a job only if it has one task
+
+
+class CurrentUse(Struct, frozen=True):
+    """What the running tasks of a job use together, as of a few seconds ago."""
+
+    tasks: int  #: those that were measured
+    cpus: float
+    memory_bytes: int
+    max_memory_bytes: int  #: of the largest task
+
+
+class TaskProgress(Struct, frozen=True):
+    """One task of a sweep."""
+
+    task: str
+    index: int
+    state: str
+    host: str
+    argument: str
+    progress: Progress
+
+
+class Sweep(Struct, frozen=True):
+    """A page of the tasks that have reported."""
+
+    names: list[str]
+    total: int
+    offset: int
+    tasks: list[TaskProgress]
+
+
+class TaskCurves(Struct, frozen=True):
+    """The curves of one task, over all its attempts. Times are seconds since its first start."""
+
+    task: str
+    curves: dict[str, list[Point]]
+    cpus: list[Point]
+    memory_bytes: list[Point]
+
+
+class JobCurves(Struct, frozen=True):
+    """The curves of some tasks."""
+
+    tasks: list[TaskCurves]
+    missing: list[str]  #: hosts that did not answer
