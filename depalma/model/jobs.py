@@ -163,6 +163,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     warn_before_s: float = 0.0  #: so long before; 0 = a minute
     resume_on_timeout: int = 0  #: so many time limits only queue the task again, and cost no retry
     memory_max_bytes: int = 0  #: a task that is killed for memory runs again with twice as much, up to this
+    #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
+    indices: tuple[int, ...] = ()
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
 
     def __post_init__(self) -> None:

@@ -22,14 +22,26 @@ AGENT_SOCKET = "DEPALMA_AGENT_SOCKET"
 CLUSTER_VARIABLES = ("DEPALMA_MASTERS", "DEPALMA_CONTEXT")
 #: How the line of `explain` begins that says why a nested job can never start; `job N ` follows.
 DEADLOCK = "deadlock: "
-_OF_THE_TASK = ("DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_FENCE")
+#: Of a task in an array with gaps: its id, `JOB.TASK`, which cannot be told from its DEPALMA_TASK_INDEX.
+TASK_ID = "DEPALMA_TASK_ID"
+#: Of a task: the JSON of its job's `Project`, which the jobs that it submits get too.
+JOB_PROJECT = "DEPALMA_JOB_PROJECT"
+
+
+def own_attempt(environ: Mapping[str, str]) -> list[str]:
+    """Returns the job, task and attempt of a process with this environment; empty texts outside of a task."""
+    job = environ.get("DEPALMA_JOB_ID", "")
+    job_of_id, _, task = environ.get(TASK_ID, "").partition(".")
+    if job_of_id != job:  # It is not set, or came with the environment of the task that submitted this one.
+        task = environ.get("DEPALMA_TASK_INDEX", "")
+    return [job, task, environ.get("DEPALMA_ATTEMPT", "")]
 
 
 def parent_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables for a job that a process with this environment submits; none unless it is of a task."""
     if AGENT_SOCKET not in environ:
         return {}
-    return {PARENT: ".".join(environ.get(name, "") for name in _OF_THE_TASK)}
+    return {PARENT: ".".join([*own_attempt(environ), environ.get("DEPALMA_FENCE", "")])}
 
 
 def parent_of(text: str) -> tuple[AttemptRef, int] | None:

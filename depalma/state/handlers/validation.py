@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import MAX_TASKS, JobSpec, Payload
+from depalma.model.arrays import MAX_LISTED_INDICES
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.jobs import MAX_ALTERNATIVES
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
@@ -140,6 +141,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
+    wrong = wrong or _indices_problem(spec) or _project_problem(spec)
     if (wrong := wrong or _alternatives_problem(spec) or _resumption_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
@@ -187,6 +189,43 @@ def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
     if spec.memory_max_bytes and spec.alternatives:
         return bad_field("memory_max_bytes", spec.memory_max_bytes, "a range of memory or alternatives, not both")
     return None
+
+
+def _indices_problem(spec: JobSpec) -> CommandRejected | None:
+    """Refuses an array with gaps whose indices do not match its tasks one by one."""
+    if not spec.indices:
+        return None
+    given = f"{len(spec.indices)} indices"
+    if spec.kind != "command" or spec.open or spec.arguments is not None or spec.first_index:
+        return bad_field("indices", given, "only in a closed command job without arguments and first_index")
+    if len(spec.indices) != spec.count or spec.count > MAX_LISTED_INDICES or min(spec.indices) < 0:
+        return bad_field("indices", given, f"one index from 0 on for each task, at most {MAX_LISTED_INDICES}")
+    return None
+
+
+def _project_problem(spec: JobSpec) -> CommandRejected | None:
+    """Refuses a project whose paths lead out of its snapshot, or whose parts are not stored."""
+    project = spec.project
+    if project is None:
+        return None
+    for field in ("source", "environment", "wheels"):
+        payload = getattr(project, field)
+        if payload is None:
+            continue
+        if not payload.digest:
+            return bad_field(f"project.{field}", "no digest", "the digest of something that was uploaded")
+        if wrong := payload_problem(f"project.{field}", payload):
+            return wrong
+    for field in ("interpreter", "name", "packages_from", "python", "git_commit"):
+        text = getattr(project, field)
+        if len(text) > 1000 or not is_plain(text):
+            return bad_field(f"project.{field}", text, "at most 1000 characters, and no control characters")
+    if project.interpreter and (project.environment or not project.interpreter.startswith("/")):
+        return bad_field("project.interpreter", project.interpreter, "an absolute path, instead of an environment")
+    for path in (project.directory, *project.import_paths):
+        if len(path) > 1000 or not is_plain(path) or path.startswith("/") or ".." in path.split("/"):
+            return bad_field("project", path, "only paths inside the snapshot")
+    return range_problem("project.import_paths", len(project.import_paths), 0, 1000)
 
 
 def _cpus_problem(cpus: float) -> CommandRejected | None:
