@@ -306,7 +306,7 @@ class AgentCore:
             self.connected = False
             self._actions.append(ev.Reconnect(f"the lease is over; {len(lasting)} tasks have a longer one"))
         for attempt in list(self.attempts.values()):
-            if attempt.ref not in lasting and attempt.forced_outcome in ("", "returned"):
+            if attempt.ref not in lasting and not attempt.is_being_ended:
                 attempt.grace_s = 0.0
                 self._end(attempt, "lost" if attempt.state == "sent" else "returned", outcomes.LEASE_EXPIRED)
         self._finish_event(now)
@@ -619,7 +619,7 @@ class AgentCore:
 
     def _evict(self, attempt: LocalAttempt, outcome: str, reason: str, lead_s: float, now: float) -> None:
         """Ends an attempt that is to run elsewhere, `lead_s` after a warning."""
-        if not lead_s or not self.is_running(attempt) or attempt.forced_outcome not in ("", "returned"):
+        if not lead_s or not self.is_running(attempt) or attempt.is_being_ended:
             self._end(attempt, outcome, reason)
         elif attempt.notice is None or now + lead_s < attempt.notice.end_s:
             self._warn(attempt, ev.Notice(outcome, reason, now + lead_s))
@@ -711,11 +711,7 @@ class AgentCore:
         self.stopping = True
         self._hands_over = event.hands_over
         for attempt in list(self.attempts.values()):
-            if (
-                event.hands_over
-                and not self.leases.outlives_agent(attempt)
-                and attempt.forced_outcome in ("", "returned")
-            ):
+            if event.hands_over and not self.leases.outlives_agent(attempt) and not attempt.is_being_ended:
                 attempt.grace_s = STOP_GRACE_S
                 self._end(attempt, "moved", "the agent was restarted")
             elif event.hands_over or attempt.state in ("preparing", "waiting"):

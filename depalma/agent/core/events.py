@@ -359,9 +359,14 @@ class LocalAttempt:
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
 
     @property
+    def is_being_ended(self) -> bool:
+        """Whether the agent has decided its outcome. That it is wanted back if it has not begun decides nothing yet."""
+        return self.forced_outcome not in ("", "returned")
+
+    @property
     def should_stop(self) -> bool:
         """Whether it is about to be ended."""
-        return self.notice is not None or self.forced_outcome not in ("", "returned")
+        return self.notice is not None or self.is_being_ended
 
 
 class Action(Struct, frozen=True, gc=False):

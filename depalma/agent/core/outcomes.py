@@ -25,7 +25,7 @@ def bare_report(attempt: LocalAttempt, outcome: str, error: str) -> Report:
 
 def note_expiry(attempt: LocalAttempt, error_code: str) -> None:
     """Makes an attempt a lost one if the monitor has seen its lease end before the core did."""
-    if error_code == LEASE_OVER and attempt.forced_outcome in ("", "returned"):
+    if error_code == LEASE_OVER and not attempt.is_being_ended:
         attempt.forced_outcome, attempt.reason = "lost", LEASE_EXPIRED
 
 
@@ -36,7 +36,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
     was_still_saving = report.error_code == STILL_SAVING
-    if attempt.forced_outcome not in ("", "returned") and was_signalled:
+    if attempt.is_being_ended and was_signalled:
         code, error = _CODES.get(attempt.forced_outcome, ""), attempt.reason
         if report.error_code == STUCK:
             error = f"{error}; {report.error}"

@@ -45,7 +45,7 @@ def _may_stop_early(attempt: LocalAttempt) -> bool:
 def note_end(attempt: LocalAttempt) -> None:
     """Gives an attempt that has ended after a warning the outcome of which it was warned."""
     notice = attempt.notice
-    if notice is None or not notice.heard or attempt.forced_outcome not in ("", "returned"):
+    if notice is None or not notice.heard or attempt.is_being_ended:
         return
     # A job that only asks for a signal before its time limit may still finish in time, as under Slurm.
     if notice.outcome != "timed_out" or _may_stop_early(attempt):
@@ -66,7 +66,7 @@ def commits_at_exit(attempt: LocalAttempt, report: Report) -> bool:
         return report.outcome == "succeeded" or report.exit_code == 0
     # Whoever fetches the checkpoint of a finished task expects its final state. Members of a gang finish at different
     # times, though, and the state of one that has finished does not go with that of one that was then evicted.
-    return report.outcome == "succeeded" and attempt.forced_outcome in ("", "returned") and not spec.gang
+    return report.outcome == "succeeded" and not attempt.is_being_ended and not spec.gang
 
 
 def with_exit_note(attempt: LocalAttempt, report: Report) -> Report:

@@ -8,10 +8,8 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, ExtendLeases, LoseAttempts
 from depalma.state.handlers.finishing import lose_attempts
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
-from depalma.state.handlers.validation import bad_field
+from depalma.state.handlers.validation import MAX_SURVIVE_S, bad_field
 from depalma.state.steps import Steps
-
-_LONGEST_LEASE_S = 30 * 86_400
 
 
 def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | CommandRejected:
@@ -21,8 +19,8 @@ def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | Comma
     if host is None or host.facts is None or refusal:
         return refusal or unknown_host(command.host)
     for _, lease_s in command.leases:
-        if not 0 < lease_s <= _LONGEST_LEASE_S:
-            return bad_field("leases", lease_s, f"more than 0, up to {_LONGEST_LEASE_S} seconds")
+        if not 0 < lease_s <= MAX_SURVIVE_S:
+            return bad_field("leases", lease_s, f"more than 0, up to {MAX_SURVIVE_S} seconds")
     for ref, lease_s in command.leases:
         attempt = host.attempts.get(ref)
         if attempt is not None:

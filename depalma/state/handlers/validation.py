@@ -42,7 +42,7 @@ MAX_AFTER_EACH = 8  #: a bit each, in one byte a task
 #: Arguments that are not a blob; the commands of the log stay far below the size that PySyncObj cuts in pieces.
 MAX_INLINE_BYTES = 65_536
 _MAX_TEXT_BYTES = 131_072
-_MAX_SURVIVE_S = 30 * 86_400
+MAX_SURVIVE_S = 30 * 86_400
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _CODE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
@@ -315,8 +315,8 @@ def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
     ):
         if not low <= value <= high:
             return range_problem(field, value, low, high)
-    if spec.survive_s != -1 and not 0 <= spec.survive_s <= _MAX_SURVIVE_S:
-        return bad_field("survive_s", spec.survive_s, f"0 to {_MAX_SURVIVE_S} (30 days), or -1 for the default")
+    if spec.survive_s != -1 and not 0 <= spec.survive_s <= MAX_SURVIVE_S:
+        return bad_field("survive_s", spec.survive_s, f"0 to {MAX_SURVIVE_S} (30 days), or -1 for the default")
     codes = spec.retry_exit_codes
     if codes and (len(codes) > 256 or not all(1 <= code <= 255 for code in codes)):
         return bad_field("retry_exit_codes", list(spec.retry_exit_codes), "at most 256 codes from 1 to 255")
