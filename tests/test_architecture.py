@@ -38,6 +38,8 @@ HOMES = {
     "cloudpickle": ("client/", "agent/", "shipping/"),
     "cryptography": ("security/certificates.py",),
     "pathspec": ("model/ignore_rules.py",),
+    "blake3": ("model/manifests.py",),
+    "pyfastcdc": ("files/chunking.py",),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),
     "snakemake_interface_common": ("integrations/snakemake_executor.py",),

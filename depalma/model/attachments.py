@@ -48,7 +48,8 @@ class AttachmentsMissing(Struct, frozen=True):
 
     missing: tuple[str, ...]  #: to be uploaded; the others are on a majority, and their grace period begins anew
     everywhere: bool  #: no master or agent is known to be too old for attachments
-    limit_bytes: int  #: of a blob
+    limit_bytes: int  #: of a plain blob
+    chunked: bool = False  #: all masters and agents can read chunked blobs
 
 
 def header(of_items: Iterable[Attached]) -> bytes:
