@@ -19,6 +19,7 @@ from depalma.api.route_permissions import Permission
 from depalma.model import JobSpec
 from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.names import normalised
+from depalma.model.sources import jobs_read_by, source_jobs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, SetJobs, SubmitJob
 from depalma.state.jobs import Job
@@ -81,6 +82,7 @@ def permitted(command: AnyCommand, caller: Caller, state: ClusterState, request:
 
     It goes by the names of fields, so that a new command is covered without a line here.
     """
+    _check_jobs_read(command, caller, state)
     if type(command) is SubmitJob:
         return replace(command, spec=permitted_spec(command.spec, caller, request))
     given: Any = command
@@ -124,6 +126,16 @@ def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> Non
         check_job(caller, permission, job)
         if isinstance(command, SetJobs) and command.priority is not None:
             _check_priority(caller, command.priority, max(0, job.spec.priority))
+
+
+def _check_jobs_read(command: Any, caller: Caller, state: ClusterState) -> None:
+    """Refuses to give tasks the results of jobs that the caller may not read."""
+    specs = [command.spec] if hasattr(command, "spec") else getattr(command, "specs", ())
+    for job_id in source_jobs(getattr(command, "sources", ())).union(*map(jobs_read_by, specs)):
+        if job_id >= state.next_job:  # not left to the state: by then it may be there, and be somebody else's
+            raise Problem("unknown_job", f"there is no job {job_id}")
+        if job_id in state.jobs:
+            check_job(caller, Permission.OUTPUT, state.jobs[job_id])
 
 
 def _jobs_of(command: Any) -> Iterable[int]:

@@ -16,6 +16,7 @@ from depalma.model import (
     TaskView,
     WebhookView,
 )
+from depalma.model.sources import SourceGroup
 from depalma.model.views import GroupView, HostLoad
 
 
@@ -42,6 +43,7 @@ class TasksAdded(Struct, frozen=True):
 class TasksToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     arguments: Payload
     count: int
+    sources: tuple[SourceGroup, ...] = ()
 
 
 class JobsToCancel(Struct, frozen=True, forbid_unknown_fields=True):

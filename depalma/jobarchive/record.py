@@ -138,8 +138,9 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}
-    stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, env=env)
+    stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, sources=(), env=env)
     stored.masks, stored.requeued = b"", []
+    stored.sources = None
     stored.resumption = None  # checkpoints are deleted with the job
     return RawRecord(job.id, spec.name, spec.user, job.state(), finished_at, head, stored, done)
 

@@ -18,6 +18,7 @@ from depalma.model.features import (
 )
 from depalma.model.gpu_fractions import normal
 from depalma.model.output_tail import OutputTail
+from depalma.model.sources import SourceGroup
 from depalma.model.working_directory import DirectoryReport
 
 #: Payloads and results up to this size are sent in the log; larger ones go beside it, as blobs.
@@ -163,6 +164,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     warn_before_s: float = 0.0  #: so long before; 0 = a minute
     resume_on_timeout: int = 0  #: so many time limits only queue the task again, and cost no retry
     memory_max_bytes: int = 0  #: a task that is killed for memory runs again with twice as much, up to this
+    sources: tuple[SourceGroup, ...] = ()  #: the tasks whose results its tasks get as arguments
+    durable: bool = True  #: False: large results stay on their hosts, and are computed again if they are lost
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
     indices: tuple[int, ...] = ()
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log

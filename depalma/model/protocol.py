@@ -221,6 +221,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     user_code: tuple[str, ...] = ()
     attached: tuple[str, ...] = ()  #: digests of the blobs with its large data
     checkpoint: str = ""  #: digest of the checkpoint that it resumes from; empty = none
+    source_results: bytes = b""  #: the results of its sources, for the worker (shipping/source_results.py)
 
 
 class JobTemplate(Struct, frozen=True, array_like=True, gc=False):

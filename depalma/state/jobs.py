@@ -21,6 +21,7 @@ from depalma.model.jobs import spec_as
 from depalma.model.output_tail import OutputTail
 from depalma.state.attempt_history import AttemptHistory, PastAttempt
 from depalma.state.completions import Completions, FinishedTask, shared
+from depalma.state.job_sources import JobSources
 from depalma.state.queue.resource_requests import ResourceRequest, request_of
 from depalma.state.resumption import Resumption
 from depalma.state.steps import Steps, batches
@@ -79,11 +80,45 @@ class Job:
     """A job. Only commands change it, by its methods; `index` is a task's index, `position` counts from 0."""
 
     __slots__ = (
-        "__weakref__", "added", "asleep", "blocked", "cancel_reason", "cancelled", "cancelled_by", "cancelling",
-        "chunks", "code_index", "counted",
-        "cursor", "delayed", "done", "exit_code_seen", "finished_at", "first", "first_bad", "gangs", "held",
-        "histories", "id", "masks", "open", "queue", "ready", "request", "requeued", "resumption", "running", "spec",
-        "started_at", "states", "submitted_at", "submitted_by", "suspension", "tally", "unmet",
+        "__weakref__",
+        "added",
+        "asleep",
+        "blocked",
+        "cancel_reason",
+        "cancelled",
+        "cancelled_by",
+        "cancelling",
+        "chunks",
+        "code_index",
+        "counted",
+        "cursor",
+        "delayed",
+        "done",
+        "exit_code_seen",
+        "finished_at",
+        "first",
+        "first_bad",
+        "gangs",
+        "held",
+        "histories",
+        "id",
+        "masks",
+        "open",
+        "queue",
+        "ready",
+        "request",
+        "requeued",
+        "resumption",
+        "running",
+        "sources",
+        "spec",
+        "started_at",
+        "states",
+        "submitted_at",
+        "submitted_by",
+        "suspension",
+        "tally",
+        "unmet",
     )  # fmt: skip
 
     def __init__(self, job_id: int, spec: JobSpec, code_index: int, submitted_at: float) -> None:
@@ -121,6 +156,7 @@ class Job:
         self.running: dict[int, Attempt] = {}
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
+        self.sources: JobSources | None = None
         self.done = NOTHING_DONE
         self.tally = [0] * len(WORDS)  #: finished tasks by state
         self.exit_code_seen = 0  #: first exit code in order of completion that is not 0
@@ -369,7 +405,7 @@ class Job:
         """Queues these ended tasks again, with all of their retries; returns how many. `positions` may be lazy."""
         count = 0
         for batch in batches(positions):
-            yield from self._revive()
+            yield from self.revive()
             self.first_bad, self.exit_code_seen = -1, 0
             for position in batch:
                 self.reopen_task(position)
@@ -380,7 +416,7 @@ class Job:
             yield
         return count
 
-    def _revive(self) -> Steps[None]:
+    def revive(self) -> Steps[None]:
         """Takes back `end`, if the job has ended."""
         if self.is_final:
             yield from self.done.unseal()
@@ -405,7 +441,7 @@ class Job:
     def wait_again(self, positions: Iterable[int], at: float) -> Steps[int]:
         """Takes back the cancellation of these tasks, and that of the whole job; returns how many tasks wait again."""
         after, queued = self.spec.after, self.queued
-        yield from self._revive()
+        yield from self.revive()
         self.unmet = dict.fromkeys(one for one in after if one.each or self.cancelled or one in self.unmet)
         mask = (1 << sum(one.each for one in after)) - 1
         if mask and not self.masks:
@@ -597,6 +633,16 @@ class Job:
         self.states[position] = BLOCKED
         self.blocked += 1
         self.delayed[position] = until
+
+    def block_queued(self, positions: list[int]) -> None:
+        """Takes queued tasks out of the queue until `unblock`."""
+        for position in positions:
+            if position < self.cursor:
+                del self.requeued[bisect_left(self.requeued, position)]
+            self.states[position] = BLOCKED
+        self.blocked += len(positions)
+        queued = self.states.find(QUEUED, self.cursor)  # `assign` moves the cursor only from a queued task on
+        self.cursor = len(self.states) if queued < 0 else queued
 
     def unblock(self, position: int) -> None:
         """Queues a blocked task."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 from depalma.model import JobSpec, Payload
 from depalma.model.features import (
     LEVEL_0_2,
+    LEVEL_0_4,
 )
 from depalma.model.jobs import spec_level
+from depalma.model.sources import SourceGroup
 from depalma.state.commands.base import Command
 
 
@@ -43,6 +45,11 @@ class AddTasks(Command, frozen=True, tag="job.add_tasks"):
     arguments: Payload
     count: int
     at: float
+    sources: tuple[SourceGroup, ...] = ()
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return LEVEL_0_4 if self.sources else self.since
 
 
 class CloseJob(Command, frozen=True, tag="job.close"):

@@ -69,6 +69,8 @@ def schedule_problem(command: AddSchedule) -> CommandRejected | None:
         return bad_field("catch_up", command.catch_up, ", ".join(CATCH_UPS))
     if command.overlap not in OVERLAPS:
         return bad_field("overlap", command.overlap, ", ".join(OVERLAPS))
+    if spec.sources:
+        return bad_field("sources", "results of other tasks", "none in a schedule")
     if spec.after:
         return bad_field("after", [one.job for one in spec.after], "nothing in a schedule")
     if not spec.count:

@@ -136,7 +136,7 @@ def arguments_problem(field: str, arguments: Payload, count: int) -> CommandReje
 
 def spec_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses a spec that could never run, by the first field that is wrong."""
-    options = replace(spec, function_pickle=None, arguments=None)
+    options = replace(spec, function_pickle=None, arguments=None, sources=())
     if options in _last_good:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
@@ -177,6 +177,9 @@ def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
     for field in ("checkpoint_exit_code", "resume_on_timeout", "memory_max_bytes"):
         if getattr(spec, field) and not spec.restartable:
             return bad_field(field, getattr(spec, field), "only in a restartable job, since it makes tasks run again")
+    if not spec.durable and (spec.kind != "function" or spec.gang or not spec.restartable):
+        allowed = "only for restartable functions that are in no gang, since a lost result is computed again"
+        return bad_field("durable", False, allowed)
     if spec.checkpoint_exit_code and spec.kind == "function":
         allowed = "only for commands; a function calls depalma.checkpoint()"
         return bad_field("checkpoint_exit_code", spec.checkpoint_exit_code, allowed)

@@ -13,6 +13,7 @@ from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions, CompletionsRecord
 from depalma.state.hosts import CodeLag, CodeRun, Drain, Host, OwnerPresence
+from depalma.state.job_sources import JobSources
 from depalma.state.jobs import NOTHING_ADDED, Attempt, Chunk, Job, Suspension
 from depalma.state.queue.gangs import GangRun
 from depalma.state.queue.user_shares import UserUsageRecord
@@ -53,6 +54,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     submitted_by: str = ""
     cancelling: list[tuple[int, str]] = []
     resumption: Resumption | None = None
+    sources: JobSources | None = None
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -135,6 +137,7 @@ def job_record(
         job.submitted_by,
         list(job.cancelling.items()),
         job.resumption,
+        job.sources,
     )
 
 
@@ -158,6 +161,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.masks, job.cancel_reason = bytearray(record.masks), record.cancel_reason
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
     job.resumption = record.resumption
+    job.sources = record.sources
     if job.memory_step:
         job.request = job.request_at(job.memory_step)
     if record.cancelling:
