@@ -1,0 +1,28 @@
+"""The environments of projects: which host has which, and that one cannot be installed. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model.features import LEVEL_0_4
+from depalma.state.commands.base import Command
+
+
+class NoteEnvironments(Command, frozen=True, tag="host.note_environments"):
+    """All environments that a host has, and that it is installing, by their keys (model/environments.py)."""
+
+    since = LEVEL_0_4
+
+    host: str
+    incarnation: str
+    ready: tuple[str, ...]
+    installing: tuple[str, ...]
+    at: float
+
+
+class FailQueuedTasks(Command, frozen=True, tag="task.fail_queued"):
+    """Fails the tasks that these jobs have in the queue, without an attempt or a retry: no host can run them."""
+
+    since = LEVEL_0_4
+
+    jobs: tuple[int, ...]
+    error: str
+    at: float
