@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
-from depalma.ctl import failures, standard_streams
-from depalma.ctl.session import FORMATS, CliSession
+from depalma.ctl import failures, habits, standard_streams
+from depalma.ctl.global_options import inherited_options
+from depalma.ctl.render.help_screens import OptionGroups, grouped_options, write_examples, write_options
+from depalma.ctl.session import CliSession
 
-Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 #: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
 ARGUMENTS = "depalma.arguments"
 #: The settings of a command whose last arguments are another command.
@@ -23,18 +25,23 @@ PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": Fals
 SLURM_COMMANDS = ("sbatch", "squeue", "scancel", "sinfo", "sacct", "srun", "scontrol", "sacctmgr", "sshare")
 
 
-class CliCommand(click.Command):
-    """A command whose help shows examples and which takes -o and -q after its name too."""
+class Entry(NamedTuple):
+    """A command that is not imported yet."""
 
-    def __init__(self, *args: Any, examples: Sequence[str] = (), **kwargs: Any) -> None:
+    place: str  #: `module:attribute`, below `depalma.ctl`
+    text: str
+
+
+class CliCommand(click.Command):
+    """A command that takes the global options too, and whose help has groups of options and examples."""
+
+    def __init__(
+        self, *args: Any, examples: Sequence[str] = (), option_groups: OptionGroups | None = None, **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
         self.examples = tuple(examples)
-        taken = {option for parameter in self.params for option in parameter.opts}
-        for option in _shared_options():
-            # Where --output means files, -o alone is the format.
-            option.opts = [name for name in option.opts if name not in taken]
-            if option.opts:
-                self.params.append(option)
+        self.option_groups = option_groups or {}
+        self.params += inherited_options(self.params)
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         """Returns the parameters; the environment variable of each option is named after the option.
@@ -51,21 +58,35 @@ class CliCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[ARGUMENTS] = list(args)
-        return super().parse_args(ctx, args)
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            flags = {flag for parameter in self.params for flag in parameter.opts}
+            advice = habits.advice_for_option(error.option_name, ctx.command_path.partition(" ")[2], flags)
+            if advice is None:
+                raise
+            raise click.UsageError(f"no such option: {error.option_name} ({advice})", ctx) from error
 
-    def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        super().format_help_text(ctx, formatter)
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for title, options in grouped_options(self).items():
+            write_options(ctx, formatter, title, options)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        # The examples come last, because the end of a long help is what stays on the screen.
         write_examples(formatter, self.examples)
+        formatter.write("\nFor -o json, -q, --context and other global options, see: depalmactl help\n")
+        super().format_epilog(ctx, formatter)
 
 
 class SubGroup(click.Group):
-    """A group of commands such as `code`; mistyped names get a suggestion."""
+    """A group of commands such as `code`. It understands `help` and habits, and suggests names for mistyped ones."""
 
     command_class = CliCommand
 
     def __init__(self, *args: Any, examples: Sequence[str] = (), **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.examples = tuple(examples)
+        self.params += inherited_options(self.params)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not args and not ctx.resilient_parsing:
@@ -73,63 +94,103 @@ class SubGroup(click.Group):
             ctx.exit()
         return super().parse_args(ctx, args)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+    def summaries(self) -> dict[str, str]:
+        """Returns the commands that the help lists, each with its line."""
+        return {name: _first_paragraph(found) for name, found in self.commands.items() if not found.hidden}
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
-            commands = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
-            formatter.write_dl([(name, _first_sentence(found)) for name, found in commands.items() if found])
+            formatter.write_dl(list(self.summaries().items()))
+        write_examples(formatter, self.examples)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        try:
-            return super().resolve_command(ctx, args)
-        except click.UsageError as error:
-            raise click.UsageError(_no_such_command(args[0], self.list_commands(ctx)), ctx) from error
+        if args[0] == "help" and not ctx.resilient_parsing:
+            args = [word for word in args if word not in ("help", "-h", "--help", "-a", "--all")]
+            if not args:
+                click.echo(click.Group.get_help(self, ctx))  # all of it, however low the terminal is
+                ctx.exit()
+            args.append("--help")
+        if self.get_command(ctx, args[0]) is None and not ctx.resilient_parsing:
+            args = self._follow_habit(ctx, args)
+        return super().resolve_command(ctx, args)
 
-    def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        super().format_help_text(ctx, formatter)
-        write_examples(formatter, self.examples)
+    def _follow_habit(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Returns our words for those of another tool. Errors: click.UsageError, with advice."""
+        known, is_root = list(self.summaries()), ctx.parent is None
+        ours = habits.command_for(args, is_root=is_root, known=known)
+        if ours is None:
+            advice = habits.advice_for_command(args[0]) if is_root else None
+            raise click.UsageError(f"no such command: {args[0]} ({advice or _nearest(args[0], known)})", ctx)
+        if sys.stderr.isatty():
+            ctx.obj.narrate(f"note: here this is `{ctx.command_path} {' '.join(ours)}`")
+        return ours
 
 
-class LazyGroup(SubGroup):
-    """Imports a command's module when the command is asked for."""
+class Root(SubGroup):
+    """`depalmactl` itself. It imports a command when that is used, and turns each failure into a line and a code."""
 
-    def __init__(self, *args: Any, sections: Sections, **kwargs: Any) -> None:
+    def __init__(
+        self, *args: Any, sections: Mapping[str, Mapping[str, Entry]], older: Mapping[str, Entry], **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
-        self.sections = sections
+        self._sections = sections
+        self._listed = {name: entry for section in sections.values() for name, entry in section.items()}
+        self._older = older
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [name for section in self.sections.values() for name in section]
+        return [*self._listed, *self._older]
+
+    def summaries(self) -> dict[str, str]:
+        return {name: entry.text for name, entry in self._listed.items()}
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        for section in self.sections.values():
-            if cmd_name in section:
-                place, short_help = section[cmd_name]
-                module, attribute = place.split(":")
-                command = getattr(import_module(f"depalma.ctl.{module}"), attribute)
-                assert isinstance(command, click.Command)
-                command.short_help = short_help
-                return command
         if cmd_name in SLURM_COMMANDS:
             from depalma.ctl.slurm.dispatch import SlurmCommand
 
             return SlurmCommand(cmd_name)
-        return None
+        entry = self._listed.get(cmd_name) or self._older.get(cmd_name)
+        if entry is None:
+            return None
+        module, attribute = entry.place.split(":")
+        found: click.Command = getattr(import_module(f"depalma.ctl.{module}"), attribute)
+        if cmd_name in self._older:
+            found.hidden = True
+            found.epilog = f"This is the older form of: depalmactl {entry.text}"
+        else:
+            found.short_help = entry.text
+        return found
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        for title, section in self.sections.items():
-            with formatter.section(title):
-                formatter.write_dl([(name, short_help) for name, (_, short_help) in section.items()])
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for title in self._sections:
+            self._write_section(formatter, title)
+        write_options(ctx, formatter, "Global options (before or after the command)", self.get_params(ctx))
+        write_examples(formatter, self.examples)
 
+    def get_help(self, ctx: click.Context) -> str:
+        """Returns the help, shortened if its beginning would scroll out of the terminal."""
+        whole = super().get_help(ctx)
+        if not sys.stdout.isatty() or len(whole.splitlines()) < shutil.get_terminal_size().lines:
+            return whole
+        formatter = ctx.make_formatter()
+        self.format_usage(ctx, formatter)
+        first, *others = self._sections
+        self._write_section(formatter, first)
+        formatter.write_paragraph()
+        formatter.write_dl([(f"{title}:", " ".join(self._sections[title])) for title in others], col_spacing=1)
+        formatter.write("\n`depalmactl help` describes them all, and `depalmactl help COMMAND` one.")
+        return formatter.getvalue()
 
-class Root(LazyGroup):
-    """`depalmactl` itself: turns every way to fail into one clear line and an exit code."""
+    def _write_section(self, formatter: click.HelpFormatter, title: str) -> None:
+        with formatter.section(title):
+            formatter.write_dl([(f"{name:<10}", entry.text) for name, entry in self._sections[title].items()])
 
     def main(self, args: Sequence[str] | None = None, *main_args: Any, **extra: Any) -> Any:
         arguments = list(sys.argv[1:] if args is None else args)
         extra["standalone_mode"] = False
         # Made here and filled in by the global options, because it is still needed after click has given up.
-        session = extra["obj"] = CliSession()
+        session = extra["obj"] = CliSession(color=not os.environ.get("NO_COLOR"))
         standard_streams.open_streams()
         try:
             with plain_ctrl_c():
@@ -143,76 +204,23 @@ class Root(LazyGroup):
         standard_streams.give_up_what_cannot_be_written()
         sys.exit(code if isinstance(code, int) else 0)
 
-    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        write_examples(
-            formatter,
-            (
-                "depalmactl dev --detach",
-                "depalmactl run -- echo hello",
-                "depalmactl map --cwd . 'gzip -k {}' ::: *.log",
-                "depalmactl jobs",
-            ),
-        )
-
 
 def command(name: str, *, examples: Sequence[str], **settings: Any) -> Callable[[Callable[..., Any]], CliCommand]:
     """Returns the decorator that makes a `CliCommand`."""
     return click.command(name, cls=settings.pop("cls", CliCommand), examples=examples, **settings)
 
 
-def write_examples(formatter: click.HelpFormatter, examples: Sequence[str]) -> None:
-    """Writes the section `Examples`, one command a line, unwrapped so that each can be copied."""
-    if examples:
-        with formatter.section("Examples"):
-            for example in examples:
-                formatter.write(f"{' ' * formatter.current_indent}{example}\n")
+def _first_paragraph(command: click.Command) -> str:
+    return " ".join((command.help or "").split("\n\n")[0].split()).removesuffix(".")
 
 
-def _first_sentence(command: click.Command) -> str:
-    return " ".join((command.help or "").split("\n\n")[0].split())
-
-
-def _shared_options() -> list[click.Option]:
-    # The environment is read by the global options only: DEPALMA_OUTPUT, not DEPALMA_JOBS_OUTPUT.
-    return [
-        click.Option(
-            ["-o", "--output", "output_format"],
-            type=click.Choice(FORMATS),
-            metavar="FORMAT",
-            expose_value=False,
-            allow_from_autoenv=False,
-            callback=_set_output,
-            help=f"How to print data: {', '.join(FORMATS)}.",
-        ),
-        click.Option(
-            ["-q", "--quiet"],
-            is_flag=True,
-            expose_value=False,
-            allow_from_autoenv=False,
-            callback=_set_quiet,
-            help="Print no messages on stderr.",
-        ),
-    ]
-
-
-def _set_output(ctx: click.Context, _parameter: click.Parameter, value: str | None) -> None:
-    session = ctx.find_object(CliSession)
-    if value is not None and session is not None:
-        session.output = value
-
-
-def _set_quiet(ctx: click.Context, _parameter: click.Parameter, value: bool) -> None:
-    session = ctx.find_object(CliSession)
-    if value and session is not None:
-        session.quiet = True
-
-
-def _no_such_command(name: str, known: Sequence[str]) -> str:
+def _nearest(name: str, known: Sequence[str]) -> str:
     from difflib import get_close_matches
 
-    near = get_close_matches(name, known, n=3, cutoff=0.5)
-    hint = f"did you mean {' or '.join(near)}?" if near else f"there are: {', '.join(known)}"
-    return f"no such command: {name} ({hint})"
+    near = get_close_matches(name, known, n=2, cutoff=0.7)
+    if near:
+        return f"did you mean {' or '.join(near)}?"
+    return f"choose from: {', '.join(known[:12])}" + (", …" if len(known) > 12 else "")
 
 
 def _wants_json(arguments: Sequence[str]) -> bool:

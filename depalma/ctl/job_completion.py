@@ -14,22 +14,11 @@ _PATIENCE_S = 0.4
 
 def job_ids(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     """Returns the live and recent jobs whose id begins so; none when the cluster does not answer at once."""
-    session = _session_of(ctx)
+    session = ctx.ensure_object(CliSession)
+    session.timeout_s = _PATIENCE_S
     try:
         rows = session.get("/v1/jobs", limit=50, consistency="stale")["jobs"]
     except DepalmaError:
         return []
     items = [CompletionItem(str(row["id"]), help=f"{row['state']} {row['name']}") for row in rows]
     return [item for item in (CompletionItem("last"), *items) if str(item.value).startswith(incomplete)]
-
-
-def _session_of(ctx: click.Context) -> CliSession:
-    """While completing, the root's callback does not run; its parameters are there all the same."""
-    given = ctx.find_root().params
-    masters = given.get("masters")
-    return CliSession(
-        context=given.get("context"),
-        masters=tuple(masters.split(",")) if masters else (),
-        token_file=given.get("token_file"),
-        timeout_s=_PATIENCE_S,
-    )

@@ -7,14 +7,15 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from depalma.ctl.main import COMMANDS, cli
+from depalma.ctl.main import COMMANDS, OLDER_COMMANDS, cli
+from depalma.ctl.render.help_screens import grouped_options
 
 _HEAD = """\
 # The command line
 
 Made by `bin/make_cli_docs.py` from the commands themselves; do not edit.
 
-`depalmactl` is everything a user does. Data goes to stdout, narration to stderr (`-q` silences it).
+`depalmactl` prints data on stdout and messages on stderr. `-q` turns the messages off.
 
 ## Which cluster
 
@@ -62,22 +63,29 @@ the task's working directory and has the same bytes; a Slurm script never does. 
 
 ## Environment
 
-Every option has a twin: `DEPALMA_` and the command and option in capitals, such as `DEPALMA_TIMEOUT=30`,
+Every option can be set by a variable: `DEPALMA_` and the command and option in capitals, such as `DEPALMA_TIMEOUT=30`,
 `DEPALMA_SUBMIT_PRIORITY=5` or `DEPALMA_EVENTS_LAST=100`; of one that may be repeated, several with spaces between
 (`DEPALMA_SUBMIT_TAG="a b"`). `NO_COLOR` is honoured. `DEPALMA_DEBUG=1` shows where an
 internal error happened.
 """
+_GLOBAL = """\
+These may stand before or after the command's name. After the name, an option of the command itself comes first:
+`submit --timeout` is the job's time limit. Everything after the program or script of a job belongs to that job.
+"""
+_OLDER = "These keep working as they were released, and each has its `--help`. The overview does not list them."
 
 
 def markdown() -> str:
     """Returns the whole page."""
-    parts = [_HEAD, "## Global options", _options(cli)]
+    parts = [_HEAD, "## Global options", _GLOBAL, _options(cli.params)]
     for title, section in COMMANDS.items():
         parts.append(f"## {title}")
         for name in section:
             for path, command in _walk([name]):
                 parts.append(f"### {' '.join(path)}")
                 parts += _command(path, command)
+    rows = [f"| `{name}` | `{entry.text}` |" for name, entry in OLDER_COMMANDS.items()]
+    parts += ["## Older commands", _OLDER, "\n".join(["| older command | today |", "|---|---|", *rows])]
     return "\n\n".join(part.strip("\n") for part in parts if part) + "\n"
 
 
@@ -86,7 +94,7 @@ def leaves() -> dict[str, click.Command]:
     names = [name for section in COMMANDS.values() for name in section]
     return {
         " ".join(path): command
-        for name in names
+        for name in [*names, *OLDER_COMMANDS]
         for path, command in _walk([name])
         if not isinstance(command, click.Group)
     }
@@ -113,23 +121,22 @@ def _command(path: Sequence[str], command: click.Command) -> list[str]:
     examples: Sequence[str] = getattr(command, "examples", ())
     return [
         f"`{usage}`",
-        inspect.cleandoc(command.help or ""),
-        "" if isinstance(command, click.Group) else _options(command),
+        inspect.cleandoc(command.help or "").replace("\b\n", ""),
+        *(_options(options, title) for title, options in grouped_options(command).items()),
         _block(examples),
     ]
 
 
-def _options(command: click.Command) -> str:
-    """Returns the table of a command's own options; `-o`, `-q` and `-h` are everywhere."""
+def _options(parameters: Sequence[click.Parameter], title: str = "Options") -> str:
+    """Returns the table of one group of options."""
     rows = []
-    for parameter in command.params:
-        if not isinstance(parameter, click.Option) or (command is not cli and parameter.name in ("output", "quiet")):
-            continue
+    for parameter in parameters:
+        assert isinstance(parameter, click.Option)
         names = ", ".join(f"`{name}`" for name in parameter.opts)
         value = f" `{parameter.metavar}`" if parameter.metavar else ""
         default = f" Default: {parameter.default}." if parameter.show_default and parameter.default is not None else ""
         rows.append(f"| {names}{value} | {parameter.help or ''}{default} |")
-    return "\n".join(["| option | what |", "|---|---|", *rows]) if rows else ""
+    return "\n".join([f"| {title} | Meaning |", "|---|---|", *rows]) if rows else ""
 
 
 def _block(lines: Sequence[str]) -> str:

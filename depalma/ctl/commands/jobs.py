@@ -17,7 +17,7 @@ from depalma.ctl.option_values import Parsed, Whole
 from depalma.ctl.render import working_directories
 from depalma.ctl.render.failed_tasks import failure_details, failure_line, failure_report, with_failure_groups
 from depalma.ctl.render.output import Column, plain_table, print_json, show_rows, show_value
-from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, size
+from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 from depalma.model.exit_words import cause_of
@@ -320,14 +320,6 @@ def _how(task: Row) -> str | None:
         return f"signal {task['signal']}"
     code = task.get("exit_code")
     return None if code is None else str(code)
-
-
-def outage_text(outage: Row, task: str) -> str:
-    """Returns `h2 silent for 3m05s; this task moves at 14:32:10`."""
-    now = time.time()
-    moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))
-    verb = "moves" if outage["runs_again"] else "ends"
-    return f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} {verb} at {moves}"
 
 
 def _reason(task: Row) -> str:

@@ -67,6 +67,12 @@ def show_value(session: CliSession, value: Row, lines: Sequence[tuple[str, objec
         _print_lines(f"{heading:<{width}}  {_text(text)}".rstrip() for heading, text in lines)
 
 
+def show_ids(session: CliSession, ids: Iterable[object]) -> None:
+    """Prints the ids of what a command made or changed, for scripts. At a terminal the caller's message names them."""
+    if session.quiet or session.output == "name" or not (sys.stdout.isatty() and sys.stderr.isatty()):
+        _print_lines(map(str, ids))
+
+
 def print_document(session: CliSession, value: object) -> None:
     """Prints one value as YAML if that was asked for, otherwise as JSON."""
     (print_yaml if session.output == "yaml" else print_json)(value)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 _CONTROL = r"[\x00-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069]"
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
@@ -47,6 +48,14 @@ def ago(at: float | None, *, now: float | None = None) -> str:
 def moment(at: float | None) -> str:
     """Returns the local date and time of a time in seconds since the epoch; `-` for None."""
     return "-" if at is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
+
+
+def outage_text(outage: Mapping[str, Any], task: str) -> str:
+    """Returns `h2 silent for 3m05s; this task moves at 14:32:10`."""
+    now = time.time()
+    moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))
+    verb = "moves" if outage["runs_again"] else "ends"
+    return f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} {verb} at {moves}"
 
 
 def size(size_bytes: float | None) -> str:

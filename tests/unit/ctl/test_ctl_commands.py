@@ -250,7 +250,7 @@ def test_unknown_option_is_a_usage_error_in_one_line(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "near"), [(["jbos"], "jobs"), (["submitt"], "submit"), (["code", "stats"], "status"), (["hosts"], "host")]
+    ("words", "near"), [(["jbos"], "jobs"), (["submitt"], "submit"), (["code", "stats"], "status"), (["hots"], "host")]
 )
 def test_mistyped_command_gets_a_suggestion(words: list[str], near: str) -> None:
     result = ctl(*words)

@@ -1,0 +1,69 @@
+"""The options that every command takes, before or after its name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import click
+
+from depalma.ctl.option_values import Seconds
+from depalma.ctl.session import FORMATS, CliSession
+
+
+class GlobalOption(click.Option):
+    """An option whose value goes into the session."""
+
+    def __init__(self, *flags: str, **settings: Any) -> None:
+        super().__init__(flags, callback=_store, **settings)
+
+
+def root_options() -> list[GlobalOption]:
+    """Returns the options of `depalmactl` itself."""
+    # The variables that choose a cluster (DEPALMA_CONTEXT, DEPALMA_MASTERS and so on) are read where the cluster is
+    # resolved, so that any of these options takes precedence over all of them.
+    cluster = {"allow_from_autoenv": False}
+    return [
+        GlobalOption("--context", metavar="NAME", help="Use this saved cluster instead of the current one.", **cluster),
+        GlobalOption("--masters", metavar="URL,URL,…", help="Connect to these masters.", **cluster),
+        GlobalOption("--token-file", metavar="FILE", help="Read the access token from this file.", **cluster),
+        GlobalOption("--ca", metavar="FILE", help="Trust this CA certificate (ca.crt) for https.", **cluster),
+        GlobalOption(
+            "-o", "--output", type=click.Choice(FORMATS), metavar="FORMAT", help=f"Print as {', '.join(FORMATS)}."
+        ),
+        GlobalOption("-q", "--quiet", is_flag=True, help="Print only data, warnings and errors."),
+        GlobalOption("--no-color", is_flag=True, help="Do not use colours. NO_COLOR=1 does the same."),
+        GlobalOption(
+            "--timeout",
+            type=Seconds(min=0.05),
+            metavar="SECONDS",
+            help="Try this long to reach the cluster (default: 10).",
+        ),
+    ]
+
+
+def inherited_options(own: Iterable[click.Parameter]) -> list[GlobalOption]:
+    """Returns the global options for a command. A flag that is among its `own` keeps the command's meaning."""
+    taken = {flag for parameter in own for flag in parameter.opts}
+    options = root_options()
+    for option in options:
+        option.opts = [flag for flag in option.opts if flag not in taken]
+        option.name = f"global_{option.name}"
+        option.expose_value = False
+        option.allow_from_autoenv = False  # there is DEPALMA_OUTPUT, but no DEPALMA_JOBS_OUTPUT
+    return [option for option in options if option.opts]
+
+
+def _store(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+    session = ctx.find_object(CliSession)
+    if session is None or value is None or value is False:
+        return
+    match str(option.name).removeprefix("global_"):
+        case "masters":
+            session.masters = tuple(url.strip() for url in value.split(",") if url.strip())
+        case "no_color":
+            session.color = False
+        case "timeout":
+            session.timeout_s = value
+        case name:
+            setattr(session, name, value)
