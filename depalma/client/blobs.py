@@ -1,0 +1,154 @@
+"""Uploads and downloads blobs of any size: in pieces, verified, and without sending what the cluster has already."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Iterable
+from typing import IO
+
+import msgspec
+
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import BYTES, JSON, UPLOAD_BYTES_PER_S, Request
+from depalma.errors import DepalmaError, Rejected
+from depalma.files.chunking import manifest_of
+from depalma.model import Payload
+from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
+from depalma.model.blob_protocol import INTERRUPTED, POLL_S, UploadState
+from depalma.model.digests import BadBlob, is_chunked
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest, format_numbers
+
+#: Is told how many bytes are done, and how many there are in all.
+Progress = Callable[[int, int], object]
+
+#: How often in a row an upload may be interrupted without having made progress.
+_MOST_INTERRUPTIONS = 5
+
+
+def takes_chunks() -> ApiCall[bool]:
+    """Returns whether all masters and agents can read chunked blobs."""
+    try:
+        answer = yield Request("POST", "/v1/attachments", msgspec.json.encode(AttachmentsToSend(())), JSON)
+    except Rejected as error:
+        if error.code == "not_found":  # masters of 0.1
+            return False
+        raise
+    return msgspec.json.decode(answer.body, type=AttachmentsMissing).chunked
+
+
+def upload(source: Bytes | IO[bytes], progress: Progress | None = None) -> ApiCall[Payload]:
+    """Stores bytes, or a whole seekable file, durably. Errors: Rejected (no_room, too_few_hosts, too_large)."""
+    size_bytes = memoryview(source).nbytes if isinstance(source, Bytes) else source.seek(0, os.SEEK_END)
+
+    def read(offset: int, count: int) -> Bytes:
+        if isinstance(source, Bytes):
+            return memoryview(source).cast("B")[offset : offset + count]
+        source.seek(offset)
+        return source.read(count)
+
+    if size_bytes >= CHUNKED_FROM_BYTES and (yield from takes_chunks()):
+        chunks = manifest_of(source)
+        yield from upload_chunks(chunks, lambda chunk: read(chunk.offset, chunk.size_bytes), progress)
+        return chunks.payload
+    data = source if isinstance(source, bytes) else bytes(read(0, size_bytes))
+    digest = hashlib.sha256(data).hexdigest()
+    yield Request("PUT", f"/v1/blobs/{digest}", data, BYTES)
+    if progress is not None:
+        progress(size_bytes, size_bytes)
+    return Payload(digest=digest, size_bytes=len(data))
+
+
+def upload_chunks(manifest: Manifest, read: Callable[[Chunk], Bytes], progress: Progress | None = None) -> ApiCall[int]:
+    """Stores a chunked blob durably, and returns how many bytes of chunks had to be sent.
+
+    `read` is called for the missing chunks in order; after a change of the leader it may start over.
+    Errors: Rejected (no_room, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
+    """
+    path = f"/v1/blobs/{manifest.digest}"
+    sent_bytes = interruptions = furthest_bytes = 0
+    while True:
+        try:
+            missing = yield from _until_done(Request("PUT", f"{path}/manifest", manifest.encoded, BYTES, wait_s=POLL_S))
+            done_bytes = manifest.size_bytes - manifest.size_of(missing)
+            for numbers in manifest.batches(missing):
+                if progress is not None:
+                    progress(done_bytes, manifest.size_bytes)
+                data = b"".join(read(manifest[number]) for number in numbers)
+                yield Request("PUT", f"{path}/chunks?numbers={format_numbers(numbers)}", data, BYTES, wait_s=POLL_S)
+                sent_bytes += len(data)
+                done_bytes += len(data)
+                if done_bytes > furthest_bytes:
+                    furthest_bytes, interruptions = done_bytes, 0
+            if progress is not None:
+                progress(done_bytes, manifest.size_bytes)
+            yield from _until_done(Request("POST", f"{path}/commit", wait_s=POLL_S))
+            return sent_bytes
+        except Rejected as error:
+            interruptions += 1
+            if error.code != INTERRUPTED or interruptions > _MOST_INTERRUPTIONS:
+                raise
+
+
+def _until_done(request: Request) -> ApiCall[list[int]]:
+    while True:
+        answer = yield request
+        state = msgspec.json.decode(answer.body, type=UploadState)
+        if not state.pending:
+            return state.missing
+
+
+def download(payload: Payload, write: Callable[[Bytes], object], progress: Progress | None = None) -> ApiCall[None]:
+    """Passes the bytes of a payload to `write` in order, each piece after it was verified.
+
+    Errors: Rejected (unknown_blob), DepalmaError if they are damaged.
+    """
+    if is_chunked(payload.digest):
+        chunks = yield from manifest(payload.digest)
+        yield from download_chunks(chunks, range(len(chunks)), lambda _, data: write(data), progress)
+        return
+    data = (yield from _download_plain(payload)) if payload.digest else payload.inline
+    write(data)
+    if progress is not None:
+        progress(len(data), len(data))
+
+
+def _download_plain(payload: Payload) -> ApiCall[bytes]:
+    wait_s = payload.size_bytes / UPLOAD_BYTES_PER_S
+    for query in ("", "?check=1"):  # the second time, the master replaces a damaged copy of its own
+        answer = yield Request("GET", f"/v1/blobs/{payload.digest}{query}", accept=BYTES, wait_s=wait_s)
+        if hashlib.sha256(answer.body).hexdigest() == payload.digest:
+            return answer.body
+    raise DepalmaError(f"blob {payload.digest[:12]} came damaged ({len(answer.body)} bytes)")
+
+
+def manifest(digest: str) -> ApiCall[Manifest]:
+    """Returns the manifest of a chunked blob. Errors: as `download`."""
+    answer = yield Request("GET", f"/v1/blobs/{digest}/manifest", accept=BYTES, wait_s=POLL_S)
+    try:
+        return Manifest(answer.body, digest)
+    except BadBlob as error:
+        raise DepalmaError(f"blob {digest[:12]} came damaged: {error}") from None
+
+
+def download_chunks(
+    manifest: Manifest,
+    numbers: Iterable[int],
+    take: Callable[[Chunk, memoryview], object],
+    progress: Progress | None = None,
+) -> ApiCall[None]:
+    """Passes some chunks of a blob to `take`, in the given order. Errors: as `download`."""
+    wanted = list(numbers)
+    done_bytes, total_bytes = 0, manifest.size_of(wanted)
+    for batch in manifest.batches(wanted):
+        path = f"/v1/blobs/{manifest.digest}/chunks?numbers={format_numbers(batch)}"
+        answer = yield Request("GET", path, accept=BYTES, wait_s=POLL_S)
+        try:
+            chunks = manifest.verified(batch, answer.body)
+        except BadBlob as error:
+            raise DepalmaError(f"blob {manifest.digest[:12]} came damaged: {error}") from None
+        for chunk, data in chunks:
+            take(chunk, data)
+        done_bytes += len(answer.body)
+        if progress is not None:
+            progress(done_bytes, total_bytes)

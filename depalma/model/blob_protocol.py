@@ -1,0 +1,147 @@
+"""The messages with which chunked blobs are uploaded, found and copied (blobs/DESIGN.md). [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from depalma.model.manifests import MAX_MANIFEST_BYTES
+
+MAX_MESSAGE_BYTES = 2 * MAX_MANIFEST_BYTES
+#: A request for long work is answered with `pending` after this time, and is then repeated.
+POLL_S = 5.0
+#: The error code that tells an uploader to send the manifest again, and to go on with what is missing then.
+INTERRUPTED = "upload_interrupted"
+
+# ---------------------------------------------------------------- over HTTP
+
+
+class UploadState(Struct, frozen=True):
+    """How far the upload of a chunked blob is."""
+
+    missing: list[int] = []  #: the numbers of the chunks that have to be sent
+    pending: bool = False  #: the cluster is still working on this request: repeat it
+
+
+class Peer(Struct, frozen=True):
+    """How other hosts reach a host."""
+
+    host: str
+    url: str
+    certificate: str  #: PEM
+
+
+class SourcesWanted(Struct, frozen=True, forbid_unknown_fields=True):
+    """An agent asks where it may fetch a blob."""
+
+    avoid: list[str] = []  #: hosts that it could not fetch from
+
+
+class Sources(Struct, frozen=True):
+    """The leader's answer."""
+
+    peers: list[Peer]  #: if there are none, the masters send or relay the blob
+    ticket: str  #: proves to any master that the leader has allowed it
+    follower: str = ""  #: the base URL of a master that has the blob and does not lead
+
+
+# ---------------------------------------------------------------- leader → agent, on the WebSocket for blobs
+
+
+class _Message(Struct, frozen=True, array_like=True, tag=True):
+    pass
+
+
+class Ping(_Message, frozen=True):
+    """Does nothing. As before every reply, the agent first reports what has changed."""
+
+
+class Listen(_Message, frozen=True):
+    """Be ready for other hosts. The reply has `peer`."""
+
+
+class Allow(_Message, frozen=True):
+    """Let the host with this certificate read a blob."""
+
+    digest: str
+    certificate: str
+
+
+class Read(_Message, frozen=True):
+    """The reply has these chunks as `data`, or without numbers the manifest."""
+
+    digest: str
+    numbers: list[int] | None = None
+
+
+class Begin(_Message, frozen=True):
+    """Prepare for an upload. The reply has `missing` and `resumed`."""
+
+    manifest: bytes
+    reusable: frozenset[str] | None  #: the blobs that chunks may be copied from; None = all
+
+
+class Write(_Message, frozen=True):
+    """Store chunks of an upload."""
+
+    digest: str
+    numbers: list[int]
+    data: bytes
+
+
+class Keep(_Message, frozen=True):
+    """Fetch the blob if necessary, sync it to disk, and do not evict it any more."""
+
+    digest: str
+    size_bytes: int
+
+
+class Release(_Message, frozen=True):
+    """Enough other hosts keep the blob: it may be evicted again."""
+
+    digest: str
+
+
+class Drop(_Message, frozen=True):
+    """Nothing references these blobs any more: delete them."""
+
+    digests: list[str]
+
+
+Order = Ping | Listen | Allow | Read | Begin | Write | Keep | Release | Drop
+
+
+class Call(_Message, frozen=True):
+    """An order, with the number that its reply will have."""
+
+    number: int
+    order: Order
+
+
+# ---------------------------------------------------------------- agent → leader
+
+
+class Reply(_Message, frozen=True):
+    """The outcome of an order."""
+
+    number: int = 0
+    code: str = ""  #: of the error; empty = it was done
+    problem: str = ""
+    data: bytes = b""
+    missing: list[int] = []
+    resumed: bool = False  #: the host had the blob, or a part of it, before
+    peer: Peer | None = None
+
+
+class Holding(Struct, frozen=True, array_like=True, gc=False):
+    """What a host has of a blob."""
+
+    size_bytes: int
+    is_kept: bool = False  #: it counts as one of the `copies`
+    is_readable: bool = True  #: False: only a directory that was made from the blob is left
+
+
+class Holdings(_Message, frozen=True):
+    """What has changed on the host; the first message of a connection names all blobs. None = it is gone."""
+
+    blobs: dict[str, Holding | None]
+    room_bytes: int  #: how much more it could keep
