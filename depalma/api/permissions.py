@@ -21,7 +21,7 @@ from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.names import normalised
 from depalma.model.sources import jobs_read_by, source_jobs
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, SetJobs, SubmitJob
+from depalma.state.commands import AddTasks, AnyCommand, ExecTask, RemoveSchedule, RetryJobs, SetJobs, SubmitJob
 from depalma.state.jobs import Job
 
 _DEEDS = {
@@ -126,6 +126,8 @@ def _check_jobs(command: AnyCommand, caller: Caller, state: ClusterState) -> Non
         check_job(caller, permission, job)
         if isinstance(command, SetJobs) and command.priority is not None:
             _check_priority(caller, command.priority, max(0, job.spec.priority))
+        if isinstance(command, SetJobs | RetryJobs) and command.changes and command.changes.priority is not None:
+            _check_priority(caller, command.changes.priority, max(0, job.spec.priority))
 
 
 def _check_jobs_read(command: Any, caller: Caller, state: ClusterState) -> None:

@@ -78,6 +78,10 @@ class Redaction:
     def _job(self, view: JobView) -> JobView:
         if self._caller.is_reader(view.user, view.submitted_by):
             return view
+        if view.asked is not None:
+            asked = replace(view.asked, checkpoint="", cwd="", inputs=(), outputs=(), project=None)
+            view = replace(view, asked=asked, command_line=HIDDEN, verdict=_without_quotes(view.verdict))
+        view = replace(view, progress=view.progress and replace(view.progress, values={}))
         return replace(view, command=HIDDEN, reason=_without_quotes(view.reason), failure=None, checkpoint=None)
 
     def _task(self, view: TaskView) -> TaskView:
@@ -85,6 +89,7 @@ class Redaction:
             return view
         attempts = tuple(replace(each, reason=_hidden(each.reason)) for each in view.attempts)
         reason = _without_quotes(view.reason)
+        view = replace(view, progress=view.progress and replace(view.progress, values={}))
         view = replace(view, folder=_hidden(view.folder), left_files=None, checkpoint=None)
         return replace(view, error=_hidden(view.error), reason=reason, attempts=attempts, outputs=None, failure=None)
 
@@ -92,9 +97,10 @@ class Redaction:
         return view if self._may_read(None) else Lines(list(map(_without_quotes, view.lines)))
 
     def _why(self, view: WhyWaiting) -> WhyWaiting:
-        view = replace(view, ahead=self.of(view.ahead))
+        view = replace(view, ahead=self.of(view.ahead), in_the_way=self.of(view.in_the_way))
         if self._may_read(view.job):
             return view
+        view = replace(view, verdict=_without_quotes(view.verdict))
         return replace(view, reason=_without_quotes(view.reason), forecast=_without_quotes(view.forecast))
 
     def _process(self, view: ProcessView) -> ProcessView:

@@ -20,8 +20,9 @@ from depalma.model.sources import SourceGroup
 from depalma.model.views import GroupView, HostLoad
 
 
-class JobCreated(Struct, frozen=True):
+class JobCreated(Struct, frozen=True, omit_defaults=True):
     id: int
+    warning: str = ""  #: why it cannot start in the cluster as it is
 
 
 class JobList(Struct, frozen=True):

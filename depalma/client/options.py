@@ -148,3 +148,30 @@ class FunctionOptions(JobOptions, total=False):
     durable: bool
     """Whether results are stored so that they outlive their host. If not, a large result stays where it was made until
     a task or the client asks for it, and is computed again if it is lost. Default: True."""
+
+
+class ChangeOptions(TypedDict, total=False):
+    """What `set_jobs` and `retry` can change. The values are those of `JobOptions`; 0 or nothing lifts a limit."""
+
+    cpus: float
+    """CPUs for each task that starts from now on. Default: unchanged."""
+    memory: int | str
+    """The memory of each task that starts from now on, or a range. Default: unchanged."""
+    gpus: float
+    """GPUs for each task that starts from now on. Default: unchanged."""
+    resources: Mapping[str, int]
+    """All countable resources that a task needs. Default: unchanged."""
+    timeout_s: float
+    """The time limit, also of the tasks that are running. Default: unchanged."""
+    group: str
+    """The group of hosts. Default: unchanged."""
+    on_host: str
+    """The only host. Default: unchanged."""
+    labels: Sequence[str]
+    """All rules for the labels of hosts. Default: unchanged."""
+    max_running: int
+    """How many tasks may run at once. Default: unchanged."""
+    retries: int
+    """Further attempts after a failure. Default: unchanged."""
+    start_at: float | datetime
+    """An earlier time for a job that waits for its start. Default: unchanged."""

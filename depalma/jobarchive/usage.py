@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from depalma.accounting import HostUse, JobUse
 from depalma.model import slots_of
+from depalma.model.job_changes import requests_of
 from depalma.model.jobs import Alternative, further_requests
 from depalma.state.jobs import Job
 from depalma.state.task_states import CANCELLED, FAILED, LOST, SUCCEEDED, TIMED_OUT
@@ -29,7 +30,7 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[HostUse, ...]
     """
     found: dict[str, list[float]] = {}
     by_alternative: dict[str, list[float]] = {}
-    count = len(further_requests(job.spec))
+    count = len(job.earlier_requests) + len(further_requests(job.spec))
 
     def add_time(host: str, alternative: int, seconds: float) -> None:
         if alternative:
@@ -83,10 +84,11 @@ def asked_for(cpus: float, memory_bytes: int, gpus: float, alternatives: Sequenc
 def job_use(job: Job, hosts: tuple[HostUse, ...], now: float) -> JobUse:
     """Returns the accounting row of a live job."""
     spec, tally = job.spec, job.tally
+    first, *others = job.earlier_requests + requests_of(spec)
     return use_row(
         job.id, spec.name, spec.user, spec.tags, spec.group, job.state(),
         (job.submitted_at, job.started_at, job.finished_at), (job.total, *(tally[state] for state in _STATES)),
-        asked_for(spec.cpus, spec.memory_bytes, spec.gpus, further_requests(spec)), hosts, now,
+        asked_for(first.cpus, first.memory_bytes, first.gpus, others), hosts, now,
     )  # fmt: skip
 
 

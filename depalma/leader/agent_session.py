@@ -44,7 +44,7 @@ class AgentSession:
         self.facts = facts
         self.load = Load()
         self.free_slots = facts.slots
-        self.sent_jobs: set[int] = set()  #: jobs whose template was sent over this connection
+        self.sent_jobs: dict[int, int] = {}  #: by job, the revision of the template that this connection has had
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given

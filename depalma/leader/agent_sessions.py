@@ -285,6 +285,7 @@ class AgentSessions:
         doomed = [ref for ref in counted if state.jobs[ref[0]].cancelled]
         self.orders.kill(session, sorted(doomed), outcome="cancelled", reason="job cancelled")
         for job in sorted({ref[0] for ref in counted}):
+            self.orders.send_changes(state.jobs[job], {session.host: session})
             self.orders.kill_cancelled_tasks(state.jobs[job], {session.host: session})
             self.orders.kill_requeued_tasks(state.jobs[job], {session.host: session})
         for job in {ref[0] for ref in counted if state.jobs[ref[0]].gangs}:

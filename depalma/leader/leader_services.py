@@ -144,8 +144,11 @@ class LeaderServices:
             elif job.cancelling and self._killed_tasks.get(job_id) is not job.cancelling:
                 self._killed_tasks[job_id] = job.cancelling
                 self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
+            if job is not None and not job.cancelled:
+                self._killed.discard(job_id)  # its end and its retry may have come in one batch
             if job is not None and job.running:
                 self._kill_requeued(job)
+                self.sessions.orders.send_changes(job, self.sessions.by_host)
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
         if changes.feature_level:
             for session in self.sessions.connected():

@@ -57,7 +57,7 @@ class TaskMessages:
             if assignment is None or self._live(session, ref) is None:
                 continue
             job = ref[0]
-            if job not in session.sent_jobs and job not in templates:
+            if session.sent_jobs.get(job) != self._context.state.jobs[job].revision and job not in templates:
                 templates[job] = self._template(session, self._context.state.jobs[job])
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
             tasks.append(assignment)
@@ -89,9 +89,18 @@ class TaskMessages:
                 assignment = _with_attachments(assignment, of_function, of_calls, position)
         if arguments is not None:
             assignment = replace(assignment, argument=items.read(arguments.inline, position))
-        templates = {} if job_id in session.sent_jobs else {job_id: self._template(session, job)}
+        templates = {} if session.sent_jobs.get(job_id) == job.revision else {job_id: self._template(session, job)}
         self._send(session, templates, [assignment])
         return True
+
+    def send_changes(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
+        """Sends the template of a changed job to those of these hosts that run it: it has the new time limit."""
+        if not job.revision:
+            return
+        for host in dict.fromkeys(attempt.host for attempt in job.running.values()):
+            session = sessions.get(host)
+            if session is not None and session.sent_jobs.get(job.id) != job.revision:
+                self._send(session, {job.id: self._template(session, job)}, [])
 
     def kill(
         self, session: AgentSession, refs: list[AttemptRef], *, outcome: str, reason: str, warn: bool = False
@@ -130,7 +139,7 @@ class TaskMessages:
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         if len(session.sent_jobs) > MAX_SENT_JOBS:
             session.sent_jobs.clear()
-        session.sent_jobs.update(templates)
+        session.sent_jobs.update((job, template.revision) for job, template in templates.items())
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
 
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
@@ -139,7 +148,14 @@ class TaskMessages:
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         return JobTemplate(
-            job_id, job.spec, job.code_index, state.tree_digest(job.code_index), person=user, token=token
+            job_id,
+            job.spec,
+            job.code_index,
+            state.tree_digest(job.code_index),
+            person=user,
+            token=token,
+            revision=job.revision,
+            earlier_requests=job.earlier_requests,
         )
 
     def _live(self, session: AgentSession, ref: AttemptRef) -> Attempt | None:

@@ -184,6 +184,9 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     starts_about: float | None
     forecast: str
     outages: list[Outage] = []  #: the first of its tasks whose host is silent
+    verdict: str = ""  #: the answer in one line
+    never_starts: bool = False
+    in_the_way: list[JobView] = []  #: the first running jobs that hold what it needs
 
 
 class QueuePage(Struct, frozen=True):

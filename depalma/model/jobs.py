@@ -18,6 +18,7 @@ from depalma.model.features import (
 )
 from depalma.model.gpu_fractions import normal
 from depalma.model.output_tail import OutputTail
+from depalma.model.progress import LastValues
 from depalma.model.sources import SourceGroup
 from depalma.model.working_directory import DirectoryReport
 
@@ -252,6 +253,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
     usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
     folder: DirectoryReport | None = None
+    values: LastValues = ()  #: what it has reported last; since 0.4
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files could not be had.

@@ -17,6 +17,7 @@ from depalma.model.features import (
     LEVEL_0_1,
 )
 from depalma.model.health import HealthReport
+from depalma.model.jobs import Alternative
 from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 
@@ -233,6 +234,8 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     tree_digest: str
     person: str = ""  #: `spec.user` if a personal token has authenticated it; empty = that name is unauthenticated
     token: str = ""  #: with which its tasks may submit
+    revision: int = 0  #: a template of a higher revision replaces the one that the agent has
+    earlier_requests: tuple[Alternative, ...] = ()  #: see model/job_changes.py
 
 
 class Assign(Frame, frozen=True, tag="assign"):

@@ -12,8 +12,9 @@ from msgspec import Struct, field
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
-from depalma.model.jobs import JobSpec, Payload, TaskState
+from depalma.model.jobs import Alternative, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.progress import CurrentUse, Progress
 from depalma.model.working_directory import LeftoverFiles
 
 
@@ -42,6 +43,33 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     stderr_file: str = ""  #: where the job sends stderr instead
 
 
+class Asked(Struct, frozen=True, kw_only=True):
+    """What a job asks for. The fields mean what they do in its specification."""
+
+    cpus: float
+    memory_bytes: int
+    memory_max_bytes: int
+    gpus: int | float
+    resources: dict[str, int]
+    alternatives: tuple[Alternative, ...]
+    timeout_s: float
+    survive_s: float
+    group: str
+    on_host: str
+    labels: tuple[str, ...]
+    retries: int
+    max_running: int
+    gang: int
+    first_index: int
+    # The rest is only for those who may read the job's output.
+    checkpoint: str = ""
+    cwd: str = ""
+    inputs_bytes: int = 0  #: packed
+    inputs: tuple[str, ...] = ()  #: the first names, where they are cheap to find
+    outputs: tuple[str, ...] = ()
+    project: Project | None = None
+
+
 class JobView(Struct, frozen=True, kw_only=True):
     id: int
     name: str
@@ -64,6 +92,16 @@ class JobView(Struct, frozen=True, kw_only=True):
     submitted_by: str = ""  #: the user whose token submitted it; empty = `user` is unauthenticated
     failure: TaskFailure | None = None  #: of its first task that failed; not in lists of jobs
     checkpoint: CheckpointView | None = None  #: of its first task
+    never_starts: bool = False  #: no host of the cluster could run its waiting tasks, even if it were idle
+    progress: Progress | None = None
+    # The rest is not in lists of jobs, nor in the answer to a wait.
+    asked: Asked | None = None
+    command_line: str = ""  #: quoted for a shell
+    uses: CurrentUse | None = None
+    time_left_s: float | None = None  #: of the running task that is nearest to its time limit
+    verdict: str = ""  #: why tasks of it wait, in one line
+    after: tuple[Dependency, ...] = ()
+    dependents: tuple[int, ...] = ()  #: the first jobs that name it in their `after`
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):
@@ -115,6 +153,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     outage: Outage | None = None
     checkpoint: CheckpointView | None = None
     memory_bytes: int | None = None  #: in a job with a range of memory: the limit of its running or final attempt
+    progress: Progress | None = None
 
 
 class HostView(Struct, frozen=True, kw_only=True):

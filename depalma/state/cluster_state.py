@@ -11,6 +11,7 @@ from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
 from depalma.model.features import (
     LEVEL_0_1,
 )
+from depalma.model.progress import TaskSample
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.origin import Origin
 from depalma.state.event_log import Detail, EventLog
@@ -81,6 +82,7 @@ class ClusterState:
         "ready",
         "removed",
         "revocations",
+        "samples",
         "schedules",
         "shares",
         "term",
@@ -121,6 +123,8 @@ class ClusterState:
         self.timers = Timers()  #: derived
         #: what was counted of jobs with alternatives, by what their tasks take; derived
         self.counted_requests: dict[int, list[tuple[ResourceRequest, int]]] = {}
+        #: by job and index, what agents last told the leader of running tasks; soft, and never read by a command
+        self.samples: dict[int, dict[int, TaskSample]] = {}
         self.changes = Changes(set(), set())
         self._trees: dict[int, str] = {0: ""}
 

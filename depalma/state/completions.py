@@ -19,6 +19,7 @@ from msgspec.structs import astuple
 
 from depalma.model import Payload, TaskState
 from depalma.model.output_tail import OutputTail
+from depalma.model.progress import LastValues
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.steps import BATCH, Steps, batches
 
@@ -38,11 +39,12 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     outputs: Payload | None = None
     alternative: int = 0
     folder: DirectoryReport | None = None
+    values: LastValues = ()
 
 
 #: The fields of a SharedOutcome, in order.
 OutcomeKey = tuple[
-    int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None
+    int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None, LastValues
 ]
 
 
@@ -66,6 +68,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     tail: OutputTail | None = None
     alternative: int = 0
     folder: DirectoryReport | None = None
+    values: LastValues = ()
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -115,7 +118,7 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
-        "has_folders",
+        "has_folders", "has_values",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -137,6 +140,7 @@ class Completions(Sequence[int]):
         self.bulk_count = 0
         self.bulk_time = 0.0
         self.has_folders = False  #: some outcome says something about its directory
+        self.has_values = False  #: some task has reported
 
     def __len__(self) -> int:
         return len(self._tasks) + self.bulk_count
@@ -211,7 +215,7 @@ class Completions(Sequence[int]):
 
     def add_cancelled(self, indices: Sequence[int], last_attempt: int, reason: str, at: float) -> None:
         """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome."""
-        self.add(indices[0], (last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None), None, at, None)
+        self.add(indices[0], (last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, ()), None, at, None)
         others = indices[1:]
         if not others:
             return
@@ -274,6 +278,7 @@ class Completions(Sequence[int]):
             self._tails[place] if self._tails else None,
             outcome.alternative,
             outcome.folder,
+            outcome.values,
         )
 
     def withdraw(self, index: int) -> None:
@@ -283,20 +288,38 @@ class Completions(Sequence[int]):
         self._withdrawn += 1
 
     def withdraw_from_range(self) -> range:
-        """Does that for the first batch of the range of cancelled tasks, which must be last in the order.
-
-        Returns their indices.
-        """
-        assert self.bulk_at == len(self._tasks)
-        indices = range(self.bulk_first, self.bulk_first + min(BATCH, self.bulk_count))
+        """Does that for the first batch of the range of cancelled tasks. Returns their indices."""
+        later_rows = len(self._tasks) - self.bulk_at  # of tasks that were running when the job was cancelled
+        indices = range(self.bulk_first, self.bulk_first + min(BATCH + later_rows, self.bulk_count))
         self.add_cancelled(indices, 0, "", self.bulk_time)
         for index in indices:
             self.withdraw(index)
-        self.bulk_at, self.bulk_first = len(self._tasks), indices.stop
+        if later_rows:
+            self._move_last_rows(len(indices), self.bulk_at)
+        self.bulk_at, self.bulk_first = self.bulk_at + len(indices), indices.stop
         self.bulk_count -= len(indices)
         if not self.bulk_count:
             self.bulk_at, self.bulk_first, self.bulk_time = -1, 0, 0.0
         return indices
+
+    def _move_last_rows(self, count: int, row: int) -> None:
+        """Moves the last rows, which are withdrawn, to where the range was, so that cursors of readers stay right."""
+        for ordinal in range(len(self._tasks) - count, row, -1):
+            position = self._tasks[ordinal - 1] - self._first
+            if self._ordinals[position] == ordinal:
+                self._ordinals[position] += count
+        columns: tuple[Any, ...] = (
+            self._tasks,
+            self._started,
+            self._finished,
+            self._outcomes,
+            self._results,
+            self._tails,
+        )
+        for column in columns:
+            column[row:] = column[-count:] + column[row:-count]
+        if self._usage is not None and len(self._usage) > 2 * row:
+            self._usage[2 * row : 2 * row] = array("f", [-1.0]) * (2 * count)
 
     def ended_since(self, place: int, wanted: range) -> Iterator[list[int]]:
         """Yields the wanted indices whose record counts and stands at `place` or later, in order of completion.
@@ -449,6 +472,7 @@ class Completions(Sequence[int]):
         if _is_of_many(outcome):
             self._outcome_ids[key] = len(self._table)
         self._table.append(outcome)
+        self.has_values |= bool(outcome.values)
         self.has_folders |= outcome.folder is not None
         return len(self._table) - 1
 
@@ -479,7 +503,7 @@ def reason_for(index: int, reason: str) -> str:
 
 def _is_of_many(outcome: SharedOutcome) -> bool:
     """Returns whether it is worth remembering: others are mostly of one task each."""
-    return not outcome.error and outcome.outputs is None
+    return not outcome.error and outcome.outputs is None and not outcome.values
 
 
 def shared(tail: OutputTail | None) -> OutputTail | None:

@@ -91,7 +91,7 @@ def _check_job(job: Job) -> None:
     _must(not (job.cancelled or job.is_final) or job.suspension is None, f"{name}: over, and suspended")
     _must(job.cancelling.keys() <= job.running.keys(), f"{name}: {job.cancelling} are to be killed, and on no host")
     limit = job.spec.max_running
-    _must(not limit or live <= limit, f"{name}: {live} live, limit {limit}")
+    _must(not limit or live <= limit or job.revision > 0, f"{name}: {live} live, limit {limit}")
     for position, history in job.histories.items():
         _must(0 <= history.failures <= history.last, f"{name}: position {position}: {history.failures} failures")
         _must(0 <= position < len(states), f"{name}: story of position {position}")

@@ -17,7 +17,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
-from depalma.model.jobs import spec_as
+from depalma.model.features import LEVEL_0_4
+from depalma.model.job_changes import spec_of_attempt
+from depalma.model.jobs import Alternative, spec_as
 from depalma.model.output_tail import OutputTail
 from depalma.state.attempt_history import AttemptHistory, PastAttempt
 from depalma.state.completions import Completions, FinishedTask, shared
@@ -64,7 +66,7 @@ class Attempt(Struct, gc=False, array_like=True):
     fence: int
     reason: str  #: why it was placed there
     gpus: tuple[int, ...] = ()  #: those of its host that it has, or has a part of
-    alternative: int = 0  #: which of its job's `further_requests` it has; 0 = the first request
+    alternative: int = 0  #: the number of its request (model/job_changes.py); 0 = the job's first
     lease_s: float = 0.0  #: how long it may go on without a leader, if that is longer than its host's lease
 
 
@@ -94,6 +96,7 @@ class Job:
         "cursor",
         "delayed",
         "done",
+        "earlier_requests",
         "exit_code_seen",
         "finished_at",
         "first",
@@ -109,6 +112,7 @@ class Job:
         "request",
         "requeued",
         "resumption",
+        "revision",
         "running",
         "sources",
         "spec",
@@ -146,6 +150,8 @@ class Job:
         self.delayed: dict[int, float] = {}  #: of these, by position, when that is
         self.first = spec.first_index
         self.request = request_of(spec, code_index)  #: what a task asks of its host
+        self.revision = 0  #: counts the changes that agents have to know of
+        self.earlier_requests: tuple[Alternative, ...] = ()  #: see model/job_changes.py
         self.gangs = {} if self.request.gang else NO_GANGS  #: those with members on hosts, by number
         self.ready = False  #: in the index of ready jobs (kept by it)
         self.queue: Any = None  #: where it is there (kept by it)
@@ -309,13 +315,26 @@ class Job:
 
     def request_of(self, attempt: Attempt) -> ResourceRequest:
         """Returns what an attempt takes."""
-        if self.spec.memory_max_bytes:
-            return self.request_at(attempt.alternative)
+        if self.spec.memory_max_bytes or self.earlier_requests:
+            return request_of(self.spec_of(attempt.alternative), self.code_index)
         return self.request.alternatives[attempt.alternative - 1] if attempt.alternative else self.request
+
+    def spec_of(self, number: int) -> JobSpec:
+        """Returns the specification with the resources of the request that has this number."""
+        return spec_of_attempt(self.spec, self.earlier_requests, number)
+
+    @property
+    def request_number(self) -> int:
+        """Returns the number of `request`, for a new attempt."""
+        return len(self.earlier_requests) + self.memory_step
 
     def request_at(self, memory_step: int) -> ResourceRequest:
         """Returns what a task takes at a step of the job's range of memory."""
-        return request_of(spec_as(self.spec, memory_step), self.code_index)
+        request = request_of(spec_as(self.spec, memory_step), self.code_index)
+        if self.revision:  # older agents would go on with the specification that they were sent first
+            alternatives = tuple(each._replace(feature_level=LEVEL_0_4) for each in request.alternatives)
+            request = request._replace(feature_level=LEVEL_0_4, alternatives=alternatives)
+        return request
 
     @property
     def memory_step(self) -> int:
@@ -325,15 +344,15 @@ class Job:
     @property
     def requests_differ(self) -> bool:
         """Returns whether its attempts may take something else than `request`."""
-        return bool(self.request.alternatives or self.spec.memory_max_bytes)
+        return bool(self.request.alternatives or self.spec.memory_max_bytes or self.earlier_requests)
 
     def on_hosts(self) -> list[tuple[ResourceRequest, int]]:
         """Returns how many tasks are on hosts, by what they take; this looks at each if their requests differ."""
         if not self.requests_differ:
             return [(self.request, len(self.running))]
         counts = sorted(Counter(attempt.alternative for attempt in self.running.values()).items())
-        if self.spec.memory_max_bytes:
-            return [(self.request_at(step), count) for step, count in counts]
+        if self.spec.memory_max_bytes or self.earlier_requests:
+            return [(request_of(self.spec_of(number), self.code_index), count) for number, count in counts]
         return [(self.request.variants[number], count) for number, count in counts]
 
     def positions_of(self, *codes: int, start: int = 0, stop: int | None = None) -> Iterator[int]:
@@ -547,6 +566,7 @@ class Job:
             report.outputs,
             attempt.alternative,
             report.folder,
+            report.values,
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)

@@ -370,6 +370,7 @@ class AgentCore:
 
     def _learn_job(self, template: JobTemplate) -> None:
         if template.job in self.jobs:
+            self.jobs[template.job].follow(template)
             return
         spec = template.spec
         problem = ""

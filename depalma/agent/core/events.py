@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from depalma.agent.core.worker_key import WorkerKey, worker_key
 from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
 from depalma.model.code_tree import CodeEntry
-from depalma.model.jobs import spec_as
+from depalma.model.job_changes import spec_of_attempt
 from depalma.model.output_tail import OutputTail
 from depalma.model.protocol import (
     Assign,
@@ -302,13 +302,21 @@ class LocalJob:
         """Whether attempts of it are here, as any of its alternatives."""
         return self.attempt_count > 0 or any(job.attempt_count for job in self.alternatives.values())
 
+    def follow(self, template: JobTemplate) -> None:
+        """Takes a template that may be newer. Attempts that are here get its time limit, and keep their resources."""
+        if template.revision > self.template.revision:
+            self.template = template
+            for job in (self, *self.alternatives.values()):
+                job.spec = replace(job.spec, timeout_s=template.spec.timeout_s)
+
     def as_alternative(self, number: int) -> LocalJob:
         """Returns the job as its tasks see it that run as this alternative; 0 = as it is."""
-        if not number:
+        if not number and not self.template.earlier_requests:
             return self
         job = self.alternatives.get(number)
         if job is None:
-            template = replace(self.template, spec=spec_as(self.spec, number))
+            spec = spec_of_attempt(self.template.spec, self.template.earlier_requests, number)
+            template = replace(self.template, spec=spec)
             job = self.alternatives[number] = LocalJob(template, self.needs, self.problem)
             job.key = -(1_000 * self.id + number)
         return job

@@ -7,6 +7,7 @@ from depalma.model.features import (
     LEVEL_0_2,
     LEVEL_0_4,
 )
+from depalma.model.job_changes import JobChanges
 from depalma.model.jobs import spec_level
 from depalma.model.sources import SourceGroup
 from depalma.state.commands.base import Command
@@ -101,12 +102,18 @@ class ResumeJobs(Command, frozen=True, tag="job.resume"):
 
 class RetryJobs(Command, frozen=True, tag="job.retry"):
     """Queues the tasks that failed, timed out or were lost again, with all of their retries. A job that had ended is
-    live again. Refused for a cancelled job. Answers Applied(jobs that had such tasks)."""
+    live again. Answers Applied(jobs that had such tasks)."""
 
     request: str
     jobs: tuple[int, ...]
     at: float
     by: str = ""
+    changes: JobChanges | None = None  #: for the jobs that have tasks to run afterwards
+    cancelled: bool = False  #: a cancelled job runs again too, instead of being refused
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return LEVEL_0_4 if self.changes or self.cancelled else self.since
 
 
 class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents"):
@@ -127,6 +134,11 @@ class SetJobs(Command, frozen=True, tag="job.set"):
     priority: int | None = None
     name: str | None = None
     tags: tuple[str, ...] | None = None
+    changes: JobChanges | None = None
+
+    def needed_level(self) -> int:
+        """See `Command`."""
+        return LEVEL_0_4 if self.changes else self.since
 
 
 class CancelJobs(Command, frozen=True, tag="job.cancel"):

@@ -107,7 +107,7 @@ def _assign_all(
         if problem:
             refused.append((ref, problem))
             continue
-        attempt = Attempt(number, name, incarnation, at, None, fence, reason, (), alternative or job.memory_step)
+        attempt = Attempt(number, name, incarnation, at, None, fence, reason, (), alternative or job.request_number)
         if request.needs:
             if not host.has_room(request.needs, host.taken):
                 refused.append((ref, "no_room"))
@@ -182,7 +182,7 @@ def assign_gang(state: ClusterState, command: AssignGang) -> Applied | CommandRe
     for name, incarnation, given in command.parts:
         host = state.hosts[name]
         for ref, gpus in zip(given, _gpus_of_members(job, host, command, len(given)) or (), strict=True):
-            attempt = Attempt(ref[2], name, incarnation, at, None, fence, reason, gpus, job.memory_step)
+            attempt = Attempt(ref[2], name, incarnation, at, None, fence, reason, gpus, job.request_number)
             job.assign(ref[1], attempt)
             host.put(ref, attempt, job.request)
         state.events.add("task.assigned", at, host=name, refs=given, detail={"reason": reason, "fence": fence})

@@ -102,11 +102,11 @@ def pass_time(state: ClusterState, command: PassTime) -> Steps[Applied | Command
         elif position >= 0 and job.delayed.get(position) == at:
             for each in members(job, position // job.request.gang) if job.request.gang else (position,):
                 job.unblock(each)
-        elif position == _WHOLE and never_started(job):
+        elif position == _WHOLE and job.spec.start_within_s and never_started(job):  # a retry drops deadlines
             yield from state.cancel_in_steps(
                 job, command.at, reason=f"had not started {job.spec.start_within_s:g} s after its submission"
             )
-        elif position <= _TASKS:
+        elif position <= _TASKS and job.added:
             additions = sorted({_TASKS - position, *state.timers.pop_additions(at, job_id)})
             late = yield from _cancel_late_tasks(state, job, additions, at, command.at)
             if not late:

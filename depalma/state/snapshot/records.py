@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
+from depalma.model.jobs import Alternative
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
@@ -55,6 +56,8 @@ class JobRecord(Struct, array_like=True, gc=False):
     cancelling: list[tuple[int, str]] = []
     resumption: Resumption | None = None
     sources: JobSources | None = None
+    revision: int = 0
+    earlier_requests: tuple[Alternative, ...] = ()
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -138,6 +141,8 @@ def job_record(
         list(job.cancelling.items()),
         job.resumption,
         job.sources,
+        job.revision,
+        job.earlier_requests,
     )
 
 
@@ -162,7 +167,8 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
     job.resumption = record.resumption
     job.sources = record.sources
-    if job.memory_step:
+    job.revision, job.earlier_requests = record.revision, record.earlier_requests
+    if job.memory_step or job.revision:
         job.request = job.request_at(job.memory_step)
     if record.cancelling:
         job.cancelling = dict(record.cancelling)

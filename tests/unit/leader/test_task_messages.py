@@ -61,13 +61,13 @@ async def test_a_long_connection_does_not_remember_every_job(tmp_path: Path) -> 
     orders = TaskMessages(leader)  # type: ignore[arg-type]
 
     await orders.assign(session, [ref])
-    session.sent_jobs.update(range(10, MAX_SENT_JOBS + 10))
+    session.sent_jobs.update(dict.fromkeys(range(10, MAX_SENT_JOBS + 10), 0))
     await orders.assign(session, [ref])
     await orders.assign(session, [ref])
 
     frames = [protocol.decode_to_agent(data) for data in session._outbox]
     assert [len(frame.jobs) for frame in frames if isinstance(frame, Assign)] == [1, 0, 1]
-    assert session.sent_jobs == {1}
+    assert session.sent_jobs == {1: 0}
 
 
 async def test_a_lost_blob_is_the_task_s_trouble_and_not_the_leader_s(tmp_path: Path) -> None:
