@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from heapq import heappop, heapreplace
 
 from depalma.model import JobSpec
+from depalma.model.environments import environment_key
 from depalma.model.nesting import PARENT
 from depalma.scheduler.data_locality import data_of
 from depalma.scheduler.placement import HostOffer, HostPool, choice
@@ -29,12 +30,18 @@ class FirstTasks:
         self._job_class: JobClass | None = None  #: of the last submission: it knows which hosts fit
 
     def plan(
-        self, state: ClusterState, hosts: Mapping[str, HostOffer], command: SubmitJob | AddTasks, term: int
+        self,
+        state: ClusterState,
+        hosts: Mapping[str, HostOffer],
+        command: SubmitJob | AddTasks,
+        term: int,
+        authenticated: bool = False,
     ) -> list[AssignTasks]:
         """Returns the assignments that may follow the command, if that is the next one to be applied; changes nothing.
 
         A spec must be valid. If the command is refused, or repeats an earlier request, the tasks do not exist and the
         state refuses their assignment, as it does beyond a limit or a quota.
+        `authenticated`: a personal token has sent it.
         """
         if state.ready or state.nested.waiting(state.jobs, state.hosts):
             return []
@@ -43,7 +50,7 @@ class FirstTasks:
             if spec.hold or spec.after or spec.start_at > command.at:
                 return []
             job_id, first, count, running = state.next_job, spec.first_index, spec.count, 0
-            request = request_of(spec, state.code_index_for(spec))
+            request = request_of(spec, state.code_index_for(spec), environment_key(spec, authenticated=authenticated))
         else:
             job = state.jobs.get(command.job)
             if job is None or job.queued or job.held or job.suspension or job.waits:

@@ -20,7 +20,7 @@ from depalma.scheduler.lent_slots import keeping_slots, waiting_tasks
 from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of, numbers_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.eligibility import may_start
 from depalma.state.queue.gpus import Taken
 from depalma.state.queue.ready_jobs import JobClass, PriorityLevel
 from depalma.state.queue.resource_requests import ResourceRequest, held
@@ -68,7 +68,7 @@ def preemptions(
                     (request, freed)
                     for request in requests
                     for freed in freed_hosts
-                    if not misfit(request, freed.host, freed.slots)
+                    if may_start(request, freed.host, freed.slots)
                 ]
                 for job in _wanted(state, job_class, left):
                     if job in paused:
@@ -226,7 +226,7 @@ def _is_held_up(state: ClusterState, level: PriorityLevel, freed_hosts: list[_Fr
     widest = max((freed.slots for freed in freed_hosts), default=0)
     return any(
         any(
-            not misfit(request, freed.host, freed.slots)
+            may_start(request, freed.host, freed.slots)
             for freed in freed_hosts
             for request in job_class.request.variants
         )

@@ -44,6 +44,15 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
     return host.lacks(request.needs) if request.needs else ""
 
 
+def may_start(request: ResourceRequest, host: Host, slots: float) -> bool:
+    """Returns whether the host fits, and has installed the request's environment.
+
+    A missing environment is no misfit, because the leader has it installed where it is needed.
+    """
+    is_installed = not request.environment or request.environment in host.environments
+    return is_installed and not misfit(request, host, slots)
+
+
 def no_host_has_python(request: ResourceRequest, hosts: Iterable[Host]) -> bool:
     """Returns whether it is no use to wait for a host with the request's Python: none that could run it has that.
 

@@ -3,7 +3,7 @@
 
 Each host has a bit. A `ResourceRequest` is split into single requirements (a group, one rule of labels, the code index,
 …), and for each of these it is known which hosts meet it; a thousand different requests share most of them. When a host
-changes, only its own bit is computed again, for the requirements in use. `misfit` decides everything.
+changes, only its own bit is computed again, for the requirements in use. `may_start` decides everything.
 
 Derived, and made when it is first used. Not replicated: replicas may have looked at different times.
 """
@@ -18,7 +18,7 @@ from depalma.model.features import (
     LEVEL_0_1,
 )
 from depalma.state.hosts import Host
-from depalma.state.queue.eligibility import misfit, no_host_has_python
+from depalma.state.queue.eligibility import may_start, no_host_has_python
 from depalma.state.queue.resource_requests import ResourceRequest
 
 #: Changes that are remembered; a requirement that was not used for longer is compared with all hosts.
@@ -101,6 +101,8 @@ class HostIndex:
             asked.append(_ANYTHING._replace(group=request.group))
         if request.code_index:
             asked.append(_ANYTHING._replace(code_index=request.code_index))
+        if request.environment:
+            asked.append(_ANYTHING._replace(environment=request.environment))
         if request.needs:
             asked.append(_ANYTHING._replace(needs=request.needs))
         asked += [_ANYTHING._replace(labels=(text,)) for text in request.labels]
@@ -157,7 +159,7 @@ class HostIndex:
         for number in numbers:
             host = hosts.get(names[number])
             bit = 1 << number
-            if host is not None and not misfit(request, host, inf):
+            if host is not None and may_start(request, host, inf):
                 bits |= bit
             elif bits & bit:
                 bits ^= bit

@@ -39,6 +39,7 @@ class ResourceRequest(NamedTuple):
     alternatives: tuple[ResourceRequest, ...] = ()  #: what a task may take instead, the best first; they have no others
     python: str = ""  #: the version that its pickles need; empty = any
     feature_level: int = LEVEL_0_1  #: that the host's agent must have
+    environment: str = ""  #: the key of the project's environment, which its host must have installed
 
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
@@ -51,17 +52,18 @@ class ResourceRequest(NamedTuple):
         return max(each.slots for each in self.variants) if self.alternatives else self.slots
 
 
-def request_of(spec: JobSpec, code_index: int) -> ResourceRequest:
+def request_of(spec: JobSpec, code_index: int, environment: str = "") -> ResourceRequest:
     """Returns the request of a job that runs `spec` with the code of `code_index`."""
     needs = needs_of(spec) if spec.memory_bytes or spec.gpus or spec.resources else ()
     ends_within_s = within(spec.timeout_s + spec.grace_s) if spec.timeout_s else 0.0
     own_slots = slots_of(spec.cpus)
     alternatives: tuple[ResourceRequest, ...] = ()
     for number in range(len(spec.alternatives)):
-        alternatives += (request_of(spec_as(spec, number + 1), code_index),)
+        alternatives += (request_of(spec_as(spec, number + 1), code_index, environment),)
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "", spec_level(spec),
+        environment,
     )  # fmt: skip
 
 
