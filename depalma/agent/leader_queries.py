@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.files import leftover_files
-from depalma.agent.files.agent_directory import read_slice
-from depalma.agent.files.output_search import search_file
+from depalma.agent.files.output_search import search_output
+from depalma.agent.files.saved_output import SavedOutput
 from depalma.agent.host.host_facts import ProcessTable
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor.output_limit import beginning_bytes
@@ -109,9 +110,9 @@ class LeaderQueries:
             self._send_if(runner.worker_of(ref) is worker, ask, answer)
 
         if slot is not None:
-            self._read(ask, runner.output.live(runner.spool_of(slot), ask.stream), of_command)
+            self._read(ask, runner.spool_of(slot), of_command, running=True)
         elif worker is not None:
-            self._read(ask, runner.output.live(runner.spool_of(worker), ask.stream), of_worker)
+            self._read(ask, runner.spool_of(worker), of_worker, running=True)
         else:
             self._send_kept(ask)
 
@@ -123,11 +124,7 @@ class LeaderQueries:
 
     def _send_if(self, still_runs: bool, ask: AskOutput, answer: Output) -> None:
         if still_runs:
-            stop = beginning_bytes(self._runner.output_limit_bytes)  # what follows may have to make room for the end
-            data, hits = answer.data[: max(0, stop - ask.offset)], answer.hits
-            hits = hits and tuple(hit for hit in hits if hit[0] < stop)
-            size_bytes, searched_to = min(stop, answer.size_bytes), min(stop, answer.searched_to)
-            self._send(Output(ask.request, data, size_bytes, answer.ended, answer.error, hits, searched_to))
+            self._send(answer)
         else:
             self._send_kept(ask)
 
@@ -138,24 +135,32 @@ class LeaderQueries:
             gone = output.gone.get(ask.job) if answer.ended and not answer.size_bytes else None
             self._send(msgspec.structs.replace(answer, error=f"it is no longer kept: {gone}") if gone else answer)
 
-        self._read(ask, output.final(ask.job, ask.task, ask.attempt, ask.stream), send)
+        self._read(ask, output.final_stem((ask.job, ask.task, ask.attempt)), send, running=False)
 
-    def _read(self, ask: AskOutput, path: Path, then: Callable[[Output], None]) -> None:
+    def _read(self, ask: AskOutput, stem: Path, then: Callable[[Output], None], *, running: bool) -> None:
         ended = (ask.job, ask.task, ask.attempt) not in self._core.attempts
-        if ask.search is None:
-            then(_read_output(ask, path, ended))
+        stable_bytes = beginning_bytes(self._runner.output_limit_bytes)
+        read = partial(_read_output, ask, stem, stable_bytes, running=running, ended=ended)
+        may_take_long = ask.search is not None or ask.count_lines or ask.stream == "both"
+        if may_take_long:
+            reading = asyncio.get_running_loop().run_in_executor(self._thread, read)
+            reading.add_done_callback(lambda done: then(done.result()))
         else:
-            searching = asyncio.get_running_loop().run_in_executor(self._thread, _read_output, ask, path, ended)
-            searching.add_done_callback(lambda done: then(done.result()))
+            then(read())
 
 
-def _read_output(ask: AskOutput, path: Path, ended: bool) -> Output:
+def _read_output(ask: AskOutput, stem: Path, stable_bytes: int, *, running: bool, ended: bool) -> Output:
     offset = max(0, ask.offset)
     try:
-        if ask.search is None:
-            return Output(ask.request, *read_slice(path, offset, min(max(0, ask.limit_bytes), _OUTPUT_BYTES)), ended)
-        hits, searched_to, size_bytes = search_file(path, offset, ask.search)
-        return Output(ask.request, b"", size_bytes, ended, hits=tuple(hits), searched_to=searched_to)
+        output = SavedOutput(stem, ask.stream, stable_bytes, running=running)
+        if ask.search is not None:
+            hits, searched_to = search_output(output, offset, ask.search)
+            return Output(
+                ask.request, b"", output.size_bytes, ended, hits=tuple(hits), searched_to=searched_to, runs=()
+            )
+        piece = output.read(offset, min(max(0, ask.limit_bytes), _OUTPUT_BYTES))
+        lines = output.lines_before(offset, (ask.job, ask.task, ask.attempt)) if ask.count_lines else None
+        return Output(ask.request, piece.data, output.size_bytes, ended, runs=piece.runs, lines_before=lines)
     except OSError as error:
         return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")
 

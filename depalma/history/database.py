@@ -125,10 +125,12 @@ class HistoryDatabase(Connection):
                 columns[number][place] = total if number >= 4 else round(total / seconds, 1)
         return columns
 
-    def marks(self, since: float, until: float, limit: int, host: str = "", kind: str = "") -> list[Mark]:
-        """Returns the newest marks of a period, of a host, and whose kind begins so."""
-        where: list[str] = ["at >= ? AND at <= ?"]
-        values: list[object] = [since, until]
+    def marks(
+        self, since: float, until: float, limit: int, host: str = "", kind: str = "", without: str = ""
+    ) -> list[Mark]:
+        """Returns the newest marks of a period, of a host, and whose kind begins with `kind` and is not `without`."""
+        where: list[str] = ["at >= ? AND at <= ? AND kind != ?"]
+        values: list[object] = [since, until, without]
         if host:
             where.append("host = ?")
             values.append(host)

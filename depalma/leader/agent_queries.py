@@ -71,12 +71,13 @@ class AgentQueries:
         *,
         patient: bool = False,
         search: Search | None = None,
+        count_lines: bool = False,
     ) -> Output | None:
         """Returns a piece of an attempt's output; None if the host does not answer, or is not connected (`patient`:
         waits for its connection)."""
 
         def question(number: int) -> Question:
-            return AskOutput(number, *ref, stream, offset, limit_bytes, search)
+            return AskOutput(number, *ref, stream, offset, limit_bytes, search, count_lines)
 
         if patient:
             answer = await self._ask_host(host, question, timeout_s, LEVEL_0_1)

@@ -145,6 +145,8 @@ class OutputWindow(Struct, frozen=True, kw_only=True):
     ended: bool  #: the attempt writes no more
     note: str
     lines: list[Line]
+    line: int | None = None  #: the number of the first of them, counted from 1; None = not known
+    stderr: list[int] = []  #: with `stream=both`, the offsets of the lines that are from stderr
 
 
 class OutputHits(Struct, frozen=True):

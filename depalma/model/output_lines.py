@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import accumulate
+import re
+from collections.abc import Iterable
+from itertools import accumulate, cycle
+from typing import NamedTuple
 
 #: Text, whether the case of its ASCII letters counts, and the most lines to find.
 Search = tuple[bytes, bool, int]
@@ -10,6 +13,13 @@ MAX_LINES = 2_000
 #: Of a line that was found, so many bytes before and after the text are shown.
 _AROUND = 200
 _CONTINUATION = bytes(range(0x80, 0xC0))
+_UP_TO_LINE_FEED = re.compile(rb"[^\n]+\n?|\n")
+
+
+class _Line(NamedTuple):
+    offset: int
+    is_stderr: bool
+    text: bytearray
 
 
 def last_lines(data: bytes, *, cut: bool) -> bytes:
@@ -33,6 +43,27 @@ def numbered(data: bytes, offset: int) -> list[tuple[int, str]]:
     lines = data.removesuffix(b"\n").split(b"\n") if data else []
     offsets = accumulate((len(line) + 1 for line in lines), initial=offset)
     return [(begin, line.decode(errors="replace")) for begin, line in zip(offsets, lines, strict=False)]
+
+
+def numbered_by_stream(data: bytes, offset: int, runs: Iterable[int]) -> tuple[list[tuple[int, str]], list[int]]:
+    """Like `numbered` for a piece of both streams. Also returns the offsets of the lines that are from stderr.
+
+    `runs` are the lengths of its stretches, from stderr and stdout by turns. A line that the other stream has
+    interrupted is put together again and stands where it ends. So a progress bar stays below the other lines.
+    """
+    lines: list[_Line] = []
+    unfinished: dict[bool, _Line] = {}
+    position = 0
+    for length, is_stderr in zip(runs, cycle((True, False))):
+        for part in _UP_TO_LINE_FEED.finditer(data, position, position + length):
+            line = unfinished.setdefault(is_stderr, _Line(offset + part.start(), is_stderr, bytearray()))
+            line.text.extend(part[0])
+            if part[0].endswith(b"\n"):
+                lines.append(unfinished.pop(is_stderr))
+        position += length
+    lines += unfinished.values()
+    texts = [(line.offset, line.text.removesuffix(b"\n").decode(errors="replace")) for line in lines]
+    return texts, [line.offset for line in lines if line.is_stderr]
 
 
 def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[list[tuple[int, str]], int]:

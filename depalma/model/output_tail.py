@@ -41,7 +41,10 @@ class AttemptTail(Struct, frozen=True, array_like=True, gc=False):
     stderr_bytes: int
 
     def of(self, stream: str) -> tuple[bytes, int]:
-        """Returns the end of `stdout` or `stderr`, and the offset in the whole at which it begins."""
+        """Returns the end of `stdout`, `stderr` or `both`, and the offset in the whole at which it begins."""
+        if stream == "both":  # Only the host knows in which order they were written.
+            data = self.stdout + self.stderr
+            return data, self.stdout_bytes + self.stderr_bytes - len(data)
         data, size_bytes = (self.stderr, self.stderr_bytes) if stream == "stderr" else (self.stdout, self.stdout_bytes)
         return data, size_bytes - len(data)
 

@@ -134,6 +134,9 @@ class Output(Frame, frozen=True, tag="output"):
     error: str = ""
     hits: tuple[tuple[int, str], ...] | None = None  #: of a search, instead of `data`: lines and their offsets
     searched_to: int = 0
+    #: the lengths of the stretches of `data`, from stderr and stdout by turns; None from agents before 0.4
+    runs: tuple[int, ...] | None = None
+    lines_before: int | None = None  #: line feeds before the offset, if they were asked for and could be counted
 
 
 class OwnerReport(Frame, frozen=True, tag="owner"):
@@ -341,11 +344,12 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
     job: int
     task: int
     attempt: int
-    stream: str  #: stdout, stderr, or one of model/working_directory.py
+    stream: str  #: stdout, stderr, both, or one of model/working_directory.py
     offset: int
     limit_bytes: int
     #: text, whether its case counts, and most lines to find; older agents overlook it and answer with `data`
     search: tuple[bytes, bool, int] | None = None
+    count_lines: bool = False
 
 
 class OpenExec(Frame, frozen=True, tag="visit_open"):

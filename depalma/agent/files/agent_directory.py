@@ -6,6 +6,7 @@ takeover       gets it through this socket (see agent/monitor/takeover.py)
 reports        reports that are not known to be committed, appended
 reserve/       see disk_space.py
 output/JOB/TASK.ATTEMPT.out|err     what attempts wrote
+output/JOB/TASK.ATTEMPT.order       see agent/monitor/output_order.py
 output/JOB/TASK.ATTEMPT.files/      see left_files.py
 output/JOB/tags output/gone         see retention.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/monitor/spawner.py)
@@ -29,7 +30,7 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.agent.monitor import mounts, output_limit
+from depalma.agent.monitor import mounts, output_limit, output_order
 from depalma.errors import DepalmaError
 from depalma.model import AttemptRef, Report
 from depalma.model.output_tail import INLINE_TAIL_BYTES, TAIL_BYTES, AttemptTail, OutputTail, pack
@@ -166,6 +167,10 @@ class OutputFiles:
         """Returns the output file of an ended attempt; no such file = it wrote nothing."""
         return self.root / str(job) / f"{task}.{attempt}.{'err' if stream == 'stderr' else 'out'}"
 
+    def final_stem(self, ref: AttemptRef) -> Path:
+        """Returns the path of the output files of an ended attempt, without their ending."""
+        return self.final(*ref, "stdout").with_suffix("")
+
     def live(self, slot: str | Path, stream: str) -> Path:
         """Returns the output file of what runs now on a slot (`3`) or in a worker (`w7`); in a user's
         directory, if that comes before the name."""
@@ -218,6 +223,10 @@ class OutputFiles:
                 log.warning("output of a worker that died cannot be kept: %s", error)
             with contextlib.suppress(OSError):
                 source.unlink(missing_ok=True)
+        if ref is not None and wrote:
+            output_order.move(str(self.spool / slot), str(self.final_stem(ref)))
+        else:
+            output_order.remove(str(self.spool / slot))
         self.clear_scratch(slot, trash)
         return self.short_tail(ref) if ref is not None and wrote else None
 

@@ -1,11 +1,10 @@
-"""Searches a file of output, piece by piece."""
+"""Searches the output of an attempt, piece by piece."""
 
 from __future__ import annotations
 
 import time
-from pathlib import Path
 
-from depalma.agent.files.agent_directory import read_slice
+from depalma.agent.files.saved_output import SavedOutput
 from depalma.model import output_lines
 
 #: A piece fits the processor's cache.
@@ -14,15 +13,15 @@ _PIECE_BYTES = 256 * 1024
 _SEARCH_S = 0.1
 
 
-def search_file(path: Path, offset: int, wanted: output_lines.Search) -> tuple[list[tuple[int, str]], int, int]:
-    """Returns the next lines that have the text, how far it has searched, and the file's size. Errors: OSError."""
+def search_output(output: SavedOutput, offset: int, wanted: output_lines.Search) -> tuple[list[tuple[int, str]], int]:
+    """Returns the next lines that have the text, and how far it has searched. Errors: OSError."""
     text, case, most = wanted
     hits: list[tuple[int, str]] = []
     deadline = time.monotonic() + _SEARCH_S
     while True:
-        data, size_bytes = read_slice(path, offset, _PIECE_BYTES)
+        data = output.read(offset, _PIECE_BYTES).data
         last = len(data) < _PIECE_BYTES
         found, offset = output_lines.search(data, offset, (text, case, most - len(hits)), last=last)
         hits += found
         if last or len(hits) >= most or time.monotonic() > deadline:
-            return hits, offset, size_bytes
+            return hits, offset

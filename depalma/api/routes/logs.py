@@ -9,7 +9,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from depalma.api.context import Api
-from depalma.api.problems import Problem
+from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import query_choice, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
@@ -20,6 +20,7 @@ from depalma.model.output_lines import Search
 from depalma.model.output_tail import AttemptTail, OutputTail, unpack
 from depalma.state.queries.views import task_view
 
+STREAMS = ("stdout", "stderr", "both")
 #: Most output bytes in one response; larger pieces would delay the agent's other frames.
 MAX_LOG_BYTES = 1024 * 1024
 #: How long an agent may take to answer.
@@ -39,12 +40,14 @@ class OutputPiece(NamedTuple):
     size_bytes: int = 0  #: of the whole output so far
     complete: bool = False  #: the attempt writes no more
     found: tuple[list[tuple[int, str]], int] | None = None  #: instead of data, if the host searched: lines, next offset
+    runs: tuple[int, ...] = ()  #: the lengths of the stretches of the data, from stderr and stdout by turns
+    lines_before: int | None = None  #: line feeds before the offset, if they are known
 
 
 async def logs(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns output of an attempt from an offset on."""
     job, index = find_task(api, request.match_info["task"])
-    stream = query_choice(request, "stream", ("stdout", "stderr"), "stdout")
+    stream = query_choice(request, "stream", STREAMS, "stdout")
     number = query_integer(request, "attempt", 0)
     offset = query_integer(request, "offset", 0)
     limit = query_integer(request, "limit", MAX_LOG_BYTES, least=1, most=MAX_LOG_BYTES)
@@ -67,11 +70,12 @@ async def logs(api: Api, request: web.Request) -> web.StreamResponse:
 class OutputReader:
     """One request for output: finds the attempt and asks its host until there is something to return."""
 
-    def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str) -> None:
+    def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str, *, count_lines: bool = False) -> None:
         self._api = api
         self._job = job
         self._index = index
         self._stream = stream
+        self._count_lines = count_lines
         self._requested = attempt  #: 0: the last one
         self.attempt = attempt
 
@@ -118,7 +122,8 @@ class OutputReader:
 
     @property
     def _where(self) -> str:
-        return f"{self._stream} of task {self._job}.{self._index}, attempt {self.attempt}"
+        what = "the output" if self._stream == "both" else self._stream
+        return f"{what} of task {self._job}.{self._index}, attempt {self.attempt}"
 
     async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
         """Asks the host; if it cannot answer and the attempt has ended, returns what the masters keep."""
@@ -130,11 +135,32 @@ class OutputReader:
         ask = self._api.services.sessions.queries.output
         output = None
         if not is_silent:
-            output = await ask(host, ref, self._stream, offset, limit, ASK_S, patient=patient, search=search)
+            output = await ask(
+                host,
+                ref,
+                self._stream,
+                offset,
+                limit,
+                ASK_S,
+                patient=patient,
+                search=search,
+                count_lines=self._count_lines,
+            )
         if output is not None and not output.error:
+            if self._stream == "both" and output.runs is None:
+                raise bad_field("stream", "both", f"stdout or stderr, because the agent of {host} is older than 0.4")
             ended = output.ended and offset + len(output.data) >= output.size_bytes
             found = None if output.hits is None else (list(output.hits), output.searched_to)
-            return OutputPiece(output.data, ended, offset, False, "", output.size_bytes, output.ended, found)
+            return OutputPiece(
+                output.data,
+                ended,
+                offset,
+                size_bytes=output.size_bytes,
+                complete=output.ended,
+                found=found,
+                runs=output.runs or (),
+                lines_before=output.lines_before,
+            )
         if output is not None:
             problem, there = f"host {host} says: {output.error}", f"host {host} says: {output.error}"
         else:
@@ -167,14 +193,31 @@ class OutputReader:
             )
         if found.lost:
             raise Problem("log_unavailable", f"{self._where}: {problem}, and its tail was not saved: {found.lost}")
-        data, begin = (await self._tail(found)).of(self._stream)
-        start = max(begin, min(offset, begin + len(data)))
-        some = data[start - begin : start - begin + limit]
+        return self._piece_of_tail(await self._tail(found), problem, offset, limit)
+
+    def _piece_of_tail(self, tail: AttemptTail, problem: str, offset: int, limit: int) -> OutputPiece:
+        data, begin = tail.of(self._stream)
+        size_bytes = begin + len(data)
+        start = max(begin, min(offset, size_bytes))
+        skipped = start - begin
+        some = data[skipped : skipped + limit]
         note = ""
         if start > offset:
-            whole = begin + len(data)
-            note = f"{self._where}: only the last {len(data)} of {whole} bytes are kept: {problem}"
-        return OutputPiece(some, start + len(some) == begin + len(data), start, True, note, begin + len(data), True)
+            note = f"{self._where}: only the last {len(data)} of {size_bytes} bytes are kept: {problem}"
+        elif self._stream == "both" and tail.stdout and tail.stderr:
+            note = f"{self._where}: stderr is shown after stdout, because {problem}"
+        stdout_bytes = 0 if self._stream == "stderr" else len(tail.stdout[skipped : skipped + limit])
+        return OutputPiece(
+            some,
+            ended=start + len(some) == size_bytes,
+            offset=start,
+            kept=True,
+            note=note,
+            size_bytes=size_bytes,
+            complete=True,
+            runs=(0, stdout_bytes, len(some) - stdout_bytes),
+            lines_before=None if begin else data.count(b"\n", 0, skipped),
+        )
 
     async def _tail(self, found: OutputTail) -> AttemptTail:
         try:
