@@ -15,6 +15,7 @@ import socket
 import stat
 from typing import NoReturn
 
+from depalma.agent.monitor import output_order
 from depalma.agent.monitor.fork_exec import ChildMessages, leave_spare
 from depalma.agent.monitor.namespaces import call
 
@@ -29,12 +30,13 @@ _buffer = memoryview(bytearray(_PIPE_BYTES))
 class OutputPipe:
     """A pipe, and the file that it is copied to. With the writing end kept open, its end wakes nobody."""
 
-    __slots__ = ("errno", "file", "reader", "was_used", "writer")
+    __slots__ = ("errno", "file", "reader", "stderr_of", "was_used", "writer")
 
     def __init__(self, reader: int, writer: int, file: int = -1) -> None:
         self.reader = reader
         self.writer = writer
         self.file = file
+        self.stderr_of = ""  #: for stderr, the path of both spool files without their ending
         self.was_used = False
         self.errno = 0  #: why some output could not be written
 
@@ -45,6 +47,8 @@ class OutputPipe:
         except BlockingIOError:
             return 0
         self.was_used = True
+        if self.stderr_of:
+            output_order.before_stderr(self.stderr_of)
         written = 0
         try:
             while written < size_bytes:
@@ -121,9 +125,10 @@ class OutputCopier:
         """
         errno = 0
         while pipes:
-            output = pipes.pop()
+            output = pipes.pop(0)  # stdout first, so that a last error message is the end of the output
             output.close_file()
             output.file = -1
+            output.stderr_of = ""
             errno = errno or output.errno
             if reusable and not (output.was_used or output.errno) and len(self._spare) < _MOST_SPARE:
                 os.set_blocking(output.writer, True)  # the command may have changed that

@@ -18,7 +18,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
-from depalma.agent.monitor import fork_exec, mounts, output_limit, output_pipes, process_tree, submit_directory
+from depalma.agent.monitor import (
+    fork_exec,
+    mounts,
+    output_limit,
+    output_order,
+    output_pipes,
+    process_tree,
+    submit_directory,
+)
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.monitor.lifeline import DEADLINE
@@ -230,6 +238,7 @@ class SlotDirectories:
         """Returns the two open spool files of a slot, empty."""
         pair = self._open.get(slot)
         if pair is None:
+            output_order.remove(f"{self.spool}/{slot}")
             pair = [self._new_spool(slot, "out")]
             try:
                 pair.append(self._new_spool(slot, "err"))
@@ -283,6 +292,8 @@ class SlotDirectories:
                     output_limit.shorten(f"{self.spool}/{slot}.{name}", self.output_limit_bytes)
                 if size_bytes and path:
                     _rename(f"{self.spool}/{slot}.{name}", path)
+            if all(sizes_bytes) and all(output_paths):
+                output_order.move(f"{self.spool}/{slot}", output_paths[0].removesuffix(".out"))
         finally:
             for fd in pair:
                 os.close(fd)
@@ -355,6 +366,8 @@ class Spawner:
             limited = partial(self._under_limits, process, TaskLimits(*request.limits)) if request.limits else None
             program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
             self._begin(process, program, opened, pipes=not request.has_descriptor)
+            if len(process.pipes) == 2 and all(process.output_paths):  # Both streams go to the slot's spools.
+                process.pipes[1].stderr_of = f"{self.slots.spool}/{slot}"
 
     def spawn_in_task(
         self,

@@ -267,7 +267,7 @@ def test_output_goes_to_its_place_and_is_cut(monitor) -> None:
 
     assert (monitor.root / "output/1.out").stat().st_size == monitor.limit_bytes
     assert (monitor.root / "output/1.err").read_bytes() == b"e\n"
-    assert sorted(path.name for path in (monitor.root / "output").iterdir()) == ["1.err", "1.out"]
+    assert sorted(path.name for path in (monitor.root / "output").iterdir()) == ["1.err", "1.order", "1.out"]
 
 
 def test_each_task_reads_what_it_is_given_from_its_beginning(monitor, tmp_path: Path) -> None:
