@@ -14,7 +14,7 @@ from pathlib import Path
 from depalma.agent.files.agent_directory import move, opened_directory, read_slice, remove_tree
 from depalma.agent.monitor.spool_labels import LABEL_BYTES, LABEL_ENDING
 
-_FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err)")
+_FILE = re.compile(r"[0-9]+\.[0-9]+\.(out|err|order)")
 
 
 def keep_left_output(own: Path, output: Path) -> None:
@@ -27,7 +27,7 @@ def keep_left_output(own: Path, output: Path) -> None:
     with contextlib.suppress(OSError), opened_directory(f"{own}/work/spool") as spool:
         for label in Path(spool).glob(f"*{LABEL_ENDING}"):
             job, _, attempt = _text_of(label).partition("/")
-            for ending in (".out", ".err") if job in jobs else ():
+            for ending in (".out", ".err", ".order") if job in jobs else ():
                 _keep(label.with_suffix(ending), own / "taken", output / job, attempt + ending)
     with contextlib.suppress(OSError), opened_directory(f"{own}/work/output") as ended:
         for job in jobs:

@@ -112,12 +112,13 @@ class UserDirectory(TaskDirectory):
             with contextlib.suppress(OSError), opened_directory(f"{self._parts['output']}/{job}") as directory:
                 with contextlib.suppress(FileExistsError):
                     os.mkdir(f"{self._root}/output/{job}", 0o700)
-                for name in (f"{task}.{attempt}.out", f"{task}.{attempt}.err"):
+                for name in (f"{task}.{attempt}.out", f"{task}.{attempt}.err", f"{task}.{attempt}.order"):
                     self._move_out(f"{directory}/{name}", f"{self._root}/output/{job}/{name}", stat.S_ISREG)
 
     def collect_slot(self, slot: str) -> None:
         self._take("spool", f"{slot}.out", stat.S_ISREG)
         self._take("spool", f"{slot}.err", stat.S_ISREG)
+        self._take("spool", f"{slot}.order", stat.S_ISREG)
         self._take("scratch", slot, stat.S_ISDIR)
 
     def _take(self, part: str, name: str, is_wanted: Callable[[int], bool]) -> None:

@@ -21,6 +21,8 @@ import termios
 from contextlib import suppress
 from typing import Any
 
+from depalma.agent.monitor import output_order
+
 #: The endings of the spool files, by descriptor.
 SUFFIXES = {1: "out", 2: "err"}
 
@@ -37,6 +39,8 @@ def copy_to_spool(pipe: int, spool: str, loss_pipe: int) -> int:
     data = None
     try:
         with open(_open_spool(spool), "wb") as file:
+            if spool.endswith(".err"):
+                output_order.before_stderr(spool.removesuffix(".err"))
             data = os.read(pipe, size_bytes)
             file.write(data)
     except OSError as error:
@@ -103,6 +107,7 @@ class WorkerOutput:
     """The worker's end of the three pipes."""
 
     def __init__(self, spool_stem: str, limit_bytes: int) -> None:
+        self._spool_stem = spool_stem
         self._limit_bytes = limit_bytes
         self._out, self._err = self._pipes = [_OutputPipe(number, spool_stem) for number in SUFFIXES]
         self._loss_pipe = _new_pipe()
@@ -123,19 +128,23 @@ class WorkerOutput:
     def keep(self, stem: str) -> bool:
         """Moves the output to the files `stem.out` and `stem.err`. Returns whether there is such a file now."""
         is_kept = False
-        for pipe in self._completed():
+        completed = self._completed()
+        for pipe in completed:
             try:
                 is_kept |= self._move(pipe.spool, f"{stem}.{pipe.suffix}")
             except OSError as error:
                 _note_loss(self._loss_pipe, error)
                 with suppress(OSError):
                     os.unlink(pipe.spool)  # It must not become the output of the next task.
+        if self._err in completed:
+            output_order.move(self._spool_stem, stem)
         return is_kept
 
     def discard(self) -> None:
         """Drops output that belongs to no task."""
         for pipe in self._completed():
             os.unlink(pipe.spool)
+        output_order.remove(self._spool_stem)
         self.take_loss()
 
     def take_loss(self) -> str | None:

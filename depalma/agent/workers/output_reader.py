@@ -26,12 +26,21 @@ class OutputReader:
         self._spool = spool
         self._loop = asyncio.get_running_loop()
         self._pause: asyncio.TimerHandle | None = None
+        self.other: OutputReader | None = None  #: the reader of the worker's other stream
         self._listen()
 
     def _listen(self) -> None:
+        self._pause = None
         self._loop.add_reader(self._pipe, self._readable)
 
+    def catch_up(self) -> None:
+        """Copies what has come during a pause, so that later output of the other stream is not saved before it."""
+        if self._pause is not None:
+            self._copy_unless_locked()
+
     def _readable(self) -> None:
+        if self.other is not None:
+            self.other.catch_up()
         if self._copy_unless_locked() < _SMALL_BYTES:
             self._loop.remove_reader(self._pipe)
             self._pause = self._loop.call_later(_PAUSE_S, self._listen)
@@ -50,6 +59,7 @@ class OutputReader:
         """Copies what the worker wrote just before it died."""
         if self._pause is not None:
             self._pause.cancel()
+            self._pause = None
         self._loop.remove_reader(self._pipe)
         copy_to_spool(self._pipe, self._spool, self._loss_pipe)
         os.close(self._pipe)

@@ -116,6 +116,8 @@ class WorkerHandle:
             *streams, loss_pipe = pipes
             for pipe, suffix in zip(streams, SUFFIXES.values(), strict=True):
                 self._output_readers.append(OutputReader(pipe, f"{self.spool_stem}.{suffix}", loss_pipe))
+            stdout, stderr = self._output_readers
+            stdout.other, stderr.other = stderr, stdout
         finally:
             for pipe in pipes:
                 os.close(pipe)
