@@ -43,7 +43,7 @@ class PlatformNeeds(Struct, frozen=True):
     machine: str
     libc: str
     unreachable: tuple[str, ...]  #: those of the URLs that none of these hosts can download without credentials
-    needs_python: bool  #: none of them has that Python, and they reach none of the servers
+    needs_python: bool  #: one of them lacks that Python, and they reach none of the servers
 
 
 class ClusterNeeds(Struct, frozen=True):
@@ -60,6 +60,13 @@ def environment_key(spec: JobSpec, *, authenticated: bool) -> str:
     if spec.project is None or spec.project.environment is None:
         return ""
     return f"{spec.user if authenticated else ''}@{spec.project.environment.digest}"
+
+
+def python_of(spec: JobSpec, *, authenticated: bool) -> str:
+    """Returns which Python runs a job: the key of its environment, or an absolute path; empty for the agent's."""
+    if spec.project is None:
+        return ""
+    return environment_key(spec, authenticated=authenticated) or spec.project.interpreter
 
 
 def user_of(key: str) -> str:

@@ -9,16 +9,17 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
+from depalma.agent.monitor.messages import LEASE_OVER, ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.sandboxes.layout import inherited_variables
+from depalma.agent.sandboxes.untrusted_files import tail
 from depalma.errors import DepalmaError
 
-#: The number of their environment; those of the runner are -1 and above.
-_ENVIRONMENT = -2
+#: The numbers of their environments, outside and inside sandboxes. The runner has -3, and -1 and above.
+_ENVIRONMENT, _ENVIRONMENT_OF_USERS = -2, -4
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
 _GRACE_S = 5.0
-_TAIL_BYTES = 4096
 
 
 class Interrupted(DepalmaError):
@@ -44,19 +45,26 @@ class HostCommands:
         self._waiting: dict[int, asyncio.Future[ProcessExit]] = {}
 
     async def run(
-        self, argv: list[str], log: Path, *, cwd: Path, variables: Mapping[str, str], timeout_s: float = 0.0
+        self,
+        argv: list[str],
+        log: Path,
+        *,
+        cwd: Path,
+        variables: Mapping[str, str],
+        timeout_s: float = 0.0,
+        user: str = "",
     ) -> HostCommandResult:
-        """Runs a program to its end; all that it prints goes to `log`. Errors: Interrupted."""
+        """Runs a program to its end, in the sandbox of `user`, if any. It prints to `log`. Errors: Interrupted."""
         log.unlink(missing_ok=True)
         key = self._next_key
         self._next_key -= 1
-        self._tell_environment()
+        environment = self._tell_environment(user)
         files = (f">{log}", f">{log}")
         extra = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
         words = [os.fsencode(word) for word in argv]
         ended: asyncio.Future[ProcessExit] = asyncio.get_running_loop().create_future()
         self._waiting[key] = ended
-        self._link.send(("spawn", *SpawnRequest(key, words, _ENVIRONMENT, extra, str(cwd), files)))
+        self._link.send(("spawn", *SpawnRequest(key, words, environment, extra, str(cwd), files, person=user)))
         self._link.flush()
         late = False
         try:
@@ -70,7 +78,7 @@ class HostCommands:
             raise
         finally:
             self._waiting.pop(key, None)
-        if "lease is over" in end.error:
+        if "lease is over" in end.error or end.error_code == LEASE_OVER:
             raise Interrupted(end.error)
         code = os.waitstatus_to_exitcode(end.status)
         code = 128 - code if code < 0 else code
@@ -82,12 +90,15 @@ class HostCommands:
         self._link.send(("kill", key, _GRACE_S))
         self._link.flush()
 
-    def _tell_environment(self) -> None:
-        """Tells the environment before each program: a new monitor does not know it."""
-        inherited = {name: value for name, value in os.environ.items() if name not in _SECRET}
+    def _tell_environment(self, user: str) -> int:
+        """Tells the environment before each program, since a new monitor does not know it. Returns its number."""
+        passed_on = inherited_variables() if user else os.environ
+        inherited = {name: value for name, value in passed_on.items() if name not in _SECRET}
         whole = {**inherited, OWNER: str(self._root), "DEPALMA_HOST": self._host}
         encoded = {os.fsencode(name): os.fsencode(value) for name, value in whole.items()}
-        self._link.send(("environment", _ENVIRONMENT, encoded))
+        number = _ENVIRONMENT_OF_USERS if user else _ENVIRONMENT
+        self._link.send(("environment", number, encoded))
+        return number
 
     def exits(self, ended: list[ProcessExit]) -> None:
         """Handles the ends of processes; others than its own are ignored."""
@@ -101,15 +112,3 @@ class HostCommands:
         for waiting in self._waiting.values():
             if not waiting.done():
                 waiting.set_exception(Interrupted("ended with everything on this host"))
-
-
-def tail(log: Path) -> str:
-    """Returns the last lines of a file, at most 4 KiB."""
-    try:
-        with log.open("rb") as file:
-            size = file.seek(0, os.SEEK_END)
-            file.seek(max(0, size - _TAIL_BYTES))
-            text = file.read().decode(errors="replace")
-    except FileNotFoundError:
-        return ""
-    return text if size <= _TAIL_BYTES else text.partition("\n")[2]

@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model import JobSpec
+from depalma.model.environments import python_of
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
@@ -21,6 +22,8 @@ _START_VARIABLES = frozenset({
     "PYTHONUNBUFFERED", "PYTHONHASHSEED", "PYTHONWARNINGS", "PYTHONOPTIMIZE", "PYTHONUTF8", "PYTHONIOENCODING",
     "PYTHONDONTWRITEBYTECODE", "LD_LIBRARY_PATH", "TZ",
 })  # fmt: skip
+#: With the agent's values of these, its packages would come before a project's. Python ignores empty ones.
+WITHOUT_AGENT_PACKAGES = {"PYTHONPATH": "", "PYTHONHOME": ""}
 #: Jobs that differ only in these share their workers.
 _NOT_IN_KEY = (PARENT, LOG_LEVELS)
 
@@ -34,6 +37,7 @@ class WorkerKey(NamedTuple):
     isolated: bool = False  #: the worker runs no task itself, so that it is safe to fork
     person: str = ""  #: the user, if a personal token has authenticated the name
     user_code: tuple[str, ...] = ()  #: digests of the code that came with the call
+    python: str = ""  #: the key of a project's environment, or the path of an interpreter; empty = the agent's
 
     @property
     def of_fork_server(self) -> WorkerKey:
@@ -44,13 +48,14 @@ class WorkerKey(NamedTuple):
     def start_variables(self) -> dict[str, str]:
         """The variables with which the interpreter of such a worker, or of its fork server, is started."""
         of_job = {name: value for name, value in self.environment if name in _START_VARIABLES}
-        return {"PYTHONUNBUFFERED": "1"} | of_job
+        return {"PYTHONUNBUFFERED": "1"} | (WITHOUT_AGENT_PACKAGES if self.python else {}) | of_job
 
 
 def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
     environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
-    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), user)
+    python = python_of(spec, authenticated=bool(user))
+    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), user, python=python)
 
 
 @lru_cache(maxsize=8)

@@ -11,11 +11,13 @@ import sys
 from pathlib import Path
 
 import depalma.monitor
-from depalma.agent.code.host_commands import tail
 from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
 from depalma.agent.monitor.spawner import SANDBOX
+from depalma.agent.projects.directory import EnvironmentDirectory, runtime_directory
+from depalma.agent.projects.pythons import uv_pythons
+from depalma.agent.sandboxes.untrusted_files import tail
 from depalma.config import ClusterConfig, secrets_folder
 
 #: The agent's variables that users' tasks inherit: where software is, and how it behaves. Any other may be a key.
@@ -47,10 +49,10 @@ class Sandboxes:
     def request(self, key: int, user: str) -> SpawnRequest:
         """Returns what makes the agent's monitor start a user's sandbox."""
         settings, own = self._config.settings, self._root / "people" / user
-        trees, environments = self._root / "trees" / user, self._root / "environments" / user
-        for directory in (trees, environments):  # A sandbox shows only what exists when it starts.
-            with contextlib.suppress(OSError):
-                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        trees, environments = self._root / "trees" / user, EnvironmentDirectory(self._root, user)
+        with contextlib.suppress(OSError):  # A sandbox shows only what exists when it starts.
+            trees.mkdir(mode=0o700, parents=True, exist_ok=True)
+            environments.create()
         paths: list[tuple[Path | str, str]] = [
             *((path, READ) for path in (*_software(), str(self._file))),
             *((path, HIDDEN) for path in _homes()),
@@ -58,7 +60,8 @@ class Sandboxes:
             *((path, HIDDEN) for path in self._secrets()),
             *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
             *((path, READ) for path in (self._root / "code", trees, own / "given")),
-            *((path, OWN) for path in (own / "work", own / "home", environments)),
+            *((path, READ) for path in (runtime_directory(self._root), environments.given)),
+            *((path, OWN) for path in (own / "work", own / "home", environments.own)),
         ]
         variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}
         variables |= {sandbox.DIRECTORY: f"{own}/work", "HOME": f"{own}/home", "TMPDIR": f"{own}/work/tmp"}
@@ -111,7 +114,7 @@ def _software() -> list[str]:
     python = os.path.dirname(os.path.dirname(getattr(sys, "_base_executable", sys.executable)))
     packages = sys.path if sys.flags.safe_path else sys.path[1:]  # the first is merely where the agent was started
     programs = [directory for name in ("PATH", "LD_LIBRARY_PATH") for directory in os.environ.get(name, "").split(":")]
-    found = [sys.prefix, sys.base_prefix, python, os.path.dirname(depalma.__file__), *packages, *programs]
+    found = [sys.prefix, sys.base_prefix, python, uv_pythons(), os.path.dirname(depalma.__file__), *packages, *programs]
     for above, name in (os.path.split(directory.rstrip("/")) for directory in programs):
         if name in ("shims", "condabin"):  # pyenv and conda: the programs themselves are elsewhere in there
             found.append(above)

@@ -15,8 +15,14 @@ import sys
 import time
 from typing import Any
 
-if (package_root := os.path.abspath(f"{__file__}/../../../..")) not in sys.path:  # started by file name
-    sys.path.append(package_root)
+if __name__ == "__main__":
+    # Depalma must be the agent's, even if this Python has another. For all else, this Python's own packages come first.
+    package_root = sys.path[0] = os.path.abspath(f"{__file__}/../../../..")
+    import depalma  # noqa: F401
+
+    sys.path[0] = os.devnull  # `prepare` puts the code tree here.
+    if package_root not in sys.path:
+        sys.path.append(package_root)
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers.environment import add_python_path

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 MESSAGE_BYTES = 262_144
+#: A variable of jobs that name an interpreter by its path: the version of Python that has pickled their functions.
+CALLER_PYTHON = "DEPALMA_CALLER_PYTHON"
 
 
 class WorkerTask(NamedTuple):

@@ -26,15 +26,21 @@ from contextlib import nullcontext, suppress
 from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any
 
-if (package_root := os.path.abspath(f"{__file__}/../../../..")) not in sys.path:  # started by file name
-    sys.path.append(package_root)
+if __name__ == "__main__":
+    # Depalma must be the agent's, even if this Python has another. For all else, this Python's own packages come first.
+    package_root = sys.path[0] = os.path.abspath(f"{__file__}/../../../..")
+    import depalma  # noqa: F401
+
+    sys.path[0] = os.devnull  # `prepare` puts the code tree here.
+    if package_root not in sys.path:
+        sys.path.append(package_root)
 
 from depalma.agent.workers import import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.environment import Environment, add_python_path
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.library_globals import LibraryGlobals
-from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
+from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_snapshot import ObjectSnapshot
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.usage import UsageMeter
@@ -74,6 +80,7 @@ class WorkerJob:
         self.user_code, self.unforkable, self.of_user, self.has_one_task = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
         self.python_path: str = self.environment.get("PYTHONPATH", "")
+        self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
         self._function: Callable[..., Any] | None = None
 
     def function(self) -> Callable[..., Any]:
@@ -271,6 +278,9 @@ class Worker:
     def _work(self, task: WorkerTask) -> Outcome:
         """Calls the task's function, and packs what it returns or raises."""
         job = self.jobs[task.job_key]
+        if job.caller_python != results.PYTHON:
+            found = f"{sys.executable} is Python {results.PYTHON}"
+            return Outcome(error=f"HostMismatch: made by Python {job.caller_python}, but {found}")
         script.begin_task(job.function, keeps_state=bool(job.environment.get(_KEEP_STATE)))
         try:
             value = self._call(task)

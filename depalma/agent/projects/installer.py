@@ -1,0 +1,260 @@
+"""The program that installs an environment. It runs in the user's sandbox, since building a package runs its code.
+
+```
+installer.py install DIGEST GIVEN RUNTIME    GIVEN has its inputs, and RUNTIME the links to Depalma
+installer.py prune DIGEST...                 removes what none of these environments needs
+```
+
+The working directory is the user's `own/` (directory.py). Only the reason of a failure is printed, and the exit code
+says of which kind it is.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import shutil
+import sys
+import tarfile
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+if __name__ == "__main__":  # Started by file name: the package is found above this file.
+    sys.path[0] = os.path.abspath(f"{__file__}/../../../..")
+
+import msgspec
+
+from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.projects.directory import BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
+from depalma.files import package_files
+from depalma.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program
+from depalma.model.environments import FailureKind
+from depalma.model.projects import Environment
+
+_DISK_ERRORS = [os.strerror(number) for number in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)]
+_PRINT_VERSION = "import sys; print('%d.%d.%d' % sys.version_info[:3] + 't' * ('t' in sys.abiflags))"
+
+
+class GivenFiles:
+    """The package files that need no download: those that the client has brought, and those of another host."""
+
+    def __init__(self, brought: Path, archive: Path) -> None:
+        self._brought = {path.name: path for path in brought.iterdir()}
+        self._archive = archive
+        self._members: dict[str, tarfile.TarInfo] = {}
+        if archive.exists():
+            with tarfile.open(archive, "r:") as opened:
+                self._members = {member.name: member for member in opened if member.isfile()}
+        self.names = set(filter(package_files.is_file_name, [*self._brought, *self._members]))
+
+    def copy(self, file: PackageFile, directory: Path) -> bool:
+        """Copies a file into a directory. Returns False if there is none of its name and hash."""
+        if file.name not in self.names:
+            return False
+        with tempfile.TemporaryDirectory() as temporary:
+            copied = Path(temporary, file.name)
+            if file.name in self._brought:
+                shutil.copyfile(self._brought[file.name], copied)
+            else:
+                with tarfile.open(self._archive, "r:") as archive, copied.open("wb") as target:
+                    source = archive.extractfile(self._members[file.name])
+                    assert source is not None
+                    shutil.copyfileobj(source, target)
+            if not package_files.has_right_hash(file, copied):
+                return False
+            copied.rename(directory / file.name)
+        return True
+
+
+class Installation:
+    """Makes one environment, at its final path, because environments cannot be moved."""
+
+    def __init__(self, own: Path, digest: str, given: Path) -> None:
+        self._own = own
+        self._path = own / digest
+        self._python = self._path / "bin" / "python"
+        self._wanted = msgspec.json.decode((given / DESCRIPTION).read_bytes(), type=Environment)
+        self._given = GivenFiles(given / BROUGHT, given / FROM_OTHER_HOST)
+        self._platform = package_files.this_platform()
+        self._used: list[Path] = []  #: what another host needs to make the same environment
+
+    def run(self, runtime: Path) -> None:
+        """Errors: PackageProblem, OSError."""
+        remove_tree(self._path)
+        if self._wanted.conda:
+            self._create_with_micromamba()
+        else:
+            self._create_with_uv()
+        if self._wanted.pylock:
+            self._install_packages()
+        for site in {path.resolve() for path in self._path.glob("lib/python*/site-packages")}:
+            lent = [runtime / "site-packages", runtime / site.parent.name / "site-packages"]
+            (site / "zz_depalma.pth").write_text("".join(f"{directory}\n" for directory in lent))
+        (self._path / FILE_LIST).write_text("".join(f"{path.parent.name}/{path.name}\n" for path in self._used))
+
+    # ------------------------------------------------------------ the interpreter
+
+    def _create_with_uv(self) -> None:
+        version = self._wanted.python
+        Target(version, self._platform)  # This refuses what is no version.
+        archives = self._directory_for(f"python {version}")
+        try:
+            python = self._find_python()
+        except PackageProblem:
+            self._get_python(archives)
+            python = self._find_python()
+        self._used += archives.glob("*cpython-*.tar.*")
+        run_tool(uv_program(), "venv", "--no-project", "--python", python, self._path)
+
+    def _find_python(self) -> str:
+        unpacked = map(str, self._own.glob("pythons/given-*/bin"))
+        variables = {"PATH": os.pathsep.join([*unpacked, os.environ["PATH"]])}
+        words = ["python", "find", "--system", "--no-project", "--", self._wanted.python]
+        return run_tool(uv_program(), *words, variables=variables)
+
+    def _get_python(self, archives: Path) -> None:
+        """Unpacks the archive that uv has downloaded on another machine, or else has uv download one."""
+        version, (machine, libc) = self._wanted.python, self._platform
+        system = f"-{machine}-unknown-linux-{'musl' if libc == 'musl' else 'gnu'}"
+        name = next((name for name in self._given.names if "cpython-" in name and system in name), None)
+        if name is None:
+            try:
+                variables = {"UV_PYTHON_CACHE_DIR": str(archives)}
+                run_tool(uv_program(), "python", "install", "--no-bin", "--", version, variables=variables)
+            except PackageProblem as error:
+                raise Unreachable(f"this host has no Python {version}, and uv cannot get it\n{error}") from None
+            return
+        self._given.copy(PackageFile(name, "", ""), archives)
+        unpacked = Path(tempfile.mkdtemp(prefix="given-"))
+        run_tool("tar", "-xf", archives / name, "-C", unpacked, "--strip-components=1", "--no-same-owner")
+        unpacked.rename(self._own / "pythons" / unpacked.name)
+
+    def _create_with_micromamba(self) -> None:
+        name = self._platform.conda_name
+        if name not in self._wanted.conda:
+            raise PackageProblem(f"the conda environment was solved for {', '.join(self._wanted.conda)}, not {name}")
+        micromamba = self._micromamba()
+        files = [package_files.package_file(package.url, package.sha256) for package in self._wanted.conda[name]]
+        paths = self._have_all(files)
+        self._used += paths
+        with tempfile.NamedTemporaryFile("w", suffix=".txt") as explicit:
+            explicit.write("\n".join(["@EXPLICIT", *(f"file://{path}" for path in paths)]))
+            explicit.flush()
+            options = ["--yes", "--quiet", "--offline", "--no-rc", "--root-prefix", str(self._own / "mamba")]
+            variables = {"HOME": str(self._own / "mamba")}  # It would register the environment in the real one.
+            run_tool(micromamba, "create", *options, "-p", self._path, "-f", explicit.name, variables=variables)
+
+    def _micromamba(self) -> Path:
+        installed = shutil.which("micromamba")
+        if installed is not None:
+            return Path(installed)
+        file = PackageFile(f"micromamba-{self._platform.conda_name}", "", "")
+        if not self._given.copy(file, self._own / "mamba"):
+            raise FileNotFoundError("this host has no micromamba on the agent's PATH")
+        program = self._own / "mamba" / file.name
+        program.chmod(0o700)
+        return program
+
+    # ------------------------------------------------------------ the packages
+
+    def _install_packages(self) -> None:
+        version = run_tool(self._python, "-I", "-S", "-c", _PRINT_VERSION)
+        files = package_files.files_of(self._wanted.pylock, version, self._platform)
+        wheels = self._have_all([file for file in files if file.is_wheel])
+        wheels += [self._wheel_of(file, Target(version, self._platform)) for file in files if not file.is_wheel]
+        self._used += wheels
+        if wheels:
+            options = ["--quiet", "--no-config", "--no-index", "--no-deps", "--link-mode=hardlink"]
+            run_tool(uv_program(), "pip", "install", *options, "--python", self._python, *wheels)
+
+    def _have_all(self, files: list[PackageFile]) -> list[Path]:
+        with ThreadPoolExecutor(package_files.PARALLEL_DOWNLOADS) as threads:
+            return list(threads.map(self._have, files))
+
+    def _have(self, file: PackageFile) -> Path:
+        """Returns where a file is. The path is always the same, so uv unpacks it only once for all environments."""
+        directory = self._directory_of(file)
+        path = directory / file.name
+        if not path.exists() and not self._given.copy(file, directory):
+            package_files.download_file(file, path, {})
+        return path
+
+    def _wheel_of(self, source: PackageFile, target: Target) -> Path:
+        """Returns a wheel for a source distribution, which is built only if no machine has done that yet."""
+        directory = self._directory_of(source)
+        built_here = target.wheel_for(source, os.listdir(directory))
+        if built_here is not None:
+            return directory / built_here
+        built_elsewhere = target.wheel_for(source, self._given.names)
+        if built_elsewhere is not None:
+            self._given.copy(PackageFile(built_elsewhere, "", ""), directory)
+            return directory / built_elsewhere
+        archive = self._have(source)
+        try:
+            return package_files.build_wheel(archive, str(self._python), directory)
+        except PackageProblem as error:
+            problem = Unreachable if "Failed to fetch" in str(error) else PackageProblem  # its build requirements
+            raise problem(f"{source.package} {source.version} has no wheel, and cannot be built\n{error}") from None
+
+    def _directory_of(self, file: PackageFile) -> Path:
+        return self._directory_for(file.sha256 or file.url or f"{self._path.name} {file.name}")
+
+    def _directory_for(self, identity: str) -> Path:
+        directory = self._own / "files" / hashlib.sha256(identity.encode()).hexdigest()[:32]
+        directory.mkdir(exist_ok=True)
+        return directory
+
+
+def prune(own: Path, kept: list[str]) -> None:
+    """Removes the files that none of the kept environments was made of, and what installations have left behind."""
+    lists = [own / digest / FILE_LIST for digest in kept]
+    needed = {line.partition("/")[0] for path in lists if path.exists() for line in path.read_text().split()}
+    unneeded = [directory for directory in (own / "files").iterdir() if directory.name not in needed]
+    names = [path.name for directory in unneeded for path in directory.iterdir()]
+    packages = {name.partition("-")[0] for name in names if name.endswith(".whl")}
+    if packages:
+        run_tool(uv_program(), "cache", "clean", "--", *packages)
+    run_tool(uv_program(), "cache", "prune")
+    for name in names:
+        if name.endswith((".conda", ".tar.bz2")):
+            (own / "mamba" / "pkgs" / name).unlink(missing_ok=True)
+            remove_tree(own / "mamba" / "pkgs" / name.removesuffix(".conda").removesuffix(".tar.bz2"))
+    incomplete = [path for path in own.glob("?" * 64) if path.name not in kept]
+    for directory in (*unneeded, *incomplete, *own.glob("files/*/.*"), own / "tmp"):
+        remove_tree(directory)
+
+
+def kind_of(error: Exception) -> FailureKind:
+    """Returns whose fault a failure is."""
+    if isinstance(error, OSError) or any(words in str(error) for words in _DISK_ERRORS):
+        return "host"
+    return "network" if isinstance(error, Unreachable) else "lock"
+
+
+def main(command: str, *arguments: str) -> int:
+    """Returns the exit code."""
+    own = Path(os.environ["PWD"])  # As tasks name it, which may be through a link.
+    os.environ.update(UV_CACHE_DIR=f"{own}/cache", UV_PYTHON_INSTALL_DIR=f"{own}/pythons", TMPDIR=f"{own}/tmp")
+    tempfile.tempdir = f"{own}/tmp"  # Files are renamed from there, so no other directory would do.
+    for name in ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "CONDA_PREFIX"):  # They describe the agent's Python.
+        os.environ.pop(name, None)
+    try:
+        for name in ("files", "mamba", "pythons", "tmp"):
+            (own / name).mkdir(exist_ok=True)
+        if command == "prune":
+            prune(own, list(arguments))
+        else:
+            digest, given, runtime = arguments
+            Installation(own, digest, Path(given)).run(Path(runtime))
+    except (PackageProblem, OSError, ValueError, msgspec.MsgspecError) as error:
+        # The agent reads only the end of a long output, so the headline comes last.
+        headline, _, details = str(error).partition("\n")
+        sys.stderr.write(f"{details}\n{headline}\n")
+        return EXIT_CODES[kind_of(error)]
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,98 @@
+"""Lets tasks run with a project's Python, and import the agent's Depalma there.
+
+The agent's own site-packages cannot be put on their path: its compiled packages may be for another Python, and a
+project would come to depend on whatever else is installed there. So tasks get directories with links to a few packages,
+behind those of the project.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.util
+import logging
+import os
+import shlex
+import sys
+import sysconfig
+from pathlib import Path
+
+import depalma
+from depalma.agent.core.worker_key import WITHOUT_AGENT_PACKAGES
+from depalma.agent.projects.directory import EnvironmentDirectory, runtime_directory
+from depalma.agent.workers.messages import CALLER_PYTHON
+from depalma.model import JobSpec
+from depalma.model.environments import digest_of, python_of, user_of
+
+log = logging.getLogger(__name__)
+
+#: All that a worker imports. They run on every Python.
+_FOR_ANY_PYTHON = ("depalma", "cloudpickle")
+#: What a task needs besides, to submit jobs. They serve only projects with the agent's version of Python.
+_FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec")
+
+
+class ProjectRuntime:
+    """The programs and variables of tasks whose job brings its own Python (`model.environments.python_of`)."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._directory = runtime_directory(root)
+        self._scripts = sysconfig.get_path("scripts")
+        version = f"{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
+        try:  # At each start, because an upgrade moves the packages.
+            _link_packages(_FOR_ANY_PYTHON, self._directory / "site-packages")
+            _link_packages(_FOR_THIS_PYTHON, self._directory / f"python{version}" / "site-packages")
+        except OSError as error:
+            log.warning("tasks of projects may be unable to import Depalma: %s", error)
+
+    def worker_command(self, python: str, program: str) -> list[str]:
+        """Returns how that Python starts one of Depalma's files, so that the links are what it finds above it."""
+        interpreter = python if os.path.isabs(python) else f"{self._environment(python)}/bin/python"
+        in_package = os.path.relpath(program, os.path.dirname(depalma.__file__))
+        return [interpreter, f"{self._directory}/site-packages/depalma/{in_package}"]
+
+    def variables(self, spec: JobSpec, user: str) -> dict[str, str]:
+        """Returns the variables that activate the Python of a job; none if it brings none. Errors: OSError."""
+        python = python_of(spec, authenticated=bool(user))
+        if not python or spec.project is None:
+            return {}
+        variables = {name: spec.env.get(name, "") for name in WITHOUT_AGENT_PACKAGES}
+        variables |= {"VIRTUAL_ENV": "", "CONDA_PREFIX": ""}
+        if os.path.isabs(python):
+            programs = [self._aliases(python), os.path.dirname(python)]
+            variables[CALLER_PYTHON] = spec.project.python
+        else:
+            environment = self._environment(python)
+            programs = [f"{environment}/bin"]
+            variables["CONDA_PREFIX" if os.path.lexists(f"{environment}/conda-meta") else "VIRTUAL_ENV"] = environment
+        inherited = spec.env.get("PATH") or os.environ.get("PATH", os.defpath)
+        variables["PATH"] = os.pathsep.join([*programs, inherited, self._scripts])  # The last has `depalmactl`.
+        return variables
+
+    def _environment(self, key: str) -> str:
+        return EnvironmentDirectory.path_of(self._root, user_of(key), digest_of(key))
+
+    def _aliases(self, interpreter: str) -> str:
+        """Returns a directory in which `python` and `python3` run an interpreter, whatever its own name is.
+
+        They are scripts, because a link to a virtual environment's Python leaves that environment.
+        """
+        directory = self._directory / "aliases" / hashlib.sha256(os.fsencode(interpreter)).hexdigest()[:32]
+        for name in ("python", "python3"):
+            if not os.access(directory / name, os.X_OK):
+                directory.mkdir(parents=True, exist_ok=True)
+                (directory / name).write_text(f'#!/bin/sh\nexec {shlex.quote(interpreter)} "$@"\n')
+                (directory / name).chmod(0o755)
+        return str(directory)
+
+
+def _link_packages(names: tuple[str, ...], directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    for name in names:
+        spec = importlib.util.find_spec(name)
+        if spec is None or spec.origin is None:
+            continue
+        package, new = Path(spec.origin).parent, directory / ".new"
+        new.unlink(missing_ok=True)
+        new.symlink_to(package)
+        new.rename(directory / name)  # In one step: commands of an earlier agent may be running.

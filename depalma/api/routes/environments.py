@@ -1,0 +1,29 @@
+"""/v1/environments/check: which package files a client has to bring, because the hosts cannot download them."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Permission, Route
+from depalma.model.environments import ClusterNeeds, EnvironmentCheck
+
+_CHECK = BodyDecoder(EnvironmentCheck)
+_MAX_URLS = 32
+_MAX_CHARACTERS = 4096
+
+
+async def check(api: Api, request: web.Request) -> web.StreamResponse:
+    """Asks hosts of each platform whether they reach some URLs, and have a version of Python."""
+    asked: EnvironmentCheck = await api.parsed(request, _CHECK)
+    if len(asked.urls) > _MAX_URLS or any(len(text) > _MAX_CHARACTERS for text in (*asked.urls, asked.python)):
+        raise Problem("bad_request", f"at most {_MAX_URLS} URLs of {_MAX_CHARACTERS} characters can be checked")
+    return api.reply(request, ClusterNeeds(await api.services.sessions.environments.needs(asked)))
+
+
+ROUTES = (
+    Route("POST", "/v1/environments/check", Permission.SUBMIT, check, Mode.WRITE,
+          "Ask which package servers the hosts cannot reach", body=_CHECK, returns=ClusterNeeds),
+)  # fmt: skip

@@ -1,0 +1,288 @@
+"""Has the environments of waiting jobs installed, as `scheduler/installations.py` plans it.
+
+Which host has which environment is replicated. Failures are not, so a new leader tries once more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+from depalma.consensus import NotLeader, OutcomeUnknown
+from depalma.leader.agent_session import AgentSession
+from depalma.leader.context import LeaderContext
+from depalma.leader.data_locations import DataLocations
+from depalma.model import protocol
+from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of
+from depalma.model.features import LEVEL_0_4
+from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
+from depalma.state.commands import AnyCommand, FailQueuedTasks, NoteEnvironments
+from depalma.state.queue.ready_jobs import JobQueue
+from depalma.state.steps import Steps
+
+log = logging.getLogger(__name__)
+
+#: Tasks wait so long for hosts that have their environment, before other hosts install it.
+WAIT_FOR_WARM_S = 0.3
+#: Planning pauses for at least so long, and for so many times as long as it took.
+_PAUSE_S, _PAUSE_FACTOR = 0.05, 20
+#: So often agents are told which environments are waited for; they drop others after `NEEDED_FOR_S`.
+_REMIND_S = 30.0
+#: After so long a host may try again what other hosts have managed.
+_RETRY_S = 300.0
+#: A host's archive of package files is passed on for so long. Later it may have been evicted.
+_SHARED_FOR_S = 60.0
+_PACK_S = 900.0
+_REACH_S = 5.0
+_MAX_ERROR = 8000
+
+
+class _SharedFiles(NamedTuple):
+    digest: str
+    at_s: float
+
+
+@dataclass
+class _Environment:
+    """What the leader remembers of an environment while jobs wait for it."""
+
+    failures: dict[str, Failure] = field(default_factory=dict)  #: by host
+    failed_s: float = 0.0
+    installed_s: float = 0.0  #: when a host last got it
+    given_files: set[str] = field(default_factory=set)  #: hosts that were to get the files of another host
+    shared: dict[Platform, _SharedFiles] = field(default_factory=dict)
+    packing: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+@dataclass
+class _Agent:
+    """What is known of one agent's connection."""
+
+    told: protocol.EnvironmentList
+    ordered: set[str] = field(default_factory=set)  #: installations that are not in its list yet
+
+
+class EnvironmentService:
+    """The installations that one leader orders."""
+
+    def __init__(
+        self,
+        context: LeaderContext,
+        sessions: Mapping[str, AgentSession],
+        data_locations: DataLocations,
+        spawn: Callable[[Coroutine[object, object, object]], object],
+        propose: Callable[[AgentSession, AnyCommand], Awaitable[object]],
+    ) -> None:
+        self._context = context
+        self._sessions = sessions
+        self._data_locations = data_locations
+        self._spawn = spawn
+        self._propose = propose
+        self._agents: WeakKeyDictionary[AgentSession, _Agent] = WeakKeyDictionary()
+        self._environments: defaultdict[str, _Environment] = defaultdict(_Environment)
+        self._waiting_since_s: dict[JobQueue, float] = {}
+        self._remind_s = 0.0
+        self._wake = asyncio.Event()
+
+    def wake(self) -> None:
+        """Has the queue looked at: a job with an environment waits."""
+        self._wake.set()
+
+    def _connected(self) -> dict[AgentSession, _Agent]:
+        hosts, agents = self._context.state.hosts, self._agents
+        return {each: agents[each] for each in self._sessions.values() if each in agents and each.host in hosts}
+
+    # ------------------------------------------------------------ from the agents
+
+    def take(self, session: AgentSession, frame: protocol.EnvironmentList | protocol.InstallationFailed) -> None:
+        """Takes what an agent says of its environments."""
+        if isinstance(frame, protocol.EnvironmentList):
+            self._take_list(session, frame)
+        elif session in self._agents:
+            known = self._environments[frame.key]
+            # If the files of another host have not helped, it is no use to try with them again.
+            kind = "host" if session.host in known.given_files else frame.kind
+            platform = self._agents[session].told.platform
+            known.failures[session.host] = Failure(session.host, platform, kind, frame.error[-_MAX_ERROR:])
+            known.failed_s = self._context.clock()
+        self.wake()
+
+    def _take_list(self, session: AgentSession, frame: protocol.EnvironmentList) -> None:
+        host = self._context.state.hosts.get(session.host)
+        agent = self._agents.setdefault(session, _Agent(frame))
+        has_changed, agent.told = frame != agent.told, frame
+        agent.ordered.difference_update(frame.ready, frame.installing)
+        if host is None:
+            return
+        # The state alone does not tell whether this is news: an earlier list may be on its way there.
+        if has_changed or host.environments != set(frame.ready) or host.installing != set(frame.installing):
+            self._spawn(self._record(session, frame, set(frame.ready) - host.environments))
+
+    async def _record(self, session: AgentSession, frame: protocol.EnvironmentList, new: set[str]) -> None:
+        context = self._context
+        command = NoteEnvironments(session.host, session.incarnation, frame.ready, frame.installing, context.wall())
+        await self._propose(session, command)
+        for key in new.intersection(self._environments):
+            self._environments[key].installed_s = context.clock()
+
+    # ------------------------------------------------------------ planning
+
+    async def run(self) -> None:
+        """Plans until cancelled: at each wake-up, and again and again while jobs wait."""
+        context = self._context
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_FOR_WARM_S if self._waiting_since_s else None):
+                    await self._wake.wait()
+            self._wake.clear()
+            began_s = context.spent()
+            commands = await context.compute(self._plan())
+            took_s = context.spent() - began_s
+            for command in commands:
+                with contextlib.suppress(NotLeader, OutcomeUnknown):  # Then the installation is tried again.
+                    await context.execute(command)
+            await asyncio.sleep(max(_PAUSE_S, _PAUSE_FACTOR * took_s))
+
+    def _plan(self) -> Steps[list[FailQueuedTasks]]:
+        """Orders installations, and returns the commands that fail the jobs for which none is left to try."""
+        state, now = self._context.state, self._context.clock()
+        queues = list(queues_with_environments(state))
+        self._waiting_since_s = {queue: self._waiting_since_s.get(queue, now) for queue in queues}
+        installers = self._installers() if queues else {}
+        commands, failed = [], set()
+        for queue in queues:
+            key = queue.job_class.request.environment
+            known = self._environments[key]
+            if now > known.failed_s + _RETRY_S and any(key in host.environments for host in state.hosts.values()):
+                known.failures.clear()
+            has_waited = now >= max(self._waiting_since_s[queue], known.installed_s) + WAIT_FOR_WARM_S
+            plan = InstallationPlanner(state, queue, installers, known.failures).plan(has_waited=has_waited)
+            for host in plan.hosts:
+                installers[host].installing.add(key)
+                self._order(host, queue)
+            if plan.failure is not None:
+                commands.append(FailQueuedTasks(tuple(queue.jobs), _error_of(plan.failure), self._context.wall()))
+                failed.add(key)
+            yield
+        wanted = {queue.job_class.request.environment for queue in queues}
+        for key in failed | (self._environments.keys() - wanted):
+            del self._environments[key]  # A job that is retried or submitted later gets a new try.
+        if wanted and now >= self._remind_s:
+            self._remind_s = now + _REMIND_S
+            self._remind(wanted)
+        return commands
+
+    def _installers(self) -> dict[str, Installer]:
+        found = {}
+        for session, agent in self._connected().items():
+            if not (session.leaving or session.unhealthy):
+                unrecorded = set(agent.told.ready) - self._context.state.hosts[session.host].environments
+                found[session.host] = Installer(
+                    agent.told.platform, agent.ordered.union(agent.told.installing, unrecorded)
+                )
+        return found
+
+    def _remind(self, wanted: set[str]) -> None:
+        for session, agent in self._connected().items():
+            keys = wanted.intersection(agent.told.ready + agent.told.installing)
+            if keys:
+                session.send(protocol.EnvironmentsWanted(tuple(keys)))
+
+    def _order(self, host: str, queue: JobQueue) -> None:
+        session, job = self._sessions.get(host), self._context.state.jobs[queue.head]
+        if session is None or session not in self._agents:
+            return  # It has disconnected during a pause of the planning.
+        self._agents[session].ordered.add(job.request.environment)
+        brought = job.spec.project.wheels if job.spec.project is not None else None
+        self._spawn(self._send_order(session, job.request.environment, brought.digest if brought else ""))
+
+    async def _send_order(self, session: AgentSession, key: str, brought: str) -> None:
+        known, platform = self._environments[key], self._agents[session].told.platform
+        donors = [
+            other
+            for other, agent in self._connected().items()
+            if agent.told.platform == platform and key in agent.told.ready
+        ]
+        of_other_host = ""
+        if donors:
+            known.given_files.add(session.host)
+            of_other_host = await self._shared_files(known, key, platform, donors)
+        log.info("host %s is to install environment %s", session.host, key)
+        self._data_locations.note(session.host, filter(None, (digest_of(key), brought, of_other_host)))
+        session.send(protocol.InstallEnvironment(key, brought, of_other_host))
+
+    async def _shared_files(self, known: _Environment, key: str, platform: Platform, donors: list[AgentSession]) -> str:
+        """Has a host put an environment's files into the store. Returns their digest; empty if no host can."""
+        async with known.packing:
+            shared = known.shared.get(platform)
+            if shared is not None and self._context.clock() < shared.at_s + _SHARED_FOR_S:
+                return shared.digest
+            for donor in donors:
+                answer = await self._ask(donor, lambda number: protocol.AskPackageFiles(number, key), _PACK_S)
+                if isinstance(answer, protocol.PackageFiles) and answer.digest:
+                    known.shared[platform] = _SharedFiles(answer.digest, self._context.clock())
+                    return answer.digest
+        return ""
+
+    async def _ask(
+        self, session: AgentSession, question: Callable[[int], protocol.ToAgent], timeout_s: float
+    ) -> protocol.Answer | None:
+        if self._sessions.get(session.host) is not session:
+            return None
+        try:
+            return await asyncio.wait_for(session.ask(question), timeout_s)
+        except (TimeoutError, ConnectionError):
+            return None
+
+    # ------------------------------------------------------------ for clients
+
+    async def needs(self, check: EnvironmentCheck) -> tuple[PlatformNeeds, ...]:
+        """Returns for each platform of the connected hosts what none of them can get."""
+        await self._await_agents()
+        by_platform: defaultdict[Platform, list[AgentSession]] = defaultdict(list)
+        for session, agent in self._connected().items():
+            by_platform[agent.told.platform].append(session)
+        asked = [self._needs_of(platform, by_platform[platform], check) for platform in sorted(by_platform)]
+        return tuple(await asyncio.gather(*asked))
+
+    async def _await_agents(self) -> None:
+        """Waits a moment for hosts that are up but have not reported to this leader, which may be new."""
+        context = self._context
+        until_s = context.clock() + _REACH_S
+        while context.clock() < until_s:
+            up = [host for host in context.state.hosts.values() if host.state == "up"]
+            reported = {session.host for session in self._connected()}
+            if all(host.name in reported for host in up if host.feature_level >= LEVEL_0_4):
+                return
+            await asyncio.sleep(_PAUSE_S)
+
+    async def _needs_of(
+        self, platform: Platform, sessions: list[AgentSession], check: EnvironmentCheck
+    ) -> PlatformNeeds:
+        def question(number: int) -> protocol.ToAgent:
+            return protocol.AskReach(number, check.urls, check.python)
+
+        reachable: set[str] = set()
+        lacks_python = False
+        for some in (sessions[:1], sessions[1:]):  # Mostly the first host reaches everything.
+            for answer in await asyncio.gather(*(self._ask(session, question, _REACH_S) for session in some)):
+                if isinstance(answer, protocol.Reach):
+                    reachable = max(reachable, set(answer.reachable), key=len)  # One host has to fetch all files.
+                    lacks_python |= not answer.has_python
+            if reachable.issuperset(check.urls):
+                break
+        unreachable = tuple(url for url in check.urls if url not in reachable)
+        is_offline = bool(check.urls) and not reachable
+        return PlatformNeeds(*platform, unreachable, needs_python=bool(check.python) and lacks_python and is_offline)
+
+
+def _error_of(failure: Failure) -> str:
+    """Returns the error of the tasks. Its last line is the one that summaries show."""
+    details, _, headline = failure.error.rpartition("\n")
+    return f"{details}\nthe project's environment cannot be installed on {failure.host}: {headline}".strip()
