@@ -45,11 +45,11 @@ class ProjectRuntime:
         except OSError as error:
             log.warning("tasks of projects may be unable to import Depalma: %s", error)
 
-    def worker_command(self, python: str, program: str) -> list[str]:
+    def worker_command(self, python: str, program: str, *arguments: str) -> list[str]:
         """Returns how that Python starts one of Depalma's files, so that the links are what it finds above it."""
         interpreter = python if os.path.isabs(python) else f"{self._environment(python)}/bin/python"
         in_package = os.path.relpath(program, os.path.dirname(depalma.__file__))
-        return [interpreter, f"{self._directory}/site-packages/depalma/{in_package}"]
+        return [interpreter, f"{self._directory}/site-packages/depalma/{in_package}", *arguments]
 
     def variables(self, spec: JobSpec, user: str) -> dict[str, str]:
         """Returns the variables that activate the Python of a job; none if it brings none. Errors: OSError."""
