@@ -26,7 +26,7 @@ from contextlib import nullcontext, suppress
 from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any
 
-if __name__ == "__main__":
+if "depalma" not in sys.modules:  # Started by file name.
     # Depalma must be the agent's, even if this Python has another. For all else, this Python's own packages come first.
     package_root = sys.path[0] = os.path.abspath(f"{__file__}/../../../..")
     import depalma  # noqa: F401
