@@ -8,6 +8,7 @@ from typing import Any
 
 from depalma.client import functions, specs
 from depalma.client.functions import Function
+from depalma.client.project.request import request_of
 from depalma.client.specs import FunctionOptions, bad_option
 from depalma.shipping.stored_value import StoredValue
 
@@ -33,6 +34,7 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
     values = specs.function_fields(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
     if "cwd" in values:
         given["cwd"] = values["cwd"]  # The program may change its directory before the first call.
+    request_of(**specs.take_project_options(values))
     for name, value in given.items():
         if value is not None:
             _check(name, value)

@@ -22,8 +22,9 @@ from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
 from depalma.model import MAX_TASKS, Dependency, JobSpec
+from depalma.model.arrays import Array as Array
+from depalma.model.arrays import parse_array
 from depalma.model.function_names import name_of
-from depalma.model.id_lists import array_bounds
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
 from depalma.model.signals import parse_signal_option
@@ -248,14 +249,6 @@ def size_bytes(size: int | str, option: str = "memory") -> int:
         raise bad_option(option, size, "bytes, or a number with K, M, G or T") from None
 
 
-class Array(Struct, frozen=True):
-    """Which indices an array job has, and how many may run at once (0 = no limit)."""
-
-    first: int = 0
-    count: int = 1
-    max_running: int = 0
-
-
 def array(text: int | str | None) -> Array:
     """Returns an array: None is one task, 1000 is 0 to 999, `"5-9%2"` is 5 to 9, two at once.
 
@@ -265,17 +258,21 @@ def array(text: int | str | None) -> Array:
         return Array()
     if isinstance(text, str) and text.isdigit():
         text = int(text)
-    if isinstance(text, int) and not isinstance(text, bool):
-        made = Array(count=text)
-    else:
-        bounds = array_bounds(text) if isinstance(text, str) else None
-        if not bounds:
-            raise ValueError(f"array: {text!r} given; allowed: a count, or like 0-99 or 0-99%10")
-        first, last, limit = bounds
-        made = Array(first=first, count=last - first + 1, max_running=limit or 0)
-    if not 1 <= made.count <= MAX_TASKS:
-        raise ValueError(f"array: {text!r} has {made.count} tasks; allowed: 1 to {MAX_TASKS}")
-    return made
+    if isinstance(text, str):
+        try:
+            return parse_array(text)
+        except ValueError as error:
+            raise ValueError(f"array: {error}") from None
+    if not isinstance(text, int) or isinstance(text, bool):
+        raise ValueError(f"array: {text!r} given; allowed: a count, or like 0-99 or 0-99%10")
+    if not 1 <= text <= MAX_TASKS:
+        raise ValueError(f"array: {text!r} has {text} tasks; allowed: 1 to {MAX_TASKS}")
+    return Array(tasks=text)
+
+
+def take_project_options(values: dict[str, Any]) -> dict[str, Any]:
+    """Takes out the options that only a client can turn into a field, since that needs the cluster."""
+    return {name: values.pop(name) for name in ("project", "packages", "python") if name in values}
 
 
 class PreparedJob(Struct, frozen=True):
@@ -287,6 +284,7 @@ class PreparedJob(Struct, frozen=True):
     inputs: bytes = b""
     stdin: bytes = b""
     echo: bool | None = None
+    project_options: dict[str, Any] = {}  #: for `ClientProjects.attach`
 
     @property
     def pickles(self) -> list[bytes]:
@@ -314,17 +312,22 @@ def command_job(
         raise bad_option("argv", argv, "a list of the program and its arguments")
     values = fields(options, ("array", "arguments", "command", "cwd"))
     inputs, stdin = packed_inputs(values), read_stdin(values)
+    project = take_project_options(values)
     values.update(argv=tuple(_path_text("argv", part) for part in argv), cwd=_path_text("cwd", cwd))
     if arguments is not None:
         items = _encoded("arguments", arguments)
         return PreparedJob(
-            JobSpec(kind="command", count=len(items), **values), arguments=items, inputs=inputs, stdin=stdin
+            JobSpec(kind="command", count=len(items), **values),
+            arguments=items,
+            inputs=inputs,
+            stdin=stdin,
+            project_options=project,
         )
     chosen = array(indices)
     if chosen.max_running:
         values["max_running"] = chosen.max_running
-    spec = JobSpec(kind="command", count=chosen.count, first_index=chosen.first, **values)
-    return PreparedJob(spec, inputs=inputs, stdin=stdin)
+    spec = JobSpec(kind="command", count=chosen.tasks, first_index=chosen.first, indices=chosen.indices, **values)
+    return PreparedJob(spec, inputs=inputs, stdin=stdin, project_options=project)
 
 
 def packed_items(kind: str, items: Iterable[Any]) -> list[bytes]:
@@ -370,6 +373,7 @@ def function_job(
         raise ValueError("stdin: given for a function; allowed: for commands")
     values = function_fields(options)
     inputs = packed_inputs(values)
+    project = take_project_options(values)
     values.setdefault("name", functions.display_name(function))
     for_executor = is_open
     is_open = values.pop("open", False) or for_executor
@@ -383,8 +387,16 @@ def function_job(
         has_bytecode = is_open or any(isinstance(call, Packed) and call.has_bytecode for call in arguments)
         python = functions.python_version() if has_bytecode else ""
         spec = JobSpec(kind="function", function=name_of(function), python=python, **values)
-        return PreparedJob(spec, arguments=_with_their_code(arguments), inputs=inputs, echo=options.get("echo"))
+        return PreparedJob(
+            spec,
+            arguments=_with_their_code(arguments),
+            inputs=inputs,
+            echo=options.get("echo"),
+            project_options=project,
+        )
     spec = JobSpec(kind="function", python=functions.python_version(), **values)
     if not for_executor:  # there each call brings the code of its own moment
         pickled = functions.with_code(pickled, functions.code_of([pickled, *arguments]))
-    return PreparedJob(spec, function=pickled, arguments=arguments, inputs=inputs, echo=options.get("echo"))
+    return PreparedJob(
+        spec, function=pickled, arguments=arguments, inputs=inputs, echo=options.get("echo"), project_options=project
+    )

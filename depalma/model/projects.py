@@ -1,12 +1,15 @@
 """What a job brings of its user's project: a snapshot of the source, and a locked environment. [pure]
 
 The two are separate, so that editing code never builds anything. Both are made once, at submission
-(`depalma/project/`); hosts only install what they are given.
+(`client/project/`); hosts only install what they are given.
 """
 
 from __future__ import annotations
 
 from msgspec import Struct
+
+#: The directory in a snapshot for what the project's own packages need: `bin`, `metadata`, and `source` from elsewhere.
+OWN_PACKAGES = ".depalma-packages"
 
 
 class CondaPackage(Struct, frozen=True, array_like=True):
@@ -22,7 +25,7 @@ class Environment(Struct, frozen=True, omit_defaults=True, kw_only=True):
     It never holds credentials, or paths of the machine that submitted it.
     """
 
-    #: A request as `uv python find` takes it, such as `3.12` or `3.12.1`; empty if the conda packages decide.
+    #: A request as `uv python find` takes it, such as `3.12` or `3.12.1`. Conda packages bring their own.
     python: str = ""
     #: The text of a `pylock.toml` (PEP 751) for all platforms; empty if no Python packages are needed. A file has a
     #: `url`, or a `path` that is its name in `Project.wheels`. There are no entries for directories or repositories.

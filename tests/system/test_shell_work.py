@@ -58,7 +58,7 @@ def test_a_script_runs_where_it_was_submitted(call: Call, tmp_path: Path) -> Non
     assert "left in its scratch directory: model.txt" in call("submit --wait --in-scratch train.sh").stderr
     assert not Path("model.txt").exists()
     said = call("submit --wait train.sh").stderr
-    assert f"runs in {tmp_path}" in said
+    assert "runs in" not in said, "only the host can tell where it runs"
     assert "ran in a scratch" not in said
     assert Path("model.txt").read_text() == "0.97\n"
     assert re.search(f"Directory +{tmp_path}\n", call("show last.0").stdout)

@@ -16,7 +16,7 @@ from depalma.ctl.render.text_format import ago, clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.job_options import login_name, spec_options
+from depalma.ctl.spec.job_options import OPTION_GROUPS, login_name, spec_options
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 
 _COLUMNS = (
@@ -43,6 +43,7 @@ def cron() -> None:
 
 @cron.command(
     "add",
+    option_groups={"Schedule": ("--zone", "--catch-up", "--overlap"), **OPTION_GROUPS},
     examples=(
         "depalmactl cron add nightly '0 3 * * *' --zone Europe/Berlin -- ./backup",
         "depalmactl cron add poll '*/5 * * * mon-fri' --overlap skip -- ./poll",

@@ -17,7 +17,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import job_spec, read_command
-from depalma.ctl.spec.job_options import spec_options
+from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.standard_streams import has_unread_input, unbuffered
 
@@ -25,6 +25,7 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
 @command(
     "run",
     context_settings=PASS_THROUGH,
+    option_groups=OPTION_GROUPS,
     examples=(
         "depalmactl run -- echo hello",
         "depalmactl run --project . -- python train.py",

@@ -4,85 +4,134 @@ from __future__ import annotations
 
 import shlex
 import shutil
+import sys
+from collections.abc import Sequence
 from typing import Any
 
 import click
 
+from depalma.ctl import ids
 from depalma.ctl.command import PASS_THROUGH, command
-from depalma.ctl.render.output import show_value
+from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
-from depalma.ctl.spec.command_words import follows_dashes, job_spec, read_command
-from depalma.ctl.spec.job_options import spec_options
-from depalma.ctl.spec.post_job import post_job
+from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
+from depalma.ctl.spec.dry_run import show_trial
+from depalma.ctl.spec.job_options import OPTION_GROUPS, spec_options
+from depalma.ctl.spec.post_job import post_job, post_to
+from depalma.ctl.spec.project_options import given_options
+from depalma.ctl.spec.similar_job import changes_of
+from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 
 
 @command(
     "submit",
     context_settings=PASS_THROUGH,
+    option_groups=OPTION_GROUPS,
     examples=(
-        "depalmactl submit --cwd . -- make -j2",
-        "depalmactl submit --name sim --array 0-99%10 --cpus 2 -- ./simulate",
-        "depalmactl submit train.sh --epochs 3      # reads #DEPALMA and #SBATCH lines",
+        "depalmactl submit --project . --gpus 1 --timeout 2d -- python train.py",
+        "depalmactl submit train.sh --epochs 3    # reads its #SBATCH lines",
+        "depalmactl submit --array 0-99%10 --cpus 2 -- ./simulate",
+        "depalmactl submit --like 42 --memory 8G  # job 42 again, with more memory",
+        "depalmactl submit --after 42 --wait -- ./report",
         "id=$(depalmactl submit -q -- sleep 60)",
-        "depalmactl submit --wait -- pytest && echo passed",
-        "depalmactl submit --after 42 --after 43:any -- ./report",
-        "depalmactl submit -f graph.yaml            # jobs that wait for each other, all or none",
     ),
 )
 @spec_options(files=True, hold=True, array=True)
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
-@click.option("--dry-run", is_flag=True, help="Only print where and when it would run; submit nothing.")
-@click.option("-f", "--file", "graph", metavar="GRAPH", help="Submit the jobs of a YAML file.")
+@click.option("--like", metavar="JOB", help="Submit this job again. Other options, or a command, change the copy.")
+@click.option("--dry-run", is_flag=True, help="Print where and when it would run, but submit nothing.")
+@click.option("-f", "--file", "graph", metavar="GRAPH", help="Submit a YAML file of jobs that wait for each other.")
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
 def submit(
-    ctx: click.Context, /, words: tuple[str, ...], wait: bool, dry_run: bool, graph: str | None, **options: Any
+    ctx: click.Context,
+    /,
+    words: tuple[str, ...],
+    wait: bool,
+    dry_run: bool,
+    graph: str | None,
+    like: str | None,
+    **_: Any,
 ) -> None:
     """Submit a job and print its id.
 
-    A text file, `-` (stdin) or `<(…)` is a script: it is sent along, and its `#DEPALMA --option` and `#SBATCH` lines
-    count as options, under those of the command line. One word with blanks or operators is a line for the shell.
-    Anything else, and any file after `--`, is a program on the hosts. `-f` takes a YAML file of jobs that wait for
-    each other.
+    A script is sent with the job, and its `#SBATCH` and `#DEPALMA --option` lines count as options. `-` reads a script
+    from stdin. A command in quotes runs in a shell. What follows `--` is a program on the hosts, and its arguments.
     """
-    session = ctx.find_object(CliSession)
-    assert session is not None
+    session: CliSession = ctx.obj
     session.passes_job_code = wait
     if graph is not None:
         from depalma.ctl.spec.graph import submit_file
 
         submit_file(ctx, session, graph, words, wait=wait)
         return
-    if not words:
-        raise click.UsageError("Missing argument '-- CMD ARG… | SCRIPT ARG…'.", ctx)
-    given = read_command(ctx, words, sends_every_script=True)
-    if given.script:
+
+    given = _command(ctx, words) if words else None
+    if given and given.script:
         wait = session.passes_job_code = wait or "wait" in given.script.sbatch
         dry_run = dry_run or "test-only" in given.script.sbatch
-    elif not (given.is_shell_line or follows_dashes(ctx) or shutil.which(given.words[0])):
-        # Nobody waits for this job, so a mistyped name would be noticed late.
-        hint = f"for a program that only the hosts have: depalmactl submit -- {shlex.join(words)}"
-        raise click.UsageError(f"no such script: {words[0]} ({hint})", ctx)
-    spec = job_spec(ctx, given, upload=not dry_run)
-    if dry_run:
-        from depalma.ctl.spec.dry_run import show_trial
-
-        show_trial(session, spec)
-        return
-    job = post_job(session, spec)
-    announce(session, job, spec.get("count", 1), waits=wait)
-    if wait:
+    if like is not None:
+        job = _submit_like(ctx, like, given, dry_run=dry_run, waits=wait)
+    elif given is not None:
+        job = _submit_new(ctx, given, dry_run=dry_run, waits=wait)
+    else:
+        raise click.UsageError("Missing argument '-- CMD ARG… | SCRIPT ARG…'.", ctx)
+    if wait and job is not None:
         from depalma.ctl.commands.wait import wait_and_exit
 
         wait_and_exit(session, [job])
 
 
-def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False) -> None:
-    """Prints the id on stdout; `--wait` with a program's format prints the finished job instead (one JSON value)."""
-    if not (waits and session.structured):
-        show_value(session, {"id": job, "tasks": tasks}, [], key="id")
-        if not session.structured and session.output != "name":
-            click.echo(job)
-    if not waits and not session.structured:
-        session.narrate(f"submitted job {job} ({count(tasks, 'task')}); see: depalmactl show {job}")
+def _command(ctx: click.Context, words: Sequence[str]) -> Command:
+    given = read_command(ctx, words, sends_every_script=True)
+    is_in_environment = words[0] == "python" and given_options(ctx.params)
+    if not (
+        given.script or given.is_shell_line or follows_dashes(ctx) or is_in_environment or shutil.which(given.words[0])
+    ):
+        # Nobody waits for this job, so a mistyped name would be noticed late.
+        hint = f"for a program that only the hosts have: depalmactl submit -- {shlex.join(words)}"
+        raise click.UsageError(f"no such script: {words[0]} ({hint})", ctx)
+    return given
+
+
+def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: bool) -> int | None:
+    session: CliSession = ctx.obj
+    spec = job_spec(ctx, given, upload=not dry_run)
+    if dry_run:
+        show_trial(session, spec)
+        return None
+    job = post_job(session, spec)
+    announce(session, job, spec.get("count", 1), waits=waits, indices=spec.get("indices", ()))
+    return job
+
+
+def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_run: bool, waits: bool) -> int | None:
+    session: CliSession = ctx.obj
+    earlier = session.get(f"/v1/jobs/{ids.job_id(session, like)}")
+    changes = changes_of(ctx, earlier, given, upload=not dry_run)
+    path = f"/v1/jobs/{earlier['id']}/like"
+    if dry_run:
+        show_trial(session, {"changes": changes}, f"{path}/trial")
+        return None
+    warn_of_unknown_places(session, [changes])
+    job = post_to(session, path, {"changes": changes})
+    tasks = changes.get("count", earlier["tasks"]["total"])
+    announce(session, job, tasks, waits=waits, indices=changes.get("indices", ()))
+    return job
+
+
+def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False, indices: Sequence[int] = ()) -> None:
+    """Says that a job was submitted: in one line at a terminal, and with the bare id on stdout for a script."""
+    if session.structured:
+        if not waits:  # Otherwise the finished job is the one value that is printed.
+            show_value(session, {"id": job, "tasks": tasks}, [], key="id")
+        return
+    show_ids(session, [job])
+    if not waits or sys.stdout.isatty():
+        session.narrate(
+            f"submitted job {job} ({count(tasks, 'task')})" + ("" if waits else f"; see: depalmactl show {job}")
+        )
+    if indices:
+        first, last = f"{job}.0 has index {indices[0]}", f"{job}.{tasks - 1} has index {indices[-1]}"
+        session.narrate(f"its tasks are numbered without gaps: {first}, and {last}")

@@ -27,7 +27,7 @@ from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
-from depalma.ctl.spec.job_options import payload_of, spec_options
+from depalma.ctl.spec.job_options import OPTION_GROUPS, payload_of, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.model.jobs import SCRIPT_START
 
@@ -36,6 +36,15 @@ if TYPE_CHECKING:
 
 Options = dict[str, Any]
 _PRINTING = ("prints", "keep_order", "tag_lines", "tagstring", "ungroup", "line_buffer")
+_OPTION_GROUPS = {
+    "Common options": OPTION_GROUPS["Common options"],
+    "Arguments": ("--arg-file", "--null", "--colsep", "--link", "--no-run-if-empty", "--literal-braces", "--open"),
+    "Following the job": (
+        "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
+        "--resume", "--resume-failed", "--halt",
+    ),
+    **OPTION_GROUPS,
+}  # fmt: skip
 _SHELL_OPERATOR = re.compile(r"\|\|?|&&|2?>>?|<|2>&1|>.*\{.*\}.*|\S*\};")
 
 
@@ -61,6 +70,7 @@ class _Map(CliCommand):
     "map",
     cls=_Map,
     context_settings=PASS_THROUGH,
+    option_groups=_OPTION_GROUPS,
     examples=(
         "depalmactl map 'gzip -k {}' ::: /data/*.log",
         "depalmactl map --project . 'python train.py --rate {}' ::: 0.1 0.01",
@@ -68,6 +78,7 @@ class _Map(CliCommand):
         "depalmactl map --colsep , 'convert {1} {2}' :::: names.csv",
         "depalmactl map --keep-order --tag './fit {1} {2}' ::: a b ::: 0.1 0.2",
         "depalmactl map -j 4 --joblog log --resume-failed ./fetch :::: urls.txt",
+        "depalmactl map 'expr 2 \"*\" {}' ::: $(seq 100)",
     ),
 )
 @click.option("-0", "--null", is_flag=True, help="Read arguments that end with NUL, as find -print0 writes them.")

@@ -15,6 +15,8 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.dependency_options import put_after
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.option_layers import combined, defaults_of
+from depalma.ctl.spec.project_options import project_of
 from depalma.model import saved_text
 from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
 
@@ -81,11 +83,17 @@ def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script
 
 
 def job_spec(
-    ctx: click.Context, command: Command, *, argv: Sequence[str] = (), name: str = "", upload: bool = True
+    ctx: click.Context,
+    command: Command,
+    *,
+    argv: Sequence[str] = (),
+    name: str = "",
+    upload: bool = True,
+    defaults: bool = True,
 ) -> dict[str, Any]:
     """Returns the job of a command with the options of `ctx`, and uploads its files. Errors: click.UsageError.
 
-    `argv` and `name` replace those of the command.
+    `argv` and `name` replace those of the command. `defaults`: whether `[tool.depalma]` applies.
     """
     session: CliSession = ctx.obj
     argv, name = argv or command.argv(), name or command.name
@@ -94,14 +102,16 @@ def job_spec(
         from depalma.ctl.spec.script_job import script_spec
 
         try:
-            spec = script_spec(ctx, command.script, argv, default_name=name, upload=upload)
+            spec = script_spec(ctx, command.script, argv, default_name=name, upload=upload, defaults=defaults)
         except (ScriptError, saved_text.BadText) as error:
             raise click.UsageError(f"{command.words[0]}: {error}", ctx) from error
     else:
-        spec = build_spec(argv, ctx.params, default_name=name)
-        put_after(session, spec, ctx.params)
+        options = combined(ctx, defaults_of(ctx) if defaults else {})
+        project = project_of(session, options, None, upload=upload, defaults=defaults)
+        spec = build_spec(argv, options, default_name=name, project=project)
+        put_after(session, spec, options)
         if upload:
-            stage_files(session, ctx.params, spec)
+            stage_files(session, options, spec)
     _warn_of_slurms_output(session, command, spec.get("outputs", ()))
     return spec
 
@@ -121,7 +131,9 @@ def _must_be_sent(path: str, head: bytes, options: dict[str, Any]) -> bool:
         return _is_only_here(path)
     if options["cwd"] and not os.path.isabs(path) and os.path.abspath(options["cwd"]) != os.getcwd():
         return False  # the path names a file of that directory
-    if not os.access(path, os.X_OK) or not re.match(rb"#![^\r\n]+\n", head) or b"\n#DEPALMA" in head:
+    if not os.access(path, os.X_OK) or not re.match(rb"#![^\r\n]+\n", head):
+        return True
+    if b"\n#DEPALMA" in head or b"\n# /// script" in head:
         return True
     runs_in_scratch = any(options[name] for name in ("in_scratch", "outputs", "scratch", "checkpoint"))
     may_be_found = options["inputs"] or options["cwd"] or os.path.isabs(path)

@@ -10,9 +10,9 @@ from depalma.ctl.render.text_format import count, duration, moment
 from depalma.ctl.session import CliSession
 
 
-def show_trial(session: CliSession, spec: dict[str, Any]) -> None:
+def show_trial(session: CliSession, body: dict[str, Any], path: str = "/v1/trials") -> None:
     """Asks the leader and prints where and when the job would run; nothing is submitted."""
-    view = session.send("POST", "/v1/trials", spec)
+    view = session.send("POST", path, body)
     lines: list[tuple[str, Any]] = [("Tasks", view["tasks"])]
     lines += [("At once", f"{count(tasks, 'task')} on {host}") for host, tasks in view["starting"].items()]
     if view["waiting"]:

@@ -2,46 +2,50 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from depalma.client import submit_directory
 from depalma.client.calls import stored
 from depalma.client.graphs import GraphError, GraphFile, specs_of
+from depalma.client.project.client_projects import ClientProjects
 from depalma.client.specs import PreparedJob
-from depalma.ctl.render.output import show_value
-from depalma.ctl.render.text_format import count
+from depalma.ctl.render.output import show_ids, show_value
+from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
+from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.option_layers import combined, defaults_of
+from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
+from depalma.model.jobs import JobSpec, has_staged_files
 
 
 def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple[str, ...], *, wait: bool) -> None:
     """Submits the jobs of the file, all or none, and prints their ids in its order."""
-    given = [
-        name for name in ctx.params
-        if name not in ("graph", "wait") and ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-    ]  # fmt: skip
-    if words or given:
-        raise click.UsageError("with -f everything about the jobs stands in the file: no command, no other option", ctx)
-    prepared_jobs = _read(ctx, Path(path))
-    names = list(prepared_jobs)
-    specs = [msgspec.to_builtins(session.run(stored(prepared))) for prepared in prepared_jobs.values()]
-    for spec in specs:
-        if not spec.keys() & {"cwd", "inputs", "outputs"} and submit_directory.is_program_here(spec["argv"]):
-            spec["env"] = spec.get("env", {}) | submit_directory.variables()
-    warn_of_unknown_places(session, specs)
-    ids: list[int] = session.post("/v1/graphs", {"jobs": specs})["ids"]
-    if not (wait and session.structured):
-        jobs = [{"name": name, "id": job} for name, job in zip(names, ids, strict=True)]
-        show_value(session, {"jobs": jobs}, [], key="jobs")
-        if not session.structured:
-            click.echo("\n".join(map(str, ids)))
+    typed = {name for name in ctx.params if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE}
+    if words or typed - {"graph", "wait", "project", "packages", "python", "no_project"}:
+        allowed = "no command, no other option than --wait and those of the project"
+        raise click.UsageError(f"with -f everything about the jobs stands in the file: {allowed}", ctx)
+    specs = _specs(ctx, session, Path(path))
+    warn_of_unknown_places(session, list(specs.values()))
+    answer = session.post("/v1/graphs", {"jobs": list(specs.values())})
+    ids: list[int] = answer["ids"]
+    for warning in answer.get("warnings", ()):
+        session.warn(clean(warning))
+
     if not session.structured:
-        listed = ", ".join(f"{name} {job}" for name, job in zip(names, ids, strict=True))
+        show_ids(session, ids)
+        listed = ", ".join(f"{name} {job}" for name, job in zip(specs, ids, strict=True))
         session.narrate(f"submitted {count(len(ids), 'job')}: {listed}")
+    elif not wait:
+        jobs = [{"name": name, "id": job} for name, job in zip(specs, ids, strict=True)]
+        show_value(session, {"jobs": jobs}, [], key="jobs")
     if wait:
         session.be_patient()
         from depalma.ctl.commands.wait import wait_and_exit
@@ -49,11 +53,38 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
         wait_and_exit(session, ids)
 
 
-def _read(ctx: click.Context, path: Path) -> dict[str, PreparedJob]:
+def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dict[str, Any]]:
+    """Returns the jobs of the file by name, as the API takes them, after their files were uploaded."""
+    document, prepared_jobs = _read(ctx, path)
+    default_options = combined(ctx, defaults_of(ctx))
+    defaults = build_spec(["unused"], default_options, default_name="")
+    stage_files(session, default_options, defaults)
+    specs = {}
+    with project_errors():
+        projects = ClientProjects(" ".join(session.connection.masters), given_options(ctx.params), session.narrate)
+        for name, prepared in prepared_jobs.items():
+            prepared = replace(prepared, spec=_with_defaults(prepared.spec, defaults, document["jobs"][name]))
+            spec = session.run(stored(projects.attach(prepared, session.run, in_loop=True)))
+            has_directory = spec.cwd or spec.outputs or has_staged_files(spec)
+            if not has_directory and submit_directory.is_program_here(spec.argv):
+                spec = replace(spec, env=spec.env | submit_directory.variables())
+            specs[name] = msgspec.to_builtins(spec)
+    return specs
+
+
+def _with_defaults(spec: JobSpec, defaults: dict[str, Any], keys: Iterable[str]) -> JobSpec:
+    """Fills in fields that a job's keys do not set. The spec cannot tell these, because it omits such as `gpus: 0`."""
+    given = {key + unit for key in keys for unit in ("", "_bytes", "_max_bytes")}
+    fields = {field: value for field, value in defaults.items() if field not in given} | msgspec.to_builtins(spec)
+    return msgspec.convert(fields | {"env": defaults.get("env", {}) | spec.env}, JobSpec)
+
+
+def _read(ctx: click.Context, path: Path) -> tuple[GraphFile, dict[str, PreparedJob]]:
     from depalma.files import yaml_files
 
     try:
-        return specs_of(yaml_files.load(path, GraphFile))
+        document = yaml_files.load(path, GraphFile)
+        return document, specs_of(document)
     except GraphError as error:
         raise click.UsageError(f"{path}: {error}", ctx) from error
     except FileNotFoundError as error:

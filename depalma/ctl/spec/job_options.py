@@ -15,27 +15,35 @@ import click
 from depalma.client import submit_directory
 from depalma.ctl.option_values import (
     ALL,
-    ARRAY,
     DURATION,
     GPUS,
     SIZE,
     Number,
     Parsed,
-    TaskRange,
     Whole,
     parse_counts,
     parse_env,
     parse_gang,
 )
 from depalma.ctl.session import FORMATS, CliSession
-from depalma.ctl.spec import dependency_options, long_job_options, mail_options
+from depalma.ctl.spec import dependency_options, long_job_options, mail_options, project_options
 from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.time_options import MOMENT
 from depalma.files import whole_files
+from depalma.model.arrays import Array, parse_array
+from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import parse_size_range
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+
+def _parse_array(text: str) -> Array:
+    array = parse_array(text)
+    if "%" in text and not array.max_running:
+        raise ValueError(f"{text!r}: the number of tasks at once, after the %, must be at least 1")
+    return array
+
 
 _COMMON = (
     click.option("--name", metavar="NAME", help="A name for the job (default: the name of the program)."),
@@ -179,6 +187,7 @@ _COMMON = (
     click.option(
         "--in-scratch", is_flag=True, help="Run a script in a scratch directory, even if the host shares yours."
     ),
+    *project_options.OPTIONS,
     *long_job_options.OPTIONS,
     *mail_options.OPTIONS,
     click.option("--user", metavar="USER", help="The user that the job belongs to (default: your login name)."),
@@ -196,7 +205,13 @@ _FILES = (
     click.option("--stderr", metavar="FILE", help="Write stderr to this file on the host."),
 )
 _HOLD = click.option("--hold", is_flag=True, help="Do not start the job until you `release` it.")
-_ARRAY = click.option("--array", type=ARRAY, metavar="A-B[%N]", help="Run one task for each index, at most N at once.")
+_ARRAY = click.option(
+    "--array",
+    type=Parsed("array", _parse_array),
+    metavar="INDICES",
+    help="Run a task for each index, such as 0-99 or 1,3,7-9. It is in $DEPALMA_TASK_INDEX. "
+    "With 0-99%10, ten run at once.",
+)
 _GANG = click.option(
     "--gang",
     is_flag=False,
@@ -249,7 +264,12 @@ def spec_options(
 
 
 def build_spec(
-    argv: Sequence[str], options: dict[str, Any], *, default_name: str, script: bool = False
+    argv: Sequence[str],
+    options: dict[str, Any],
+    *,
+    default_name: str,
+    script: bool = False,
+    project: Project | None = None,
 ) -> dict[str, Any]:
     """Returns the specification of a command job as the API takes it, with the given options only.
 
@@ -259,12 +279,13 @@ def build_spec(
         env = parse_env(options.get("env") or ())
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="'--env'") from error
-    array: TaskRange | None = options.get("array")
+    array: Array | None = options.get("array")
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
         raise click.UsageError("give --cwd or --in-scratch, not both")
     has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
-    if not has_directory and (script or submit_directory.is_program_here(argv)):
+    has_snapshot = project is not None and project.source is not None
+    if not (has_directory or has_snapshot) and (script or submit_directory.is_program_here(argv)):
         if options.get("checkpoint"):
             click.echo(long_job_options.RUNS_IN_SCRATCH, err=True)
         else:
@@ -317,6 +338,8 @@ def build_spec(
     }
     if array is not None:
         spec |= {"count": array.tasks, "first_index": array.first, "max_running": array.max_running or None}
+        spec["indices"] = list(array.indices)
+    spec |= project_options.spec_fields(project, spec)
     return {name: value for name, value in spec.items() if value not in (None, [], {})}
 
 

@@ -21,7 +21,6 @@ from typing import Any
 
 import click
 
-from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue, variables
@@ -29,37 +28,29 @@ from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.dependency_options import put_after
 from depalma.ctl.spec.interpreters import BY_SUFFIX
-from depalma.ctl.spec.job_options import build_spec, spec_options, stage_files
+from depalma.ctl.spec.job_options import build_spec, stage_files
+from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
+from depalma.ctl.spec.project_options import project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
+from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 
-#: Options whose values add up instead of replacing each other.
-_REPEATED = (
-    "tags", "env", "inputs", "outputs", "labels", "prefer", "after", "after_each", "retry_exit_codes", "resources",
-    "alternatives", "limits",
-)  # fmt: skip
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
 
 
-@command("submit", context_settings=PASS_THROUGH, examples=())
-@spec_options(files=True, hold=True, array=True)
-@click.option("--wait", "--dry-run", "-f", "--file", "of_submit", is_flag=True)
-@click.argument("words", nargs=-1)
-def _directive(**_: Any) -> None:
-    """Is never run: it parses the options of a directive."""
-
-
 def script_spec(
-    ctx: click.Context, script: Script, argv: Sequence[str], *, default_name: str, upload: bool
+    ctx: click.Context, script: Script, argv: Sequence[str], *, default_name: str, upload: bool, defaults: bool = False
 ) -> dict[str, Any]:
     """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
     session: CliSession = ctx.obj
     interpreter_of(script.text)
-    options = merged(ctx, script.directives(Lab(session)))
+    options = merged(ctx, script.directives(Lab(session)), defaults=defaults)
     for name in ("array", "gang"):
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
-    spec = build_spec(argv, options, default_name=default_name, script=True)
+    python_script = script if _is_python(script) or _is_for_uv(script) else None
+    project = project_of(session, options, python_script, upload=upload, defaults=defaults)
+    spec = build_spec(argv, options, default_name=default_name, script=True, project=project)
     put_after(session, spec, options)
     lines = []
     if script.slurm:
@@ -79,14 +70,14 @@ def script_spec(
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
         with tempfile.TemporaryDirectory() as directory:
-            write_files(Path(directory), script, lines)
+            write_files(Path(directory), script, lines, project)
             inputs = [*options["inputs"], f"{directory}=.depalma"]
             inputs += [f"{ON_HOST}=.depalma/slurm"] if script.slurm else []
             stage_files(session, options | {"inputs": inputs}, spec)
     return spec
 
 
-def write_files(directory: Path, script: Script, before: Sequence[str] = ()) -> None:
+def write_files(directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None) -> None:
     """Writes the script and what starts it. Errors: ScriptError."""
     name = re.sub(r"[\x00-\x1f\x7f\\]", "_", script.name)
     text = script.text
@@ -95,13 +86,19 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = ()) -> 
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
     (directory / "script" / name).chmod(0o755)
-    (directory / "start").write_bytes(os.fsencode("\n".join([*before, *_start_lines(script, name), ""])))
+    (directory / "start").write_bytes(os.fsencode("\n".join([*before, *_start_lines(script, name, project), ""])))
 
 
-def _start_lines(script: Script, name: str) -> Iterator[str]:
+def _start_lines(script: Script, name: str, project: Project | None) -> Iterator[str]:
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
     # A copy is safe from edits while it runs, but has no neighbours.
-    if script.path and not script.for_slurm and _LOOKS_BESIDE_ITSELF.search(script.text):
+    if script.path and project and project.source:
+        # In a snapshot it has them, and nobody edits it. A script outside of the project is not found there.
+        original = f'"$PWD"/{shlex.quote(os.path.relpath(script.path))}'
+        yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
+        if _is_python(script):  # It differs from the copy if it was saved on Windows.
+            yield f'export PYTHONPATH="$(dirname {original})${{PYTHONPATH:+:$PYTHONPATH}}"'
+    elif script.path and not script.for_slurm and _LOOKS_BESIDE_ITSELF.search(script.text):
         path = script.path.absolute()
         relative = path.relative_to(Path.cwd()).as_posix() if path.is_relative_to(Path.cwd()) else name
         original = f'"$PWD"/{shlex.quote(relative)}'
@@ -111,7 +108,10 @@ def _start_lines(script: Script, name: str) -> Iterator[str]:
     # By `env`, because sh drops variables with such names.
     functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
     interpreter = _named_interpreter(script)
-    if not interpreter:
+    if project and (_is_python(script) or _is_for_uv(script)):  # The project's Python replaces the one after #!.
+        flags = [word for word in interpreter if re.fullmatch("-[BOu]+", word)]
+        interpreter = [project.interpreter or "python3", *flags]
+    elif not interpreter:
         needs_bash = functions or (script.for_slurm and script.path is None)
         interpreter = ["bash" if needs_bash else shell_for(script.text)]
     words = ["env", *functions, *interpreter] if functions else interpreter
@@ -140,40 +140,21 @@ def _is_python(script: Script) -> bool:
     return any(re.search(r"(^|/)(python|pypy)[0-9.]*$", word) for word in _named_interpreter(script))
 
 
-def merged(ctx: click.Context, directives: Sequence[Directive]) -> dict[str, Any]:
-    """Options of the directives, under those of the command line and the environment. Errors: ScriptError.
+def _is_for_uv(script: Script) -> bool:
+    """Returns whether it begins like `#!/usr/bin/env -S uv run --script`."""
+    return bool(re.search(r"\b(uv|pipx) (-\S+ )*run\b(?!.* (ba)?sh$)", " ".join(interpreter_of(script.text))))
 
-    Of the directives the later one wins. What adds up does so in this order, too: the last of several values counts.
-    """
-    script: dict[str, Any] = {}
+
+def merged(ctx: click.Context, directives: Sequence[Directive], *, defaults: bool = False) -> dict[str, Any]:
+    """Returns the options of `ctx` together with those of the directives. Errors: ScriptError."""
+    layers = [defaults_of(ctx)] if defaults else []
     errors = []
     for line, arguments in directives:
         try:
-            inner = _directive.make_context("submit", [*arguments, "--", "-"], parent=ctx.parent)
-            params = inner.params
-            if params.pop("words") != ("-",) or params["of_submit"]:
-                raise click.UsageError("only options that describe the job")
+            layers.append(parse_options(ctx, arguments))
         except click.UsageError as error:
             message = error.format_message().rstrip(".")
             errors.append(at_line(line, message) if line else f"the cluster's setting `slurm`: {message}")
-            continue
-        for name, value in params.items():
-            if inner.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
-                script[name] = _added(name, script[name], value) if name in script else value
     if errors:
         raise ScriptError("\n  ".join(errors))
-    return ctx.params | {
-        name: _added(name, value, ctx.params[name]) if _given(ctx, name) else value for name, value in script.items()
-    }
-
-
-def _added(name: str, first: Any, then: Any) -> Any:
-    """Returns what two of the same option mean: the later one, or both of those that may be repeated."""
-    if name not in _REPEATED:
-        return then
-    return {**first, **then} if isinstance(first, dict) else (*first, *then)
-
-
-def _given(ctx: click.Context, name: str) -> bool:
-    source = ctx.get_parameter_source(name)
-    return source in (click.core.ParameterSource.COMMANDLINE, click.core.ParameterSource.ENVIRONMENT)
+    return combined(ctx, *layers)

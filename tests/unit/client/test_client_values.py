@@ -98,7 +98,7 @@ def test_arrays(text: int | str | None, expected: specs.Array) -> None:
     assert specs.array(text) == expected
 
 
-@pytest.mark.parametrize("bad", [0, -1, "9-5", "1,2", "a", "0-9%", 10_000_001])
+@pytest.mark.parametrize("bad", [0, -1, "9-5", "1,x", "a", "0-9%", 10_000_001])
 def test_bad_arrays_are_refused_by_name(bad: int | str) -> None:
     with pytest.raises(ValueError, match="array: "):
         specs.array(bad)

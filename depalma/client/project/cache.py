@@ -1,0 +1,161 @@
+"""Keeps the resolution of a project on this machine, for as long as the files that it came from do not change."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+
+import depalma
+from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
+from depalma.files.durable import replace_file
+from depalma.model import saved_text
+from depalma.model.environments import ClusterNeeds
+from depalma.model.projects import Environment
+
+_UNUSED_S = 30 * 86400
+_HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and time.
+
+
+class OwnPackage(Struct, frozen=True):
+    """A package in a directory of this machine. It travels as source, so editing it builds nothing."""
+
+    name: str
+    directory: str
+    import_paths: tuple[str, ...]  #: relative to its directory
+
+
+class Delivery(Struct, frozen=True):
+    """What the hosts of a cluster could not download, and the files that the client has fetched for them."""
+
+    checked_at: float
+    needs: ClusterNeeds
+    files: dict[str, str]  #: paths by name
+
+
+class Resolution(Struct, kw_only=True):
+    """The outcome of resolving a project."""
+
+    watched: dict[str, str]  #: the fingerprint of each path that it depends on
+    expires_at: float | None  #: None if a lock has decided all versions
+    environment: Environment
+    packages_from: str
+    package_count: int
+    python: str
+    own_packages: list[OwnPackage]
+    local_files: dict[str, str]  #: package files that no server has: paths by name
+    private_urls: dict[str, str]  #: for URLs in the environment, the form with its credentials
+    deliveries: dict[str, Delivery] = {}  #: by cluster
+
+    def is_current(self) -> bool:
+        """Returns whether resolving again would give the same."""
+        if self.expires_at is not None and time.time() > self.expires_at:
+            return False
+        return all(fingerprint(path) == known for path, known in self.watched.items())
+
+
+class WatchedFiles:
+    """Reads the files that a resolution depends on, and notes them. Also a file that is missing is noted."""
+
+    def __init__(self) -> None:
+        self.fingerprints: dict[str, str] = {}
+
+    def watch(self, path: Path) -> bool:
+        """Notes a file, or the names in a directory. Returns whether it exists."""
+        return bool(self.fingerprints.setdefault(str(path), fingerprint(str(path))))
+
+    def text(self, path: Path) -> str:
+        """Returns a file's text in whatever encoding it was saved; empty if it is missing. Errors: ConfigError."""
+        if not self.watch(path):
+            return ""
+        try:
+            return saved_text.decode(path.read_bytes(), path)
+        except OSError as error:
+            raise ProjectError(f"{path} cannot be read: {error.strerror}") from error
+
+    def toml(self, path: Path) -> dict[str, Any]:
+        """Returns a file's TOML document. Errors: ConfigError."""
+        return parse_toml(self.text(path), path)
+
+
+def fingerprint(path: str) -> str:
+    """Returns a text that changes with a file, or with the names in a directory; empty if there is neither."""
+    if not os.path.exists(path):
+        return ""
+    try:
+        status = os.stat(path)
+        if os.path.isdir(path):
+            return short_hash(sorted(set(os.listdir(path)) - {"__pycache__"}))
+        if status.st_size > _HASHED_BYTES or not os.path.isfile(path):
+            return f"{status.st_size} {status.st_mtime_ns}"
+        return hashlib.sha256(Path(path).read_bytes()).hexdigest()
+    except OSError as error:
+        return str(error)
+
+
+def short_hash(value: object) -> str:
+    """Returns a name for a value that is made of texts and numbers."""
+    return hashlib.sha256(ascii(value).encode()).hexdigest()[:24]
+
+
+class CacheEntry:
+    """The directory for one request. Only its user can read it, since URLs in it may have credentials."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.generated = directory / "generated"  #: metadata and programs of the project's own packages
+        self.downloads = directory / "downloads"
+        self._file = directory / "resolution.json"
+
+    def load(self) -> Resolution | None:
+        """Returns the stored resolution, if it still holds. Otherwise it is removed, before its files are replaced."""
+        with suppress(OSError, msgspec.DecodeError):
+            resolution = msgspec.json.decode(self._file.read_bytes(), type=Resolution)
+            if resolution.is_current():
+                return resolution
+        self._file.unlink(missing_ok=True)
+        return None
+
+    def save(self, resolution: Resolution) -> None:
+        """Stores a resolution."""
+        replace_file(self._file, msgspec.json.encode(resolution))
+
+
+@contextmanager
+def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
+    """Yields the entry of a request. Other submissions of it wait meanwhile, and then find the work done."""
+    variables = sorted(item for item in os.environ.items() if item[0].startswith(("UV_", "CONDA_OVERRIDE_")))
+    key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], depalma.__version__))
+    directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
+    with ExitStack() as stack:
+        try:
+            if not directory.exists():
+                _remove_unused(directory.parent)
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            os.utime(directory)
+            if sys.platform != "win32":
+                import fcntl
+
+                lock = stack.enter_context(open(directory / "lock", "wb"))
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                stack.callback(fcntl.flock, lock, fcntl.LOCK_UN)  # A forked child may have the file open too.
+        except OSError:  # A home that cannot be written only costs time.
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        yield CacheEntry(directory)
+
+
+def _remove_unused(cache: Path) -> None:
+    for directory in cache.glob("*"):
+        with suppress(OSError):  # Another process may be removing it.
+            if time.time() - directory.stat().st_mtime > _UNUSED_S:
+                shutil.rmtree(directory)

@@ -1,0 +1,122 @@
+"""Gives the jobs of a client their project, at a bounded cost for each call."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from depalma.client import functions
+from depalma.client.api_call import ApiCall
+from depalma.client.project.request import (
+    ProjectRequest,
+    default_options,
+    inherited_project,
+    layered,
+    paths_from_top,
+    request_of,
+)
+from depalma.client.specs import PreparedJob
+from depalma.errors import HostMismatch
+from depalma.model.jobs import Project
+from depalma.shipping.pickling import Packed
+
+if TYPE_CHECKING:
+    from depalma.client.project.sending import SentProject
+
+#: Masters drop what no job names after a minute at the earliest, so a project is sent again well before that.
+_STORED_S = 30.0
+#: Single calls without a pause of this length are a loop. A loop spends only a share of its time on looking for edits,
+#: after some time in advance.
+_PAUSE_S = 0.25
+_SHARE = 0.01
+_ADVANCE_S = 0.02
+
+
+def _tell_terminal(text: str) -> None:
+    if sys.stderr is not None and (sys.stderr.isatty() or "ipykernel" in sys.modules):
+        sys.stderr.write(f"depalma: {text}\n")
+
+
+class ClientProjects:
+    """The projects of one client. `options` are its `project`, `packages` and `python`. Errors: ConfigError.
+
+    Threads need no lock here: at worst, two of them send the same project.
+    """
+
+    def __init__(self, cluster: str, options: Mapping[str, Any], tell: Callable[[str], None] = _tell_terminal) -> None:
+        self._cluster = cluster
+        self._tell = tell
+        self._options = {name: value for name, value in options.items() if value is not None}
+        self._sent: dict[ProjectRequest, tuple[SentProject, float]] = {}  #: with when, by the wall clock
+        self._called_s = 0.0
+        self._credit_s = _ADVANCE_S
+        self._inherited = None if self._options else inherited_project()
+        if self._options:  # Mistakes show at once, and a later change of directory has no effect.
+            self._default = self._request_for({})
+
+    @cached_property
+    def _default(self) -> ProjectRequest | None:
+        return self._request_for({})
+
+    def _request_for(self, of_job: Mapping[str, Any]) -> ProjectRequest | None:
+        return request_of(**layered(default_options(), self._options, of_job))
+
+    def has_project(self, prepared: PreparedJob) -> bool:
+        """Returns False if `attach` has nothing to do."""
+        return bool(prepared.project_options or self._inherited or self._default)
+
+    def attach(
+        self, prepared: PreparedJob, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool = False
+    ) -> PreparedJob:
+        """Returns the job with its project, which the cluster then has. `in_loop`: it may be one of many calls.
+
+        Errors: ConfigError, HostMismatch, Rejected, NoLeader.
+        """
+        if self._inherited and not prepared.project_options:
+            return _with_project(prepared, self._inherited)
+        request = self._request_for(prepared.project_options) if prepared.project_options else self._default
+        if request is None:
+            return prepared
+        sent, sent_at = self._sent.get(request, (None, 0.0))
+        if sent is None or not (in_loop and 0 <= time.time() - sent_at < _STORED_S and self._seems_current(sent)):
+            from depalma.client.project.sending import Cluster, SentProject
+
+            sent = SentProject(request, Cluster(self._cluster, run, self._tell))
+            self._sent = {request: (sent, time.time())}
+        self._called_s = time.monotonic()
+        return _with_project(prepared, sent.project)
+
+    def _seems_current(self, sent: SentProject) -> bool:
+        began_s = time.monotonic()
+        pause_s = began_s - self._called_s
+        self._credit_s = _ADVANCE_S if pause_s > _PAUSE_S else min(_ADVANCE_S, self._credit_s + pause_s * _SHARE)
+        if self._credit_s <= 0:
+            return True
+        is_current = sent.is_current()
+        if is_current:
+            self._credit_s -= time.monotonic() - began_s
+        return is_current
+
+
+def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:
+    spec = prepared.spec
+    # Calls that are added to an open job later may have bytecode too.
+    has_bytecode = spec.open or any(isinstance(one, Packed) and one.has_bytecode for one in prepared.pickles)
+    if spec.kind == "function" and has_bytecode:
+        own = functions.python_version()
+        if project.interpreter:
+            project = replace(project, python=own)  # Only the worker can compare it.
+        elif project.python.rstrip("t").split(".")[:2] != own.split("."):
+            has = f"Python {project.python}" if project.python else "no Python"
+            raise HostMismatch(
+                f"the project has {has}, but this program runs on Python {own}, whose code no other version can run. "
+                f'Start the program in the project, as with `uv run`, or pass python="{own}"'
+            )
+    # `python` would be compared with the agents' own Python.
+    spec = replace(spec, project=project, python="", **paths_from_top(project.directory, spec.outputs, spec.checkpoint))
+    return replace(prepared, spec=spec)

@@ -1,0 +1,108 @@
+"""Has micromamba solve an `environment.yml`, once for each platform of the cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from packaging.utils import canonicalize_name
+
+from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.request import ProjectError
+from depalma.files import yaml_files
+from depalma.files.package_files import PackageProblem
+from depalma.model.environments import Platform
+from depalma.model.projects import CondaPackage
+
+#: Well-known packages that PyPI has under another name.
+_PYPI_NAMES = {"pytorch": "torch", "matplotlib-base": "matplotlib", "pytables": "tables", "msgpack-python": "msgpack"}
+
+
+class CondaSolution(NamedTuple):
+    """A solved `environment.yml`."""
+
+    packages: dict[str, tuple[CondaPackage, ...]]  #: by platform
+    python: str  #: empty if it has no Python
+    provided: dict[str, str]  #: the version of each Python package in it
+    pip: list[str]  #: the lines of its section `pip`, which are still to be resolved
+
+
+def micromamba_program() -> str:
+    """Returns the path of micromamba. Errors: ProjectError."""
+    # Its installer makes it a function of the shell, and sets this variable.
+    found = shutil.which("micromamba") or shutil.which(os.environ.get("MAMBA_EXE") or "micromamba")
+    if found is None:
+        raise ProjectError("an environment.yml needs the program micromamba on this machine, and it is not on PATH")
+    return found
+
+
+def solve(file: Path, python: str, platforms: Sequence[Platform], watched: WatchedFiles) -> CondaSolution:
+    """Solves the file; `python` replaces the version that it names. Errors: ConfigError, PackageProblem."""
+    document = yaml_files.parse(watched.text(file), Any, where=str(file))
+    if not isinstance(document, dict) or not isinstance(document.get("dependencies"), list):
+        raise ProjectError(f"{file} needs a list of packages under 'dependencies:'")
+    channels = _texts(document.get("channels") or ["conda-forge"], file, "channels")
+    specs, pip = [], []
+    for entry in document["dependencies"]:
+        if isinstance(entry, dict) and set(entry) == {"pip"}:
+            pip += _texts(entry["pip"] or [], file, "pip")
+            specs.append("python")
+        elif entry is not None:
+            specs += _texts([entry], file, "dependencies")
+    if python:
+        specs = [spec for spec in specs if not re.match(r"python(?![\w.-])", spec)] + [f"python={python}"]
+
+    packages: dict[str, tuple[CondaPackage, ...]] = {}
+    provided: dict[str, str] = {}
+    # What runs with the oldest glibc of a kind of machine runs on all of that kind.
+    for platform in sorted(platforms, key=lambda one: (len(one.libc), one.libc)):
+        if platform.conda_name in packages or not platform.libc.startswith("glibc"):
+            continue
+        records = _solve_for(platform, channels, specs)
+        packages[platform.conda_name] = tuple(CondaPackage(one["url"], one.get("sha256") or "") for one in records)
+        for record in records:
+            if record["name"] == "python":
+                python = ".".join(record["version"].split(".")[:2])
+                specs.append(f"python={python}")  # for the other platforms
+            elif any(need.split()[0] == "python" for need in record["depends"]):
+                provided[canonicalize_name(_PYPI_NAMES.get(record["name"], record["name"]))] = record["version"]
+    if not packages:
+        raise ProjectError(f"{file} cannot be used: conda's packages need glibc, and no host has that")
+    return CondaSolution(packages, python, provided, pip)
+
+
+def _texts(given: object, file: Path, key: str) -> list[str]:
+    if not isinstance(given, list) or not all(isinstance(one, str) for one in given):
+        raise ProjectError(f"{file}: '{key}' must be a list of names, but has {given!r}")
+    return [os.path.expandvars(one) for one in given]
+
+
+def _solve_for(platform: Platform, channels: list[str], specs: list[str]) -> list[dict[str, Any]]:
+    variables = {**os.environ, "CONDA_OVERRIDE_GLIBC": platform.libc.split()[1]}
+    with tempfile.TemporaryDirectory() as temporary:
+        # A file, because other users can read a command line, and a channel may have a token. JSON is YAML.
+        file = Path(temporary, "environment.yml")
+        file.write_text(json.dumps({"channels": [*channels, "nodefaults"], "dependencies": specs}))
+        words = ["create", "--dry-run", "--json", "--yes", "--platform", platform.conda_name]
+        words += ["--prefix", f"{temporary}/unused", "--file", str(file)]
+        done = subprocess.run(
+            [micromamba_program(), *words], env=variables, stdin=subprocess.DEVNULL, capture_output=True, check=False
+        )
+    try:
+        answer = json.loads(done.stdout)
+    except ValueError:
+        answer = {}
+    if done.returncode or not answer.get("success"):
+        problems = answer.get("solver_problems") or [
+            entry.get("message", "") for entry in answer.get("log_history", ())
+        ]
+        raise PackageProblem("\n".join(problems) or done.stderr.decode(errors="replace").strip())
+    records: list[dict[str, Any]] = answer.get("actions", {}).get("LINK", [])
+    return records

@@ -1,0 +1,100 @@
+"""The credentials of private indexes. They are used on this machine, and are taken out of all that leaves it."""
+
+from __future__ import annotations
+
+import base64
+import netrc
+import os
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.request import parse_toml, table_at
+from depalma.errors import ConfigError
+
+_URL = r"""\b(?:https?|ssh)://[^\s"'`<>]+"""
+_CONFIGURATION_SUFFIXES = (".toml", ".txt", ".in", ".yml", ".yaml")
+
+
+def server_of(url: str) -> str:
+    """Returns the scheme, host and port of a URL."""
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+
+
+def without_login(url: str) -> str:
+    """Returns a URL without `user:password@`."""
+    return re.sub(r"^(\w+://)[^/]*@", r"\1", url)
+
+
+def public_url(url: str) -> str:
+    """Returns a URL without a login, a signature in its query, or the token of a conda channel."""
+    url = re.split("[?#]", without_login(url))[0]
+    return re.sub(r"/t/[^/]+(?=/.*\.(conda|tar\.bz2)$)", "", url)
+
+
+def without_credentials(message: str) -> str:
+    """Returns a message in which all URLs are public."""
+    return re.sub(_URL, lambda url: public_url(url[0]), message)
+
+
+class Credentials:
+    """The logins that uv has used too: those in URLs, in `UV_INDEX_NAME_PASSWORD`, of `uv auth`, and in `.netrc`."""
+
+    def __init__(self, paths: Iterable[str], texts: Iterable[str]) -> None:
+        self._logins: dict[str, str] = {}  #: `user:password` by server
+        data_home = os.environ.get("XDG_DATA_HOME") or os.path.expanduser("~/.local/share")
+        store = os.environ.get("UV_CREDENTIALS_DIR") or f"{data_home}/uv/credentials"
+        for path in (f"{store}/credentials.toml", *paths):
+            if path.endswith(_CONFIGURATION_SUFFIXES):
+                with suppress(ConfigError):  # Then uv has not used it either.
+                    self._read(WatchedFiles().text(Path(path)))
+        for text in (*texts, *(value for name, value in os.environ.items() if name.startswith("UV_"))):
+            self._read(text)
+
+    def _read(self, text: str) -> None:
+        text = os.path.expandvars(re.sub(r"(?m)^\s*#.*", "", text))
+        for match in re.finditer(rf"(?:([\w-]+)=)?({_URL})", text):  # UV_INDEX has the form NAME=URL.
+            self._add_index(match[1] or "", match[2])
+        try:
+            document = parse_toml(text, "")
+        except ConfigError:
+            return
+        for index in (table_at(document, "tool", "uv") or document).get("index", ()):
+            self._add_index(index.get("name", ""), index.get("url", ""))
+        for stored in document.get("credential", ()):
+            self._add(stored.get("service", ""), stored.get("username", ""), stored.get("password", ""))
+
+    def _add_index(self, name: str, url: str) -> None:
+        with suppress(ValueError):  # It only looks like a URL.
+            parts = urlsplit(url)
+            prefix = f"UV_INDEX_{re.sub('[^A-Z0-9]', '_', name.upper())}_"
+            user = os.environ.get(prefix + "USERNAME") or unquote(parts.username or "")
+            self._add(url, user, os.environ.get(prefix + "PASSWORD") or unquote(parts.password or ""))
+
+    def _add(self, url: str, user: str, password: str) -> None:
+        if (user or password) and url.startswith("http"):
+            self._logins[server_of(url)] = f"{user}:{password}"
+
+    def has_login(self, url: str) -> bool:
+        """Returns whether the project or uv's settings have a login for the server of a URL."""
+        return server_of(url) in self._logins
+
+    def headers_for(self, url: str) -> dict[str, str]:
+        """Returns the headers for a download."""
+        login = self._logins.get(server_of(url)) or _netrc_login(url)
+        return {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"} if login else {}
+
+
+def _netrc_login(url: str) -> str:
+    try:
+        entry = netrc.netrc(os.environ.get("NETRC")).authenticators(urlsplit(url).hostname or "")
+    except (OSError, netrc.NetrcParseError):
+        return ""
+    if entry is None:
+        return ""
+    user, _account, password = entry
+    return f"{user}:{password}"

@@ -1,0 +1,129 @@
+"""Fetches the files of an environment that the hosts cannot: they reach no index, or it needs credentials."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+import tomllib
+from collections.abc import Callable
+from pathlib import Path
+
+from depalma.client.project.cache import CacheEntry, Delivery, Resolution
+from depalma.client.project.conda import micromamba_program
+from depalma.client.project.credentials import Credentials, server_of, without_credentials, without_login
+from depalma.client.project.local_packages import local_interpreter
+from depalma.client.project.lock import file_entries
+from depalma.client.project.request import ProjectError, ProjectRequest
+from depalma.files import package_files
+from depalma.files.package_files import PackageFile, PackageProblem, Target
+from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform, PlatformNeeds
+
+
+class Fetcher:
+    """Fetches for one resolution, into its cache entry. `tell` takes lines for the user."""
+
+    def __init__(
+        self, request: ProjectRequest, resolution: Resolution, entry: CacheEntry, tell: Callable[[str], None]
+    ) -> None:
+        self._resolution = resolution
+        self._environment = resolution.environment
+        self._downloads = entry.downloads
+        self._tell = tell
+        texts = [*request.packages, request.script_metadata or "", *resolution.private_urls.values()]
+        self._credentials = Credentials(resolution.watched, texts)
+
+    def question(self) -> EnvironmentCheck:
+        """Returns what to ask the cluster: a file of each public server, and the Python."""
+        packages = tomllib.loads(self._environment.pylock).get("packages", ())
+        urls = [file["url"] for package in packages for file in file_entries(package) if "url" in file]
+        urls += [package.url for of_platform in self._environment.conda.values() for package in of_platform]
+        by_server = {server_of(url): url for url in urls if not self._is_private(url)}
+        return EnvironmentCheck(tuple(by_server.values()), "" if self._environment.conda else self._resolution.python)
+
+    def _is_private(self, url: str) -> bool:
+        return url in self._resolution.private_urls or self._credentials.has_login(url)
+
+    def fetch(self, needs: ClusterNeeds) -> Delivery:
+        """Returns the files that have to go with a job on that cluster. Errors: ProjectError."""
+        self._downloads.mkdir(exist_ok=True)
+        paths: list[Path] = []
+        unusable: list[PackageProblem] = []
+        # While no host is there to ask, the best guess is that they are like this machine.
+        platforms = needs.platforms or [PlatformNeeds(*likely_platform(), (), False)]
+        for of_platform in platforms:
+            platform = Platform(of_platform.machine, of_platform.libc)
+            try:
+                files = self._files_for(platform)
+            except PackageProblem as problem:  # The job can still run on the other platforms.
+                unusable.append(problem)
+                continue
+            closed = {server_of(url) for url in of_platform.unreachable}
+            wanted = [one for one in files if one.url and (self._is_private(one.url) or server_of(one.url) in closed)]
+            paths += self._download(wanted, platform)
+            if of_platform.needs_python:
+                paths += self._python_for(platform)
+        if len(unusable) == len(platforms):
+            raise ProjectError(f"no host can install the project's packages: {unusable[0]}")
+
+        by_name = {path.name: str(path) for path in paths}
+        if sys.platform == "linux" and likely_platform().conda_name in self._environment.conda:
+            by_name[f"micromamba-{likely_platform().conda_name}"] = micromamba_program()
+        self._remove_all_but(by_name)
+        return Delivery(time.time(), needs, by_name)
+
+    def _files_for(self, platform: Platform) -> list[PackageFile]:
+        conda = self._environment.conda.get(platform.conda_name, ())
+        files = [package_files.package_file(package.url, package.sha256) for package in conda]
+        if self._environment.pylock:
+            files += package_files.files_of(self._environment.pylock, self._resolution.python, platform)
+        return files
+
+    def _download(self, files: list[PackageFile], platform: Platform) -> list[Path]:
+        if not all((self._downloads / file.name).exists() for file in files):
+            self._tell(f"downloading the packages that the hosts cannot get themselves ({len(files)})")
+        private = self._resolution.private_urls
+        with_tokens = [file._replace(url=without_login(private.get(file.url, file.url))) for file in files]
+        try:
+            package_files.download(with_tokens, self._downloads, self._credentials.headers_for)
+        except (PackageProblem, OSError) as error:
+            cause = without_credentials(str(error))
+            raise ProjectError(f"neither the hosts nor this machine can download a package: {cause}") from None
+        sources = [file for file in files if file.package and not file.is_wheel]
+        wheels = [self._wheel_of(source, platform) for source in sources]
+        return [self._downloads / name for name in (*(file.name for file in files), *wheels) if name]
+
+    def _wheel_of(self, source: PackageFile, platform: Platform) -> str | None:
+        """Builds a package without a wheel here, since a host without an index cannot get the tools for that."""
+        python = self._resolution.python
+        target = Target(python, platform)
+        if target.wheel_for(source, os.listdir(self._downloads)) is None:
+            self._tell(f"building {source.package}, which has no wheel")
+            try:
+                package_files.build_wheel(self._downloads / source.name, local_interpreter(python), self._downloads)
+            except PackageProblem as problem:
+                self._tell(f"that failed here, so a host will try it:\n{without_credentials(str(problem))}")
+        return target.wheel_for(source, os.listdir(self._downloads))
+
+    def _python_for(self, platform: Platform) -> list[Path]:
+        python = self._resolution.python
+        directory = self._downloads / f"python-{python}-{platform.machine}-{platform.libc.split()[0]}"
+        if not any(directory.glob("*.tar.*")):
+            self._tell(f"downloading Python {python}, which the hosts do not have")
+            try:
+                package_files.fetch_python(python, platform, directory)
+            except PackageProblem as problem:
+                self._tell(f"that failed here, so a host will try it:\n{without_credentials(str(problem))}")
+        return list(directory.glob("*.tar.*"))
+
+    def _remove_all_but(self, names: dict[str, str]) -> None:
+        """Removes the downloads of earlier versions of the project."""
+        wanted = set(names).union(*(delivery.files for delivery in self._resolution.deliveries.values()))
+        for path in self._downloads.iterdir():
+            if path.is_file() and path.name not in wanted:
+                path.unlink()
+
+
+def likely_platform() -> Platform:
+    """Returns the platform of this machine, or the most common one if this machine could not be a host."""
+    return package_files.this_platform() if sys.platform == "linux" else Platform("x86_64", "glibc 2.28")

@@ -1,0 +1,163 @@
+"""The packages of a lock that hosts cannot download: directories of this machine, and Git repositories."""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import shutil
+import sys
+import tempfile
+from functools import cached_property, partial
+from importlib.metadata import PathDistribution
+from pathlib import Path
+
+from depalma.client.project.cache import CacheEntry, OwnPackage, WatchedFiles, short_hash
+from depalma.client.project.credentials import Credentials, server_of, without_login
+from depalma.client.project.lock import Package
+from depalma.client.project.request import ProjectError
+from depalma.client.project.snapshot import Snapshot
+from depalma.files.package_files import PackageProblem, run_tool, uv_program
+
+_BUILD_FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
+
+
+class LocalPackages:
+    """Prepares such packages in a cache entry. Errors of all methods: ConfigError, PackageProblem, OSError."""
+
+    def __init__(self, entry: CacheEntry, python: str, watched: WatchedFiles, credentials: Credentials) -> None:
+        self.own: list[OwnPackage] = []
+        self._entry = entry
+        self._python = python
+        self._watched = watched
+        self._credentials = credentials
+        shutil.rmtree(entry.generated, ignore_errors=True)
+
+    def prepare(self, package: Package) -> Package | None:
+        """Returns a package with files that hosts can install; None if it goes with the source, as one of `own`."""
+        if "vcs" in package:
+            return self._of_repository(package)
+        if "directory" not in package:
+            return package
+        directory = Path(package["directory"]["path"], package["directory"].get("subdirectory", "")).resolve()
+        for name in _BUILD_FILES:
+            self._watched.watch(directory / name)
+        if self._add_as_source(package["name"], directory):
+            return None
+
+        # It has compiled parts, so any edit may need a new build.
+        built = self._entry.directory / "built" / package["name"]
+        self._build(directory, built)
+        for found in Snapshot(directory).files:
+            self._watched.watch(directory / found.name)
+        return _with_files(package, built)
+
+    def _add_as_source(self, name: str, directory: Path) -> bool:
+        """Learns from an editable installation where the modules are. Returns False unless it is pure Python."""
+        with tempfile.TemporaryDirectory() as temporary:
+            target = Path(temporary)
+            words = [
+                "--quiet",
+                "--no-deps",
+                "--python",
+                self._interpreter,
+                "--python-version",
+                self._python.rstrip("t"),
+            ]
+            run_tool(uv_program(), "--directory", directory, "pip", "install", *words, "--target", target, "-e", ".")
+            (metadata,) = target.glob("*.dist-info")
+            import_paths = _import_paths(target, directory)
+            if import_paths is None or "-none-any" not in (metadata / "WHEEL").read_text("utf-8"):
+                return False
+
+            # The other files of the metadata name paths of this machine.
+            for file in (*metadata.glob("METADATA"), *metadata.glob("entry_points.txt")):
+                self._generate(f"metadata/{metadata.name}/{file.name}", file.read_text("utf-8"))
+            for point in PathDistribution(metadata).entry_points.select(group="console_scripts"):
+                lines = [
+                    "#!/usr/bin/env python3",
+                    f"from {point.module} import {point.attr.partition('.')[0]}",
+                    "if __name__ == '__main__':",
+                    f"    raise SystemExit({point.attr}())\n",
+                ]
+                self._generate(f"bin/{point.name}", "\n".join(lines)).chmod(0o755)
+        self.own.append(OwnPackage(name, str(directory), import_paths))
+        return True
+
+    def _generate(self, name: str, text: str) -> Path:
+        file = self._entry.generated / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(text.encode())
+        return file
+
+    def _of_repository(self, package: Package) -> Package:
+        vcs = package["vcs"]
+        url, commit = vcs.get("url") or vcs.get("path", ""), vcs.get("commit-id", "")
+        if vcs.get("type") != "git" or not re.fullmatch("[0-9a-f]+", commit):
+            raise ProjectError(f"{package['name']} comes from a repository, but not from a commit of Git")
+        # Builds are seldom reproducible, so building the same commit again would make another environment.
+        built = self._entry.directory / "built" / short_hash((package["name"], commit, self._python))
+        if not built.exists():
+            variables = {"GIT_TERMINAL_PROMPT": "0"}
+            if self._credentials.has_login(url):  # Other users could read it on a command line.
+                header = f"Authorization: {self._credentials.headers_for(url)['Authorization']}"
+                setting = f"http.{server_of(url)}.extraHeader"
+                variables |= {"GIT_CONFIG_COUNT": "1", "GIT_CONFIG_KEY_0": setting, "GIT_CONFIG_VALUE_0": header}
+                url = without_login(url)
+            with tempfile.TemporaryDirectory() as clone:
+                git = partial(run_tool, "git", "-C", clone, variables=variables)
+                git("clone", "--no-checkout", "--filter=blob:none", "--", url, ".")
+                git("fetch", "origin", commit)  # It may be on no branch, like that of a pull request.
+                git("checkout", commit)
+                git("submodule", "update", "--init", "--recursive")
+                self._build(Path(clone, vcs.get("subdirectory", "")), built)
+        return _with_files(package, built)
+
+    def _build(self, source: Path, target: Path) -> None:
+        partial_build = target.with_name("partial")
+        for directory in (target, partial_build):
+            shutil.rmtree(directory, ignore_errors=True)
+        words = ["--sdist", "--wheel", "--python", self._interpreter]
+        run_tool(uv_program(), "--directory", source, "build", *words, "--out-dir", partial_build)
+        partial_build.rename(target)
+
+    @cached_property
+    def _interpreter(self) -> str:
+        return local_interpreter(self._python)
+
+
+def local_interpreter(version: str) -> str:
+    """Returns the path of that Python on this machine, or else of the caller's, which can build pure packages too."""
+    if version == f"3.{sys.version_info.minor}":
+        return sys.executable
+    try:
+        return run_tool(uv_program(), "python", "find", "--no-project", version)
+    except PackageProblem:
+        return sys.executable
+
+
+def _import_paths(installation: Path, directory: Path) -> tuple[str, ...] | None:
+    """Returns the directories from which an editable installation imports; None if no directories can stand for it."""
+    lines = [line.strip() for file in installation.glob("*.pth") for line in file.read_text("utf-8").splitlines()]
+    paths = {Path(line).resolve() for line in lines if os.path.isabs(line)}
+    # For a flat layout, setuptools writes an import hook with a table of the modules instead.
+    for hook in installation.glob("__editable__*.py"):
+        table = re.search(r"(?m)^MAPPING\b[^=]*= (\{.*\})$", hook.read_text("utf-8"))
+        for module, place in ast.literal_eval(table[1] if table else "{}").items():
+            parts = tuple(module.split("."))
+            if Path(place).parts[-len(parts) :] != parts:  # Its directory has another name.
+                return None
+            paths.add(Path(place).parents[len(parts) - 1].resolve())
+    has_unknown_hook = not paths and any(lines) and not any(installation.glob("__editable__*"))
+    if has_unknown_hook or not all(path.is_relative_to(directory) for path in paths):
+        return None
+    return tuple(sorted(path.relative_to(directory).as_posix() for path in paths)) or (".",)
+
+
+def _with_files(package: Package, built: Path) -> Package:
+    (wheel,) = built.glob("*.whl")
+    result = {key: package[key] for key in ("name", "marker") if key in package}
+    result |= {"version": wheel.name.split("-")[1], "wheels": [{"path": str(wheel)}]}
+    if not wheel.name.endswith("-none-any.whl"):  # Hosts of other platforms build their own.
+        result["sdist"] = {"path": str(next(built.glob("*.tar.gz")))}
+    return result

@@ -1,0 +1,46 @@
+"""Which Python a project has."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from packaging.specifiers import InvalidSpecifier, SpecifierSet
+
+from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.request import ProjectError
+
+_MINOR_VERSIONS = range(8, 30)
+
+
+def choose_python(directories: Sequence[Path], requires: object, watched: WatchedFiles) -> str:
+    """Returns the version that uv would take: that of `.python-version`, or of `.venv`, or one that fits `requires`.
+
+    `directories` are the project's, and those above it in its workspace. Errors: ConfigError.
+    """
+    try:
+        allowed = SpecifierSet(str(requires or ""))
+    except InvalidSpecifier:
+        raise ProjectError(f'requires-python is {requires!r}, but must be like ">=3.12"') from None
+    fitting = [minor for minor in _MINOR_VERSIONS if any(f"3.{minor}.{patch}" in allowed for patch in range(40))]
+    if not fitting:
+        raise ProjectError(f"requires-python is {requires!r}, which no Python from 3.{_MINOR_VERSIONS[0]} on fits")
+
+    for directory in directories:
+        file = directory / ".python-version"
+        # pyenv also keeps names of its environments there, which say nothing to us.
+        pinned = re.search(r"(?m)^\s*(?:c?python[-@]?)?(3\.([0-9]+)(?:\.[0-9]+)?t?)\b", watched.text(file))
+        if pinned and int(pinned[2]) not in fitting:
+            raise ProjectError(
+                f"{file} asks for Python {pinned[1]}, but the project needs {requires or '3.8 or later'}"
+            )
+        if pinned:
+            return pinned[1]
+    for directory in directories:
+        used = re.search(r"(?m)^version(?:_info)? = 3\.([0-9]+)", watched.text(directory / ".venv" / "pyvenv.cfg"))
+        if used and int(used[1]) in fitting:
+            return f"3.{used[1]}"
+    # The caller's own is best, since functions cannot be sent to another one.
+    return f"3.{min(fitting, key=lambda minor: abs(minor - sys.version_info.minor))}"

@@ -1,0 +1,227 @@
+"""What a user asks for with the options of a project, and the table `[tool.depalma]` that holds their defaults.
+
+Every submission imports this, so it imports little.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from depalma.errors import ConfigError
+from depalma.model import saved_text
+from depalma.model.jobs import Project
+from depalma.model.nesting import JOB_PROJECT
+
+#: Instead of a directory: the packages of the caller's own environment.
+INSTALLED = "installed"
+#: The keys of `[tool.depalma]` that Python programs use too. `with` and `packages` mean the same.
+PROJECT_KEYS = ("project", "with", "packages", "python")
+#: A directory with one of these is the top of a project.
+_PROJECT_FILES = ("pyproject.toml", "pylock.toml", "requirements.txt", "environment.yml", "environment.yaml")
+#: As in PEP 723, but blanks at the end of a line do not hide the block.
+_SCRIPT_METADATA = r"(?m)^# /// script[ \t]*\n(?P<lines>(?:^#(?: .*)?\n)*)^# ///[ \t]*$"
+
+
+class ProjectError(ConfigError):
+    """The project cannot be submitted as it is."""
+
+
+class ProjectRequest(NamedTuple):
+    """The project that a job is to get. All paths are absolute."""
+
+    root: str = ""  #: the directory of the snapshot; empty = none is taken
+    here: str = ""  #: the caller's directory
+    packages_from: str = ""  #: a file or INSTALLED; empty = whatever the root has
+    script_metadata: str | None = None  #: the inline TOML of the script that `packages_from` names
+    packages: tuple[str, ...] = ()  #: further requirements
+    python: str = ""  #: a version that replaces the project's own
+    interpreter: str = ""  #: a Python that the hosts share; nothing is installed then
+    caller_prefix: str = ""  #: the environment that INSTALLED means; empty = that of this process
+
+
+class Settings(NamedTuple):
+    """The table `[tool.depalma]` of a `pyproject.toml`."""
+
+    file: Path
+    table: dict[str, Any]
+
+    def project_options(self) -> dict[str, Any]:
+        """Returns its `project`, `with` and `python`, as the options of `request_of`. Errors: ProjectError."""
+        project = self._value("project", bool | str, "true, false, or a path in quotes")
+        if project is True:
+            project = "."
+        if project and project != INSTALLED:
+            project = str(self.file.parent / os.path.expanduser(project))
+        packages = self._value(
+            "with" if "with" in self.table else "packages", list | str, 'a list of packages, such as ["numpy"]'
+        )
+        python = self._value("python", str, 'a path or a version in quotes, such as "3.12"')
+        if python and "/" in python and not python.startswith(("/", "~")):
+            python = str(self.file.parent / python)
+        options = {"project": project, "packages": packages, "python": python}
+        return {name: value for name, value in options.items() if value is not None}
+
+    def _value(self, key: str, kind: Any, allowed: str) -> Any:
+        value = self.table.get(key)
+        if value is not None and not isinstance(value, kind):
+            raise ProjectError(f"{self.file}: [tool.depalma] {key} is {value!r}, but must be {allowed}")
+        return value
+
+
+def find_settings() -> Settings | None:
+    """Returns the table of the nearest `pyproject.toml` in or above the current directory. Errors: ConfigError."""
+    try:
+        directory = _nearest_with("pyproject.toml")
+        if directory is None:
+            return None
+        file = directory / "pyproject.toml"
+        data = file.read_bytes()
+    except OSError:  # The directory is gone, or the file is somebody else's.
+        return None
+    # A file without our table is not parsed, so that a mistake in it stops no job. UTF-16 has the zero bytes.
+    if not re.search(rb"""(?s)tool\s*\.\s*["']?depalma|\[tool\].*depalma""", data.replace(b"\0", b"")):
+        return None
+    table = table_at(parse_toml(saved_text.decode(data, file), file), "tool", "depalma")
+    return Settings(file, table) if table else None
+
+
+def default_options() -> dict[str, Any]:
+    """Returns the options of `request_of` that `[tool.depalma]` gives. Errors: ConfigError."""
+    settings = find_settings()
+    return settings.project_options() if settings else {}
+
+
+def layered(*layers: Mapping[str, Any]) -> dict[str, Any]:
+    """Combines options of `request_of`. Later ones win, packages add up, and `project=False` drops all before it."""
+    options: dict[str, Any] = {}
+    for layer in layers:
+        if layer.get("project") is False:
+            options = {}
+        packages = (*options.get("packages", ()), *_requirements(layer.get("packages", ())))
+        options = {**options, **layer, "packages": packages}
+    return options
+
+
+def _nearest_with(*names: str) -> Path | None:
+    here = Path.cwd()
+    for directory in (here, *here.parents):
+        # Anybody can put a file into /tmp, and would then choose the packages of those who work below it.
+        is_public = os.name == "posix" and directory != here and directory.stat().st_mode & 0o1002 == 0o1002
+        if not is_public and any((directory / name).is_file() for name in names):
+            return directory
+    return None
+
+
+def parse_toml(text: str, where: object) -> dict[str, Any]:
+    """Returns the document. Errors: ProjectError that begins with `where`."""
+    import tomllib
+
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ProjectError(f"{where} is not valid TOML: {error}") from None
+
+
+def table_at(document: dict[str, Any], *keys: str) -> dict[str, Any]:
+    """Returns a nested table; an empty one if there is none."""
+    for key in keys:
+        value = document.get(key)
+        document = value if isinstance(value, dict) else {}
+    return document
+
+
+def script_metadata(text: str) -> str | None:
+    """Returns the TOML of a Python script's inline metadata (PEP 723), if it has any. Errors: ProjectError."""
+    if not re.search(r"(?m)^# /// script[ \t]*$", text):
+        return None
+    block = re.search(_SCRIPT_METADATA, text.replace("\xa0", " "))
+    if block is None:
+        raise ProjectError("each line after '# /// script' must begin with '# ', up to a last line '# ///'")
+    return "\n".join(line[2:] for line in block["lines"].splitlines())
+
+
+def request_of(
+    project: str | os.PathLike[str] | bool | None = None,
+    packages: Sequence[str] | None = None,
+    python: str | os.PathLike[str] | None = None,
+) -> ProjectRequest | None:
+    """Returns what the options ask for; None if they ask for nothing. Errors: ProjectError."""
+    if not (project or packages or python):
+        return None
+    request = ProjectRequest(here=os.getcwd(), packages=_requirements(packages or ()))
+    if project == INSTALLED:
+        # Notebooks are often started at home, and nobody means to send all of that.
+        is_home = Path.home().resolve().is_relative_to(request.here)
+        request = request._replace(root="" if is_home else request.here, packages_from=INSTALLED)
+    elif project:
+        path = _project_path(project)
+        if path.is_dir():
+            request = request._replace(root=str(path))
+        else:  # For `requirements/gpu.txt`, the project is not `requirements`.
+            root = request.here if path.is_relative_to(request.here) else str(path.parent)
+            request = request._replace(root=root, packages_from=str(path))
+    return _with_python(request, python) if python else request
+
+
+def _project_path(project: object) -> Path:
+    if project is True:
+        return _nearest_with("pyproject.toml") or _nearest_with(*_PROJECT_FILES) or Path.cwd()
+    if not isinstance(project, str | os.PathLike):
+        raise ProjectError(f"the project must be a path, {INSTALLED!r}, True or False, not {project!r}")
+    path = Path(os.path.expanduser(project))
+    if not path.exists():
+        raise ProjectError(f"the project {project} does not exist; give a directory, such as '.', or {INSTALLED!r}")
+    return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
+
+
+def _requirements(packages: object) -> tuple[str, ...]:
+    given = [packages] if isinstance(packages, str) else packages
+    if not isinstance(given, Sequence | set) or not all(isinstance(one, str) for one in given):
+        raise ProjectError(f"packages must be a list of texts, such as ['numpy>=2'], not {packages!r}")
+    # As for uv, `numpy,scipy` are two, but `numpy>=1,<2` and `dask[array,bag]` are one each.
+    found = [part.strip() for one in given for part in re.split(r",(?=\s*[A-Za-z])(?![^\[]*\])", one)]
+    for requirement in found:
+        if not requirement or requirement.startswith("-") or "\n" in requirement:
+            raise ProjectError(f"{requirement!r} is not a package, such as numpy or 'numpy>=2'")
+    return tuple(os.path.abspath(one) if one.startswith(".") else one for one in found)
+
+
+def _with_python(request: ProjectRequest, python: object) -> ProjectRequest:
+    text = os.fspath(python) if isinstance(python, str | os.PathLike) else ""
+    version = re.fullmatch(r"(?:python)?(3\.[0-9]+(?:\.[0-9]+)?t?)", text)
+    if version:
+        return request._replace(python=version[1])
+    if "/" not in text:
+        raise ProjectError(f"{python!r} is neither the path of a Python nor a version such as '3.12'")
+    if request.packages:
+        raise ProjectError(f"packages cannot be added to {text}, because a shared Python is used as it is")
+    # Links stay: the Python of a virtual environment is one. Windows would put a drive before a path of the hosts.
+    path = text if text.startswith("/") else os.path.abspath(os.path.expanduser(text))
+    return request._replace(interpreter=os.path.join(path, "bin", "python") if os.path.isdir(path) else path)
+
+
+def inherited_project() -> Project | None:
+    """Returns the project of the task that this process belongs to, if any."""
+    described = os.environ.get(JOB_PROJECT)
+    return msgspec.json.decode(described, type=Project) if described else None
+
+
+def paths_from_top(start: str, outputs: Sequence[str], checkpoint: str) -> dict[str, Any]:
+    """Returns the fields of a job that change if its tasks start in a subdirectory of the snapshot.
+
+    Users give paths from where they are, and hosts take them from the top of the scratch directory.
+    """
+    fields: dict[str, Any] = {}
+    if start and outputs:
+        escaped = re.sub(r"[*?[]", r"[\g<0>]", start)
+        fields["outputs"] = tuple(posixpath.normpath(posixpath.join(escaped, glob)) for glob in outputs)
+    if start and checkpoint:
+        fields["checkpoint"] = posixpath.normpath(posixpath.join(start, checkpoint))
+    return fields

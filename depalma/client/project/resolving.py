@@ -1,0 +1,95 @@
+"""Resolves a project, and describes its environment without paths or credentials of this machine."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from depalma.client.project.cache import CacheEntry, Resolution, WatchedFiles
+from depalma.client.project.credentials import Credentials, public_url, without_credentials
+from depalma.client.project.local_packages import LocalPackages
+from depalma.client.project.lock import file_entries, lock_text
+from depalma.client.project.request import ProjectError, ProjectRequest
+from depalma.client.project.sources import Resolver
+from depalma.files.package_files import PackageProblem
+from depalma.model.environments import Platform
+from depalma.model.projects import CondaPackage, Environment
+
+#: Without a lock, new releases are looked for after this time.
+_UNLOCKED_S = 86400.0
+
+
+def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Platform]) -> Resolution:
+    """Returns a new resolution for hosts of these platforms. Errors: ConfigError, with the resolver's own words."""
+    with tempfile.TemporaryDirectory(prefix="depalma-") as temporary:
+        scratch = Path(temporary).resolve()
+        try:
+            return _resolve(request, entry, Resolver(request, scratch, platforms))
+        except (PackageProblem, OSError) as error:
+            words = re.sub(rf"[./]*{re.escape(str(scratch)[1:])}/(\w+/)?", "", without_credentials(str(error)))
+            raise ProjectError(f"the packages of the project cannot be resolved:\n{words}") from None
+
+
+def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> Resolution:
+    locked = resolver.packages()
+    credentials = Credentials(resolver.watched.fingerprints, [*request.packages, request.script_metadata or ""])
+    local = LocalPackages(entry, resolver.python, resolver.watched, credentials)
+    packages = [package for package in map(local.prepare, locked) if package is not None]
+
+    private = _PrivateParts(resolver.watched)
+    for package in packages:
+        for file in file_entries(package):
+            private.take_from(file)
+    conda = {
+        platform: tuple(CondaPackage(private.take_from_url(one.url), one.sha256) for one in of_platform)
+        for platform, of_platform in sorted(resolver.conda.items())
+    }
+    added = ["added packages"] if request.packages else []
+    return Resolution(
+        watched=resolver.watched.fingerprints,
+        expires_at=None if resolver.is_locked else time.time() + _UNLOCKED_S,
+        environment=Environment(python=resolver.python, pylock=lock_text(packages) if packages else "", conda=conda),
+        packages_from=" and ".join(filter(None, [os.path.basename(resolver.source), *added])),
+        package_count=len({package["name"] for package in packages}) + max(map(len, conda.values()), default=0),
+        python=resolver.python,
+        own_packages=local.own,
+        local_files=private.files,
+        private_urls=private.urls,
+    )
+
+
+class _PrivateParts:
+    """The paths and credentials that were taken out of a lock."""
+
+    def __init__(self, watched: WatchedFiles) -> None:
+        self.files: dict[str, str] = {}
+        self.urls: dict[str, str] = {}
+        self._watched = watched
+
+    def take_from_url(self, url: str) -> str:
+        public = public_url(url)
+        if public != url.partition("#")[0]:
+            self.urls[public] = url
+        return public
+
+    def take_from(self, file: dict[str, Any]) -> None:
+        file.pop("upload-time", None)
+        if "url" in file:
+            file["url"] = self.take_from_url(file["url"])
+            file.pop("path", None)
+            return
+        path = Path(file.get("path", ""))
+        if not self._watched.watch(path) or not path.is_file():
+            raise ProjectError(f"the lock names the package file {path}, which does not exist")
+        with path.open("rb") as stream:
+            sha256 = hashlib.file_digest(stream, "sha256").hexdigest()
+        if file.get("hashes", {}).get("sha256", sha256) != sha256:
+            raise ProjectError(f"{path} has changed since it was locked. Lock the project anew, and submit again")
+        file.update(path=path.name, hashes={"sha256": sha256})
+        self.files[path.name] = str(path)

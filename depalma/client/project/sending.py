@@ -1,0 +1,207 @@
+"""Stores a project in a cluster. While its lock is unchanged, neither uv nor the code that drives it is loaded."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from depalma.client import blobs
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import JSON, Request
+from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
+from depalma.client.project.request import ProjectError, ProjectRequest
+from depalma.client.project.snapshot import Snapshot, git_facts
+from depalma.client.trees import upload_tree
+from depalma.errors import Rejected
+from depalma.files.tree_packing import Found, scan
+from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
+from depalma.model.jobs import Project
+from depalma.model.projects import OWN_PACKAGES
+
+#: For so long, the hosts are taken to reach the same servers as before.
+_RECHECK_S = 300.0
+_CHECK_S = 20.0  #: how long hosts may take to find that out
+
+
+class Cluster(NamedTuple):
+    """How to reach a cluster, and the user."""
+
+    name: str  #: tells it from other clusters
+    run: Callable[[ApiCall[Any]], Any]
+    tell: Callable[[str], None]
+
+
+class SentProject:
+    """Resolves a project, takes its snapshot, and stores both. Errors: ConfigError, Rejected, NoLeader."""
+
+    def __init__(self, request: ProjectRequest, cluster: Cluster) -> None:
+        self._request = request
+        self._cluster = cluster
+        self._resolution: Resolution | None = None
+        self._snapshots: dict[Path, Snapshot] = {}
+        self.project = Project(name=_printable(os.path.basename(request.root)), interpreter=request.interpreter)
+        try:
+            self._send()
+        except OSError as error:
+            raise ProjectError(
+                f"the project cannot be sent: {error.filename or request.root}: {error.strerror}"
+            ) from error
+
+    def is_current(self) -> bool:
+        """Returns whether nothing has changed since. This does not ask the cluster. Errors: ConfigError."""
+        if self._resolution is not None and not self._resolution.is_current():
+            return False
+        try:
+            return all(_stamps(Snapshot(root)) == _stamps(known) for root, known in self._snapshots.items())
+        except OSError:
+            return False
+
+    def _send(self) -> None:
+        request, root = self._request, Path(self._request.root)
+        files: list[Found] = []
+        if request.root:
+            files = self._files_of(root)  # It comes first, so that a forgotten data set is refused at once.
+            git = git_facts(root)
+            start = _relative(Path(request.here), root) or ""
+            self.project = replace(self.project, directory=start, git_commit=git.commit, git_dirty=git.is_dirty)
+
+        with cache_entry(request) as entry:
+            if request.interpreter:
+                self._cluster.run(_check(EnvironmentCheck()))
+                # Nothing is installed, so this stands in for an editable installation.
+                self.project = replace(
+                    self.project, import_paths=("src",) if request.root and (root / "src").is_dir() else ()
+                )
+            else:
+                resolution = self._resolution = entry.load()
+                if resolution is None or self._lacks_a_platform(resolution):
+                    resolution = self._resolution = self._resolve(entry)
+                    files = self._files_of(root) if request.root else []  # A build may have written `_version.py`.
+                self._send_environment(resolution, entry)
+                files += self._own_packages(resolution.own_packages, entry)
+            if request.root or files:
+                source = self._cluster.run(upload_tree(root if request.root else entry.directory, files))
+                self.project = replace(self.project, source=source)
+            self._tell_of_secrets(entry)
+
+    # ------------------------------------------------------------ the source
+
+    def _files_of(self, directory: Path) -> list[Found]:
+        snapshot = self._snapshots[directory] = Snapshot(directory)
+        return list(snapshot.files)
+
+    def _own_packages(self, packages: Sequence[OwnPackage], entry: CacheEntry) -> list[Found]:
+        """Makes them importable. Returns the files that this takes besides those of the project's directory."""
+        if not packages:
+            return []
+        root = Path(self._request.root)
+        sent = {found.name for found in self._snapshots[root].files} if self._request.root else set()
+        files = _moved(list(scan(entry.generated)), OWN_PACKAGES)
+        import_paths = []
+        for package in packages:
+            place = _relative(Path(package.directory), root)
+            is_sent = place is not None and any(
+                posixpath.join(place, one) in sent for one in ("pyproject.toml", "setup.py")
+            )
+            if place is None or not is_sent:  # It lies outside of the project, or in a directory that Git ignores.
+                place = f"{OWN_PACKAGES}/source/{package.name}"
+                files += _moved(self._files_of(Path(package.directory)), place)
+            import_paths += [posixpath.normpath(posixpath.join(place, path)) for path in package.import_paths]
+        self.project = replace(self.project, import_paths=(*import_paths, f"{OWN_PACKAGES}/metadata"))
+        return files
+
+    def _tell_of_secrets(self, entry: CacheEntry) -> None:
+        """Names the files that were left out as secrets, once."""
+        secrets = sorted(name for snapshot in self._snapshots.values() for name in snapshot.secrets)
+        told = entry.directory / "secrets-told"
+        if secrets and not (told.exists() and told.read_text() == ascii(secrets)):
+            names = _printable(", ".join(secrets[:5])) + (f" and {len(secrets) - 5} more" if secrets[5:] else "")
+            self._cluster.tell(f"left out as secret: {names}. To send a file anyway, add !NAME to .depalmaignore")
+            told.write_text(ascii(secrets))
+
+    # ------------------------------------------------------------ the environment
+
+    def _platforms(self) -> list[Platform]:
+        from depalma.client.project.fetching import likely_platform
+
+        needs: ClusterNeeds = self._cluster.run(_check(EnvironmentCheck()))
+        return [Platform(one.machine, one.libc) for one in needs.platforms] or [likely_platform()]
+
+    def _lacks_a_platform(self, resolution: Resolution) -> bool:
+        """Unlike uv, micromamba solves only for the platforms that it is told."""
+        conda = resolution.environment.conda
+        return bool(conda) and any(one.conda_name not in conda for one in self._platforms() if one.libc != "musl")
+
+    def _resolve(self, entry: CacheEntry) -> Resolution:
+        from depalma.client.project.resolving import resolve
+
+        platforms = self._platforms()  # This also fails early if the cluster is too old.
+        self._cluster.tell("resolving the project's packages")
+        resolution = resolve(self._request, entry, platforms)
+        entry.save(resolution)
+        return resolution
+
+    def _delivery(self, resolution: Resolution, entry: CacheEntry) -> Delivery:
+        known = resolution.deliveries.get(self._cluster.name)
+        if known is not None and not all(map(os.path.exists, known.files.values())):
+            known = None
+        if known is not None and known.needs.platforms and 0 <= time.time() - known.checked_at < _RECHECK_S:
+            return known
+
+        from depalma.client.project.fetching import Fetcher
+
+        fetcher = Fetcher(self._request, resolution, entry, self._cluster.tell)
+        needs: ClusterNeeds = self._cluster.run(_check(fetcher.question()))
+        if known is not None and known.needs == needs:
+            delivery = replace(known, checked_at=time.time())
+        else:
+            delivery = fetcher.fetch(needs)
+        resolution.deliveries[self._cluster.name] = delivery
+        entry.save(resolution)
+        return delivery
+
+    def _send_environment(self, resolution: Resolution, entry: CacheEntry) -> None:
+        paths = self._delivery(resolution, entry).files | resolution.local_files
+        files = [Found(name=name, status=os.stat(path), path=os.path.realpath(path)) for name, path in paths.items()]
+        self.project = replace(
+            self.project,
+            wheels=self._cluster.run(upload_tree(entry.downloads, files)) if files else None,
+            environment=self._cluster.run(blobs.upload(msgspec.json.encode(resolution.environment))),
+            packages_from=_printable(resolution.packages_from),
+            package_count=resolution.package_count,
+            python=resolution.python,
+        )
+
+
+def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
+    wait_s = _CHECK_S if question.urls or question.python else 0.0
+    try:
+        answer = yield Request("POST", "/v1/environments/check", msgspec.json.encode(question), JSON, wait_s=wait_s)
+    except Rejected as error:
+        if error.code not in ("not_found", "method_not_allowed"):
+            raise
+        raise Rejected("projects need Depalma 0.4 on all masters; this cluster is older", code="old_masters") from None
+    return msgspec.json.decode(answer.body, type=ClusterNeeds)
+
+
+def _relative(path: Path, root: Path) -> str | None:
+    return "/".join(path.relative_to(root).parts) if path.is_relative_to(root) else None
+
+
+def _moved(files: list[Found], place: str) -> list[Found]:
+    return [found._replace(name=f"{place}/{found.name}") for found in files]
+
+
+def _stamps(snapshot: Snapshot) -> list[tuple[str, int, int, int]]:
+    return [(one.name, one.status.st_size, one.status.st_mtime_ns, one.status.st_ctime_ns) for one in snapshot.files]
+
+
+def _printable(text: str) -> str:
+    return "".join(character if character.isprintable() else "?" for character in text)

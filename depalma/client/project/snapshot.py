@@ -1,0 +1,173 @@
+"""Which files of a project go into its snapshot, and what Git says about them."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import subprocess
+from collections import Counter
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+
+from depalma.client.project.request import ProjectError
+from depalma.files.tree_packing import Found, scan
+from depalma.model import saved_text
+from depalma.model.amounts import size_text
+from depalma.model.ignore_rules import IgnoreFile, checked_patterns
+
+#: Each task of a command gets a copy, so more than this is a data set.
+MAX_BYTES = 256 << 20
+MAX_FILES = 100_000
+_NAMED_PARTS = 5
+_OWN_IGNORE_FILE = ".depalmaignore"
+#: setuptools-scm and hatch-vcs write a `_version.py` that Git ignores, and without which the package does not import.
+_JUNK = IgnoreFile((
+    ".git", ".hg/", ".svn/", ".jj/", "__pycache__/", "*.pyc", "*.egg-info/", ".venv", ".tox/", ".nox/", ".pixi/",
+    ".*_cache/", ".ipynb_checkpoints/", "node_modules/", ".DS_Store", ".*.swp", "*~", ".#*", "/.depalma/",
+    "/.depalma-packages/", "!_version.py",
+))  # fmt: skip
+_SECRET_FILES = IgnoreFile((
+    "*.env", ".env.*", ".envrc", ".netrc", "_netrc", ".pypirc", ".npmrc", ".condarc", ".pgpass", ".git-credentials",
+    "*.pem", "*.key", "*.p12", "*.pfx", "*.ppk", "*.kdbx", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*",
+    "token", "*.token", "*_token", "token.txt", "token.json", "*api_key", "*api_key.txt", "secret.*", "secrets.*",
+    "*.secret", ".secrets*", "credentials", "credentials.*", "client_secret*.json", "service?account*.json",
+    "kaggle.json", "**/secrets/**", "!*.py", "!*.example",
+))  # fmt: skip
+_SECRET_DIRECTORIES = frozenset({".ssh", ".aws", ".gnupg", ".kube", ".docker", ".azure", ".secrets"})
+
+
+class _Rules(NamedTuple):
+    """An ignore file, and how a name in the snapshot becomes relative to that file's directory."""
+
+    file: IgnoreFile
+    cut: int = 0  #: characters to leave out, if it lies in a subdirectory
+    before: str = ""  #: text to put in front, if it lies above the project
+
+
+class Snapshot:
+    """The files below a directory that tasks get. Errors: ConfigError, OSError.
+
+    `.depalmaignore` decides first, then our own lists, then `.gitignore`. Among files of a kind the nearest decides.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.files: list[Found] = []
+        self.secrets: list[str] = []  #: the names that were left out only because they look like secrets
+        self._root = root
+        # By directory, the ignore files that apply in it; the nearest comes first.
+        self._own_rules = {"": _read(f"{root}/{_OWN_IGNORE_FILE}")}
+        self._git_rules = {"": _read(f"{root}/.gitignore") + _git_rules_above(root)}
+        for found in scan(root, self._leaves_out):
+            self.files.append(found)
+            if len(self.files) > MAX_FILES:
+                raise self._too_large(f"more than {MAX_FILES:,} files", by_count=True)
+        total_bytes = sum(map(_bytes_of, self.files))
+        if total_bytes > MAX_BYTES:
+            raise self._too_large(f"{size_text(total_bytes)}, and {size_text(MAX_BYTES)} are allowed", by_count=False)
+
+    def _leaves_out(self, name: str, is_directory: bool) -> bool:
+        parent = name.rpartition("/")[0]
+        left_out = _decide(self._own_rules[parent], name, is_directory)
+        if left_out is None:
+            left_out = _JUNK.leaves_out(name, is_directory)
+        if left_out is None:
+            left_out = _decide(self._git_rules[parent], name, is_directory) or self._is_private(name, is_directory)
+        if is_directory and not left_out:
+            path, cut = f"{self._root}/{name}", len(name) + 1
+            self._own_rules[name] = _read(f"{path}/{_OWN_IGNORE_FILE}", cut=cut) + self._own_rules[parent]
+            self._git_rules[name] = _read(f"{path}/.gitignore", cut=cut) + self._git_rules[parent]
+        return left_out
+
+    def _is_private(self, name: str, is_directory: bool) -> bool:
+        """Returns whether it belongs to this machine alone: a Python environment, or a secret."""
+        if is_directory:
+            if any(os.path.exists(f"{self._root}/{name}/{sign}") for sign in ("pyvenv.cfg", "conda-meta")):
+                return True
+            is_secret = name.rpartition("/")[2] in _SECRET_DIRECTORIES
+        else:
+            is_secret = bool(_SECRET_FILES.leaves_out(name.lower(), is_directory=False))
+        if is_secret:
+            self.secrets.append(name)
+        return is_secret
+
+    def _too_large(self, amount: str, *, by_count: bool) -> ProjectError:
+        counts: Counter[str] = Counter()
+        sizes: Counter[str] = Counter()
+        for found in self.files:
+            top, slash, _ = found.name.partition("/")
+            counts[top + slash] += 1
+            sizes[top + slash] += _bytes_of(found)
+        largest = [part for part, _ in (counts if by_count else sizes).most_common(_NAMED_PARTS)]
+        lines = [f"the project {self._root} is too large: it has {amount}. Its largest parts are:"]
+        for part in largest:
+            lines.append(f"  {f'{counts[part]:,} files' if by_count else size_text(sizes[part]):>12}  {part}")
+        lines.append(f"List what is not source in {_OWN_IGNORE_FILE}. If tasks need it, store it once with")
+        lines.append("`depalmactl data add NAME DIRECTORY`, and submit with `--data NAME`")
+        return ProjectError("\n".join(lines))
+
+
+def _bytes_of(found: Found) -> int:
+    return found.status.st_size if stat.S_ISREG(found.status.st_mode) else 0
+
+
+def _decide(rules: list[_Rules], name: str, is_directory: bool) -> bool | None:
+    for file, cut, before in rules:
+        left_out = file.leaves_out(before + name[cut:], is_directory)
+        if left_out is not None:
+            return left_out
+    return None
+
+
+def _read(path: str, *, cut: int = 0, before: str = "") -> list[_Rules]:
+    if not os.path.isfile(path):
+        return []
+    return [_Rules(_parsed(path, Path(path).read_bytes()), cut, before)]
+
+
+@lru_cache(maxsize=256)  # A client looks through its project again and again.
+def _parsed(path: str, data: bytes) -> IgnoreFile:
+    lines = saved_text.lines(saved_text.decode(data, path, keep_bytes=True))
+    if path.endswith(_OWN_IGNORE_FILE):
+        return IgnoreFile(checked_patterns(lines, path))
+    return IgnoreFile(lines)
+
+
+def _repository_of(root: Path) -> Path | None:
+    return next((directory for directory in (root, *root.parents) if os.path.exists(directory / ".git")), None)
+
+
+def _git_rules_above(root: Path) -> list[_Rules]:
+    """Returns the rules of the repository around a project. There are none if they leave out the project itself."""
+    repository = _repository_of(root)
+    if repository is None:
+        return []
+    files = [(parent, ".gitignore") for parent in root.parents if parent.is_relative_to(repository)]
+    rules = []
+    for directory, name in (*files, (repository, ".git/info/exclude")):
+        before = "".join(f"{part}/" for part in root.relative_to(directory).parts)
+        rules += _read(f"{directory}/{name}", before=before)
+    verdicts = (one.file.leaves_out(one.before.rstrip("/"), is_directory=True) for one in rules if one.before)
+    is_ignored = next((verdict for verdict in verdicts if verdict is not None), False)
+    return [] if is_ignored else rules
+
+
+class GitFacts(NamedTuple):
+    commit: str = ""  #: empty if there is none, or Git cannot tell
+    is_dirty: bool = False
+
+
+def git_facts(root: Path) -> GitFacts:
+    """Returns the commit of a directory, and whether it has changed or new files."""
+    if _repository_of(root) is None:
+        return GitFacts()
+    words = ["git", "--no-optional-locks", "status", "--porcelain=v2", "--branch", "--untracked-files=normal", "."]
+    try:
+        status = subprocess.run(words, cwd=root, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
+    except OSError:  # Git is not installed.
+        return GitFacts()
+    commit = re.search(rb"# branch\.oid ([0-9a-f]+)", status)
+    if commit is None:
+        return GitFacts()
+    return GitFacts(commit[1].decode(), any(not line.startswith(b"#") for line in status.splitlines()))

@@ -1,0 +1,118 @@
+"""`--project`, `--with` and `--python`: the source and the packages that a job brings."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from depalma.client.project.request import (
+    INSTALLED,
+    ProjectRequest,
+    default_options,
+    inherited_project,
+    layered,
+    paths_from_top,
+    request_of,
+    script_metadata,
+)
+from depalma.ctl.failures import USAGE, Failure
+from depalma.ctl.session import CliSession
+from depalma.errors import ConfigError, Rejected
+from depalma.model.jobs import Project
+
+if TYPE_CHECKING:
+    from depalma.ctl.spec.script import Script
+
+OPTIONS = (
+    click.option(
+        "--project",
+        metavar="DIR",
+        help="Run in a snapshot of this directory, with its Python and packages. "
+        "With `installed`, use the packages that you have installed.",
+    ),
+    click.option(
+        "--with", "packages", multiple=True, metavar="PACKAGE", help="Install this package too. May be repeated."
+    ),
+    click.option(
+        "--python",
+        metavar="PATH",
+        help="Use this Python, which the hosts share, and install nothing. "
+        "A version such as 3.12 only replaces the project's version.",
+    ),
+    click.option("--no-project", is_flag=True, help="Ignore the project of [tool.depalma], and a script's metadata."),
+)
+
+
+def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns those of our options that were given, as the Python client takes them. Errors: click.UsageError."""
+    given = {name: options[name] for name in ("project", "packages", "python") if options.get(name)}
+    if options.get("project") == "":
+        raise click.BadParameter("it is empty; name a directory, such as .", param_hint="'--project'")
+    if options.get("no_project"):
+        given["project"] = False
+    return given
+
+
+def project_of(
+    session: CliSession, options: Mapping[str, Any], script: Script | None, *, upload: bool, defaults: bool
+) -> Project | None:
+    """Returns the project of a job, once the cluster has it. Without `upload`, it only checks the options.
+
+    `script` is the job's script, if that is Python. With `defaults`, a job gets the project of the task that submits
+    it, or that of `[tool.depalma]`. Errors: Failure, Rejected.
+    """
+    given = given_options(options)
+    with project_errors():
+        metadata = script_metadata(script.text) if script and not options.get("no_project") else None
+        inherited = inherited_project() if defaults and not given and metadata is None else None
+        if inherited is not None:
+            return inherited
+        asked = request = request_of(**layered(default_options() if defaults else {}, given))
+        if script and metadata is not None:
+            request = _for_script(request or ProjectRequest(), script, metadata)
+        if request is None or not upload:
+            return None
+        try:
+            return _send(session, request)
+        except Rejected as error:
+            if asked is not None or error.code != "old_masters":
+                raise
+            session.warn(f"the script's packages are not installed: {error}")  # Such scripts have always been taken.
+            return None
+
+
+@contextmanager
+def project_errors() -> Iterator[None]:
+    """Makes a mistake in a project wrong usage, but without the pointer to `--help`, which would not help."""
+    try:
+        yield
+    except ConfigError as error:
+        raise Failure(str(error), exit_code=USAGE, code="bad_project") from error
+
+
+def _for_script(request: ProjectRequest, script: Script, metadata: str) -> ProjectRequest:
+    """As for uv, a script's own packages replace those of the directory around it."""
+    if request.packages_from or request.interpreter:
+        return request
+    return request._replace(packages_from=os.path.abspath(script.path or script.name), script_metadata=metadata)
+
+
+def _send(session: CliSession, request: ProjectRequest) -> Project:
+    from depalma.client.project.sending import Cluster, SentProject
+
+    if request.packages_from == INSTALLED:  # depalmactl may be installed as a tool, in an environment of its own.
+        request = request._replace(caller_prefix=os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX", ""))
+    return SentProject(request, Cluster(" ".join(session.connection.masters), session.run, session.narrate)).project
+
+
+def spec_fields(project: Project | None, spec: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the fields that a project adds to a job's specification, or changes in it."""
+    if project is None:
+        return {}
+    paths = paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))
+    return {"project": msgspec.to_builtins(project), **paths}

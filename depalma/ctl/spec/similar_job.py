@@ -1,0 +1,37 @@
+"""`submit --like JOB`: what is to differ from an earlier job. The master makes the copy."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from depalma.client.project.request import paths_from_top
+from depalma.ctl.spec.command_words import Command, job_spec
+
+
+def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | None, *, upload: bool) -> dict[str, Any]:
+    """Returns the fields of the specification that the options, and a new command, change. Errors: click.UsageError."""
+    options = ctx.params
+    if "asked" not in job and not job.get("archived"):
+        raise click.UsageError("--like needs Depalma 0.4 on the masters, and a job that they still keep", ctx)
+    project = (job.get("asked") or {}).get("project")
+    if project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
+        raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
+
+    changes = job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False)
+    if command is None:
+        del changes["kind"], changes["argv"]
+        if not options["name"]:
+            del changes["name"]
+    if options["array"]:
+        changes.setdefault("indices", [])
+    if options["in_scratch"]:
+        changes["cwd"] = ""
+    if options["no_project"]:
+        changes.setdefault("project", None)
+    if project and "project" not in changes:
+        directory = project.get("directory", "")
+        changes |= paths_from_top(directory, changes.get("outputs", ()), changes.get("checkpoint", ""))
+    return changes
