@@ -21,6 +21,7 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
+from depalma.agent.monitor import output_order
 from depalma.agent.runner import Runner
 from depalma.errors import CheckpointFailed
 from depalma.model import AttemptRef
@@ -161,6 +162,7 @@ class Committer:
                 contextlib.suppress(OSError),
                 open(os.open(f"{self._runner.spool_of(running)}.err", flags), "ab") as file,
             ):
+                output_order.before_stderr(str(self._runner.spool_of(running)))
                 file.write(f"depalma: {line}\n".encode())
 
     # ------------------------------------------------------------ one commit
