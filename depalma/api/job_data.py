@@ -1,0 +1,89 @@
+"""Gives submitted jobs the versions of their data sets, and checks the output files that they take from other jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from depalma.api.caller import Caller
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem, bad_field
+from depalma.api.submission import prepare_payload
+from depalma.event_loop import Slices
+from depalma.model.data_sets import DataSet
+from depalma.model.jobs import DataVersion, JobSpec, takes_job_outputs
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import AddSchedule, AnyCommand, SubmitGraph, SubmitJob
+
+if TYPE_CHECKING:
+    from depalma.api.context import Api
+
+
+def find_data_set(state: ClusterState, name: str) -> DataSet:
+    """Errors: Problem unknown_data."""
+    data_set = state.data_sets.get(name)
+    if data_set is None:
+        raise Problem("unknown_data", f"there is no data set {name[:80]}; see: depalmactl data ls")
+    return data_set
+
+
+def check_reader(caller: Caller, data: DataSet | DataVersion) -> None:
+    """Errors: Problem not_authorised, unless the caller may read a data set."""
+    if data.user and not caller.is_reader(data.user):
+        raise refusal(f"data set {data.name} is not yours, so you may not read it; ask its user or an administrator")
+
+
+async def with_data_versions(api: Api, command: AnyCommand) -> AnyCommand:
+    """Returns a command with the versions filled in, if it submits jobs. Errors: Problem, NoMajority."""
+    if isinstance(command, SubmitJob | AddSchedule) and _takes_data(command.spec):
+        await api.services.barrier()  # a new leader may not have applied the newest version yet
+        return replace(command, spec=await spec_with_data_versions(api, command.spec))
+    if isinstance(command, SubmitGraph) and any(map(_takes_data, command.specs)):
+        await api.services.barrier()
+        specs, slices = [], Slices()
+        for spec in command.specs:
+            specs.append(await spec_with_data_versions(api, spec, command.specs))
+            await slices.pause_if_due()
+        return replace(command, specs=tuple(specs))
+    return command
+
+
+async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
+    """Does the same for one job."""
+    for dependency in spec.after:
+        if dependency.files:
+            _check_has_outputs(api, dependency.job, graph)
+    return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
+
+
+def _takes_data(spec: JobSpec) -> bool:
+    return bool(spec.data) or takes_job_outputs(spec)
+
+
+def _check_has_outputs(api: Api, job_id: int, graph: Sequence[JobSpec]) -> None:
+    """Says at once, and not after the wait, that a job keeps no files. Unknown and foreign jobs are refused later."""
+    job = api.state.jobs.get(job_id)
+    if job is not None and api.caller.may_read(job):
+        source, name = job.spec, str(job_id)
+    elif -len(graph) <= job_id < 0:
+        source = graph[-1 - job_id]
+        name = source.name or str(job_id)
+    else:
+        return
+    if not source.outputs:
+        raise Problem("bad_field", f"inputs: job {name} keeps no output files; it has to name them, as with --output")
+
+
+async def _version_of(api: Api, wanted: DataVersion) -> DataVersion:
+    tree = wanted.tree  # is given if the spec is that of an earlier job
+    if tree is None:
+        newest = find_data_set(api.state, wanted.name)
+        if wanted.version not in (0, newest.version):
+            raise bad_field("data.version", wanted.version, f"the newest one ({newest.version}), or leave it out")
+        tree = newest.tree
+        wanted = replace(wanted, version=newest.version, user=newest.user)
+    check_reader(api.caller, wanted)
+    # This also keeps the blob from being collected if the data set is removed before the job is in the log.
+    return replace(wanted, tree=await prepare_payload(tree, f"data set {wanted.name}", api.services.blobs))

@@ -1,0 +1,110 @@
+"""/v1/data: data sets. Their contents are uploaded and downloaded as blobs."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from depalma.api.context import Api, now
+from depalma.api.job_data import check_reader, find_data_set
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.schemas import Empty
+from depalma.api.submission import prepare_payload
+from depalma.model import Payload
+from depalma.model.data_sets import DataSet, DataSetView
+from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
+from depalma.state.handlers.data_sets import data_set_problem
+
+
+class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
+    name: str
+    tree: Payload
+    files: int = 0
+    size_bytes: int = 0
+
+
+class DataSetAdded(Struct, frozen=True):
+    version: int
+
+
+class DataSetList(Struct, frozen=True):
+    data_sets: list[DataSetView]
+
+
+_ADD = BodyDecoder(DataSetToAdd)
+
+
+async def add(api: Api, request: web.Request) -> web.StreamResponse:
+    """Adds a data set, or its next version."""
+    wanted: DataSetToAdd = await api.parsed(request, _ADD)
+    user = await _owner_to_change(api, wanted.name)
+    request_id = idempotency_key(request)
+    command = AddDataSet(request_id, wanted.name, user, wanted.tree, wanted.files, wanted.size_bytes, now())
+    wrong = data_set_problem(command)
+    if wrong is not None:
+        raise Problem(wrong.code, wrong.message)
+    tree = await prepare_payload(wanted.tree, "tree", api.services.blobs)
+    applied = await api.execute(replace(command, tree=tree, at=now()))
+    assert isinstance(applied.value, int)
+    return api.reply(request, DataSetAdded(applied.value), status=201, version=applied.version)
+
+
+async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the data sets, by name."""
+    version = api.state.version
+    data_sets = sorted(api.state.data_sets.values(), key=lambda data_set: data_set.name)
+    rows = await api.rows(request, (_view(api, data_set) for data_set in data_sets))
+    return api.reply(request, DataSetList(rows), version=version)
+
+
+async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a data set to somebody who may read it."""
+    data_set = find_data_set(api.state, request.match_info["name"])
+    check_reader(api.caller, data_set)
+    return api.reply(request, _view(api, data_set))
+
+
+async def remove(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes a data set; jobs keep their versions."""
+    name = request.match_info["name"]
+    user = await _owner_to_change(api, name)
+    applied = await api.execute(RemoveDataSet(idempotency_key(request), name, user, now()))
+    return api.reply(request, Empty(), version=applied.version)
+
+
+async def _owner_to_change(api: Api, name: str) -> str:
+    """Returns whose a data set is, or will be. Errors: Problem not_authorised if the caller may not change it."""
+    await api.services.barrier()
+    caller, data_set = api.caller, api.state.data_sets.get(name)
+    if data_set is None:
+        return "" if caller.claims_names else caller.name
+    if not caller.is_owner(data_set.user):
+        raise refusal(f"data set {name} is not yours, so you may not change it; ask its user or an administrator")
+    return data_set.user
+
+
+def _view(api: Api, data_set: DataSet) -> DataSetView:
+    hosts = []
+    if api.leads:
+        locations = api.services.sessions.orders.data_locations
+        hosts = [host for host in api.state.hosts if data_set.tree.digest in locations.of(host)]
+    view = DataSetView(**asdict(data_set), hosts=tuple(sorted(hosts)))
+    if data_set.user and not api.caller.is_reader(data_set.user):
+        return replace(view, tree=Payload())
+    return view
+
+
+ROUTES = (
+    Route("POST", "/v1/data", Permission.SUBMIT, add, Mode.WRITE, "Add a data set, or a version of your own",
+          body=_ADD, returns=DataSetAdded, status=201),
+    Route("GET", "/v1/data", Permission.VIEW, listing, Mode.READ, "List data sets", query=READ_QUERY,
+          returns=DataSetList),
+    Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
+          query=READ_QUERY, returns=DataSetView),
+    Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
+          returns=Empty),
+)  # fmt: skip

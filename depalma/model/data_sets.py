@@ -1,0 +1,28 @@
+"""Data sets: directories that are stored under a name, and that tasks read (docs/data.md). [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from depalma.model.jobs import Payload
+
+#: The most data sets that one job may name.
+MAX_DATA_SETS_OF_JOB = 100
+
+
+class DataSet(Struct, frozen=True, kw_only=True):
+    """The newest version of a data set. Older ones are kept only by the jobs that were submitted with them."""
+
+    name: str
+    version: int  #: 1 for the first one
+    tree: Payload  #: the blob with its files
+    files: int
+    size_bytes: int  #: of its files together
+    added_at: float  #: of this version
+    user: str  #: whose it is; empty if it was first added with the shared token, and so is there for all users
+
+
+class DataSetView(DataSet, frozen=True, kw_only=True):
+    """A data set, and where it is."""
+
+    hosts: tuple[str, ...] = ()  #: those that have this version, as far as the leader knows

@@ -1,0 +1,34 @@
+"""Commands that add and remove data sets. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model import Payload
+from depalma.model.features import LEVEL_0_4
+from depalma.state.commands.base import Command
+
+
+class AddDataSet(Command, frozen=True, tag="data.add"):
+    """Makes a stored tree the next version of a data set, unless it is the newest already. Answers Applied(version)."""
+
+    since = LEVEL_0_4
+
+    request: str
+    name: str
+    #: Whose it is or will be. If the name is another user's by now, the command is refused, because the leader has
+    #: checked the caller's permission for this user only.
+    user: str
+    tree: Payload
+    files: int
+    size_bytes: int
+    at: float
+
+
+class RemoveDataSet(Command, frozen=True, tag="data.remove"):
+    """Removes a data set. Jobs and schedules keep the versions that they have."""
+
+    since = LEVEL_0_4
+
+    request: str
+    name: str
+    user: str  #: as in `AddDataSet`
+    at: float
