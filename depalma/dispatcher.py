@@ -471,7 +471,7 @@ class _Round:
 
     def _near(self, job: Job, request: ResourceRequest, choices: list[Choice]) -> list[Choice]:
         """Returns the heap of the candidates that hold a job's data; empty if it has none that matters."""
-        data = data_of(job.spec) if job.spec.inputs is not None or job.spec.function_pickle is not None else ()
+        data = data_of(job.spec)
         if not data:
             return []
         found = self.near.get((request, data))

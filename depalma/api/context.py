@@ -15,6 +15,7 @@ from depalma.api.access import Access
 from depalma.api.auth import Authentication
 from depalma.api.caller import CALLER, SERVED, Caller
 from depalma.api.code_names import CodeNames
+from depalma.api.job_data import with_data_versions
 from depalma.api.permissions import logins_of, permitted
 from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
@@ -151,6 +152,7 @@ class Api:
         """
         await self.features.require(command.needed_level())
         command = await as_stored(command, self.state)
+        command = await with_data_versions(self, command)
         lock = self._locks.get(type(command))
         if lock is None:
             return await self._propose(command)

@@ -22,6 +22,7 @@ STATUS: dict[str, int] = {
     "unknown_task": 404,
     "unknown_host": 404,
     "unknown_schedule": 404,
+    "unknown_data": 404,
     "unknown_master": 404,
     "unknown_group": 404,
     "unknown_webhook": 404,

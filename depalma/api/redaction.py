@@ -69,7 +69,9 @@ class Redaction:
         if self._caller.reads_all:
             return spec
         argv = spec.argv and (HIDDEN,)
-        return replace(spec, argv=argv, function=_hidden(spec.function), cwd="", stdout="", stderr="", outputs=())
+        return replace(
+            spec, argv=argv, function=_hidden(spec.function), cwd="", stdout="", stderr="", outputs=(), data=()
+        )
 
     def _schedule(self, view: ScheduleView) -> ScheduleView:
         command = view.command if self._caller.is_reader(view.spec.user, view.by) else HIDDEN

@@ -32,6 +32,10 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
             spec = msgspec.structs.replace(spec, **{field: payload})
     if spec.function_pickle is not None:
         await _require_attachments(spec.function_pickle, "function_pickle", blobs)
+    for field in ("source", "environment", "wheels"):
+        part: Payload | None = getattr(spec.project, field, None)
+        if part is not None:
+            await prepare_payload(part, f"project.{field}", blobs)
     wrong = spec_problem(spec)
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
@@ -46,7 +50,7 @@ def _is_ready(spec: JobSpec) -> bool:
         data = payload.inline
         if payload.digest or not len(data) == payload.size_bytes <= INLINE_LIMIT_BYTES or table_of(data):
             return False
-    return True
+    return spec.project is None
 
 
 async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Payload:

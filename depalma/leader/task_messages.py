@@ -13,6 +13,7 @@ from depalma.blobs.service import BadBlob, UnknownBlob
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
+from depalma.leader.job_outputs import job_outputs_for
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
@@ -145,6 +146,8 @@ class TaskMessages:
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
+        job_outputs = job_outputs_for(state, job.spec)
+        self.data_locations.note(session.host, [output.digest for output in job_outputs])
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         return JobTemplate(
@@ -154,6 +157,7 @@ class TaskMessages:
             state.tree_digest(job.code_index),
             person=user,
             token=token,
+            job_outputs=job_outputs,
             revision=job.revision,
             earlier_requests=job.earlier_requests,
         )

@@ -56,6 +56,17 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     job: int  #: in a graph, -1 is the first job of the same submission, -2 the second, and so on
     when: Literal["ok", "fail", "any"] = "ok"
     each: bool = False  #: each task waits for that job's task of equal index, not for the whole job
+    #: since 0.4: the directory in which each task finds that job's output files, `.` for its own; empty = it gets none
+    files: str = ""
+
+
+class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A data set as a job has it. A submission needs only the name: the leader fills in the newest version."""
+
+    name: str
+    version: int = 0
+    tree: Payload | None = None
+    user: str = ""  #: whose data set it is
 
 
 class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -170,6 +181,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
     indices: tuple[int, ...] = ()
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
+    data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
@@ -186,6 +198,8 @@ def spec_level(spec: JobSpec) -> int:
 
     A field at its default is not encoded, so only options that are used count.
     """
+    if takes_job_outputs(spec):
+        return LEVEL_0_4
     return LEVEL_0_1 if _options_of_0_4(spec) == _DEFAULTS_OF_0_4 else LEVEL_0_4
 
 
@@ -196,7 +210,24 @@ def shown_argv(spec: JobSpec) -> tuple[str, ...]:
 
 def has_staged_files(spec: JobSpec) -> bool:
     """Returns whether the scratch directory of each task is prepared for it, instead of being empty."""
-    return spec.inputs is not None or bool(spec.checkpoint)
+    if spec.inputs is not None or spec.checkpoint or spec.data or takes_job_outputs(spec):
+        return True
+    # Other calls of functions share their worker's copy of the source, so that they stay fast.
+    has_source = spec.project is not None and spec.project.source is not None
+    return has_source and (spec.kind == "command" or bool(spec.outputs))
+
+
+def takes_job_outputs(spec: JobSpec) -> bool:
+    """Returns whether a job gets the output files of other jobs as inputs."""
+    return bool(spec.after) and any(dependency.files for dependency in spec.after)
+
+
+def trees_of(spec: JobSpec) -> list[Payload]:
+    """Returns the stored directories that a host needs for a job: its data sets, and the source of its project."""
+    trees = [data.tree for data in spec.data if data.tree is not None]
+    if spec.project is not None and spec.project.source is not None:
+        trees.append(spec.project.source)
+    return trees
 
 
 def further_requests(spec: JobSpec) -> tuple[Alternative, ...]:

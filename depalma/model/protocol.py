@@ -228,6 +228,15 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     source_results: bytes = b""  #: the results of its sources, for the worker (shipping/source_results.py)
 
 
+class JobOutput(Struct, frozen=True, array_like=True, gc=False):
+    """The output files of a task, which are inputs of another job."""
+
+    job: int
+    digest: str = ""  #: of their archive
+    directory: str = ""  #: where they are unpacked
+    problem: str = ""  #: instead of these: why the files cannot be had, so that the tasks which need them fail
+
+
 class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     """What all tasks of a job share."""
 
@@ -237,6 +246,7 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     tree_digest: str
     person: str = ""  #: `spec.user` if a personal token has authenticated it; empty = that name is unauthenticated
     token: str = ""  #: with which its tasks may submit
+    job_outputs: tuple[JobOutput, ...] = ()
     revision: int = 0  #: a template of a higher revision replaces the one that the agent has
     earlier_requests: tuple[Alternative, ...] = ()  #: see model/job_changes.py
 

@@ -8,6 +8,7 @@ from msgspec import Struct, field
 
 from depalma.model import JobSpec, MasterAddress
 from depalma.model.code_tree import CodeEntry, tree_at, tree_digest
+from depalma.model.data_sets import DataSet
 from depalma.model.features import (
     LEVEL_0_1,
 )
@@ -64,6 +65,7 @@ class ClusterState:
         "changes",
         "code",
         "counted_requests",
+        "data_sets",
         "dedup",
         "dependents",
         "events",
@@ -104,6 +106,7 @@ class ClusterState:
         self.removed: set[str] = set()  #: hosts of the cluster file that were removed, and stay so
         self.revocations = Revocations()
         self.schedules: dict[str, Schedule] = {}
+        self.data_sets: dict[str, DataSet] = {}
         self.code: list[CodeEntry] = []  #: entry n stands at n - 1
         self.dedup = RequestDedup()
         self.events = EventLog()

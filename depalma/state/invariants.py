@@ -52,6 +52,8 @@ def check(state: ClusterState) -> None:
     _check_counts(state)
     check_dependencies(state, _must)
     check_schedules(state, _must)
+    for name, data_set in state.data_sets.items():
+        _must(name == data_set.name and data_set.version > 0, f"data set {name} has another name, or no version")
     back = state.removed.intersection(state.hosts)
     _must(not back, f"hosts {sorted(back)} are there and removed")
     for key, invitation in state.invitations.items():

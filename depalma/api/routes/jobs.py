@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from depalma.api.context import Api, now
+from depalma.api.job_data import spec_with_data_versions
 from depalma.api.permissions import permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
@@ -81,7 +82,7 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
     await services.barrier()
-    spec = spec_as_stored(spec, api.state)
+    spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
     if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
     work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now())

@@ -12,6 +12,7 @@ import msgspec
 from depalma import errors
 from depalma.state.commands.base import Command
 from depalma.state.commands.code import AckCode, AddCode, AppendCode, FailCode, LagCode
+from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.commands.hosts import (
     AddHost,
     AddToGroup,
@@ -89,6 +90,7 @@ from depalma.state.printable_text import shown
 __all__ = [
     "AckCode",
     "AddCode",
+    "AddDataSet",
     "AddHost",
     "AddSchedule",
     "AddTasks",
@@ -134,6 +136,7 @@ __all__ = [
     "QueueMail",
     "RaiseFeatureLevel",
     "ReleaseJobs",
+    "RemoveDataSet",
     "RemoveGroup",
     "RemoveHost",
     "RemoveSchedule",
@@ -229,6 +232,8 @@ AnyCommand = (
     | AckCode
     | FailCode
     | LagCode
+    | AddDataSet
+    | RemoveDataSet
     | AddSchedule
     | RemoveSchedule
     | TickSchedule

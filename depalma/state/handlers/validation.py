@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from depalma import items
 from depalma.model import MAX_TASKS, JobSpec, Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
+from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.jobs import MAX_ALTERNATIVES
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
@@ -141,7 +142,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
-    wrong = wrong or _indices_problem(spec) or _project_problem(spec)
+    wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec)
     if (wrong := wrong or _alternatives_problem(spec) or _resumption_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
@@ -341,6 +342,28 @@ def _files_problem(spec: JobSpec) -> CommandRejected | None:
     for field, payload in (("inputs", spec.inputs), ("stdin", spec.stdin)):
         if payload is not None and (wrong := payload_problem(field, payload)):
             return wrong
+    return None
+
+
+def _data_problem(spec: JobSpec) -> CommandRejected | None:
+    """Refuses data sets and output files of other jobs that could not be put into a scratch directory."""
+    names = [data.name for data in spec.data]
+    if len(names) > MAX_DATA_SETS_OF_JOB or len(set(names)) < len(names):
+        return bad_field("data", names, f"at most {MAX_DATA_SETS_OF_JOB} data sets, each of them once")
+    for data in spec.data:
+        wrong = name_problem("data", data.name) or text_problem("data.user", data.user)
+        wrong = wrong or range_problem("data.version", data.version, 0, 1 << 50)
+        if not wrong and data.tree is not None:
+            wrong = bad_digest("data.tree.digest", data.tree.digest)
+        if wrong:
+            return wrong
+    for dependency in spec.after:
+        directory = dependency.files
+        if directory and (dependency.each or dependency.when != "ok"):
+            return bad_field("after.files", directory, "only where the whole job has to succeed")
+        is_below = {"", ".", ".."}.isdisjoint(directory.split("/")) and is_plain(directory) and len(directory) <= 200
+        if directory not in ("", ".") and not is_below:
+            return bad_field("after.files", directory, "'.', or a path of up to 200 characters below that")
     return None
 
 

@@ -16,6 +16,7 @@ from msgspec import Struct
 from depalma.errors import DepalmaError
 from depalma.model import MasterAddress, Payload
 from depalma.model.code_tree import CodeEntry
+from depalma.model.data_sets import DataSet
 from depalma.model.features import (
     LEVEL_0_1,
 )
@@ -133,6 +134,10 @@ class MastersPiece(_Piece, tag="masters"):
     masters: list[MasterAddress]
 
 
+class DataSetsPiece(_Piece, tag="data_sets"):
+    data_sets: list[DataSet]
+
+
 class SchedulesPiece(_Piece, tag="schedules"):
     """Only there if there are some: older versions do not know it."""
 
@@ -183,6 +188,7 @@ AnyPiece = (
     | EventsPiece
     | MastersPiece
     | SchedulesPiece
+    | DataSetsPiece
     | WebhooksPiece
     | OutboxPiece
     | InvitationsPiece
@@ -228,6 +234,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
         _batches("people", state.users.by_name.values()),
         _batches("masters", state.masters.values()),
         _batches("schedules", state.schedules.values()),
+        _batches("data_sets", state.data_sets.values()),
         _batches("webhooks", state.webhooks.by_name.values()),
         _batches("outbox", state.webhooks.all_entries()),
         _batches("invitations", state.invitations.values()),
@@ -376,6 +383,8 @@ class _Reader:
                 state.masters.update((each.id, each) for each in piece.masters)
             case SchedulesPiece():
                 state.schedules.update((each.name, each) for each in piece.schedules)
+            case DataSetsPiece():
+                state.data_sets.update((each.name, each) for each in piece.data_sets)
             case WebhooksPiece():
                 state.events.fresh = []
                 for webhook in piece.webhooks:

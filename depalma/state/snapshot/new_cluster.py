@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from depalma.model import JobSpec
 from depalma.model.code_tree import COMMAND
+from depalma.model.jobs import trees_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts
@@ -58,6 +59,7 @@ def blobs_of(state: ClusterState) -> set[str]:
     for job in state.jobs.values():
         found.update(blobs_of_job(job))
     found.update(blobs_of_schedules(state))
+    found.update(blobs_of_data_sets(state))
     found.discard("")
     return found
 
@@ -87,7 +89,15 @@ def blobs_of_schedules(state: ClusterState) -> Iterator[str]:
         yield from _blobs_of_spec(schedule.spec)
 
 
+def blobs_of_data_sets(state: ClusterState) -> list[str]:
+    """Returns the digests of the newest versions of the data sets."""
+    return [data_set.tree.digest for data_set in state.data_sets.values()]
+
+
 def _blobs_of_spec(spec: JobSpec) -> Iterator[str]:
-    for payload in (spec.arguments, spec.function_pickle, spec.inputs, spec.stdin):
+    payloads = [spec.arguments, spec.function_pickle, spec.inputs, spec.stdin, *trees_of(spec)]
+    if spec.project is not None:
+        payloads += [spec.project.environment, spec.project.wheels]
+    for payload in payloads:
         if payload is not None:
             yield payload.digest

@@ -131,6 +131,8 @@ def every_command() -> list[commands.AnyCommand]:
         commands.PassTime(1.0, 5),
         commands.AddSchedule("r", "n", spec, "@daily", "UTC", 2.0, 1.0, "all", "skip", "ann"),
         commands.RemoveSchedule("r", "n", 1.0),
+        commands.AddDataSet("r", "n", "ann", Payload(digest="a" * 64, size_bytes=9), 1, 2, 1.0),
+        commands.RemoveDataSet("r", "n", "ann", 1.0),
         commands.TickSchedule("n", 2.0, 3.0, True, 2.5),
         commands.AddWebhook("r", "w", "http://a/", ("*",), (1,), ("t",), ("u",), "s", 2, 1.0, "ann"),
         commands.SetWebhook("r", "w", 1.0, "http://a/", ("*",), (1,), ("t",), ("u",), "s", 2, "ann"),
@@ -168,7 +170,8 @@ def test_tags_of_commands_never_change():
     """A log may hold any of them; a tag that changed its meaning would divide old and new masters."""
     assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyCommand)) == [
         "cluster.raise_level",
-        "code.ack", "code.add", "code.append", "code.fail", "code.lag", "group.add", "group.remove", "group.set",
+        "code.ack", "code.add", "code.append", "code.fail", "code.lag", "data.add", "data.remove",
+        "group.add", "group.remove", "group.set",
         "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_owner", "host.pause",
         "host.recovered", "host.remove", "host.revoke",
         "host.set", "host.set_owner", "host.set_person", "host.suspect",

@@ -274,6 +274,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
+            self.data_set,
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
         ]  # fmt: skip
         return rng.choice(makers)()

@@ -6,6 +6,7 @@ import random
 from typing import Any
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.manifests import Manifest
 from depalma.state import commands as c
 from depalma.state.task_states import TIMED_OUT
 
@@ -123,6 +124,15 @@ class JobMakers:
         known = state.schedules.get(name)
         tick = known.next_at if known is not None and rng.random() < 0.8 else now
         return c.TickSchedule(name, tick, tick + rng.choice([60.0, 60.0, 0.0]), rng.random() < 0.8, now)
+
+    def data_set(self) -> c.AnyCommand:
+        rng, now = self.rng, self.bench.now
+        name, user = rng.choice(["images", "images", "bad name"]), rng.choice(["ann", "ann", "ann", ""])
+        if rng.random() < 0.4:
+            return c.RemoveDataSet(self.request(), name, user, now)
+        return c.AddDataSet(
+            self.request(), name, user, Manifest.of([(bytes(32), rng.randint(1, 3))]).payload, 1, 2, now
+        )
 
     def graph(self) -> c.AnyCommand:
         """Mostly without a cycle, sometimes with one, or with a member or a job that is not there."""

@@ -14,11 +14,13 @@ from depalma import items
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import command_digest
+from depalma.model.manifests import Manifest
 from depalma.state import commands as c
 
 SECRET = "s" * 32
 DIGEST = "a" * 64
 INVITED = "1" * 64
+TREE = Manifest.of([(bytes(32), 9)]).payload
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=8 << 30, gpus=0, version="0.1.0", python="3.11", address="10.0.0.11")
 SPEC = JobSpec(kind="command", argv=("true",), count=2)
 
@@ -44,6 +46,7 @@ def set_stage(bench: Any) -> None:
     bench.ok(c.AddCode("", "pkg", "folder", DIGEST, 10, "ann", bench.tick()))
     bench.ok(c.AddWebhook("", "w", "http://10.0.0.1/x", ("*",), (), (), (), SECRET, 100, bench.tick()))
     bench.ok(c.AddSchedule("", "nightly", SPEC, "@daily", "UTC", bench.now + 60, bench.tick()))
+    bench.ok(c.AddDataSet("", "images", "ann", TREE, 1, 2, bench.tick()))
     bench.ok(c.InviteHost("", INVITED, "h9", bench.now + 500, bench.tick()))
     bench.ok(c.ChangeMasters("", (MasterAddress("m1", "a", 1, 2),), bench.tick()))
     bench.ok(c.SetLimit("", "tag", "t", 1, bench.tick()))
@@ -84,6 +87,8 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.ExecTask: lambda b: c.ExecTask(AGAIN, 1, 0, ("sh", "-c", "ls"), b.now, "ann"),
     c.PassTime: lambda b: c.PassTime(b.now),
     c.AddSchedule: lambda b: c.AddSchedule(AGAIN, "weekly", SPEC, "@weekly", "UTC", b.now + 60, b.now),
+    c.AddDataSet: lambda b: c.AddDataSet(AGAIN, "texts", "ann", TREE, 1, 2, b.now),
+    c.RemoveDataSet: lambda b: c.RemoveDataSet(AGAIN, "images", "ann", b.now),
     c.RemoveSchedule: lambda b: c.RemoveSchedule(AGAIN, "nightly", b.now),
     c.TickSchedule: lambda b: c.TickSchedule("nightly", due(b), due(b) + 60, True, due(b)),
     c.AssignTasks: lambda b: c.AssignTasks(1, "h2", "h2-1", ((4, 0, 1),), b.now, "because"),
@@ -162,6 +167,8 @@ REFUSED: dict[type[Any], Maker] = {
     c.SetJobs: lambda b: c.SetJobs(AGAIN, (4,), b.now, priority=10**9),
     c.ExecTask: lambda b: c.ExecTask(AGAIN, 4, 0, (), b.now, "ann"),
     c.AddSchedule: lambda b: c.AddSchedule(AGAIN, "nightly", SPEC, "@daily", "UTC", b.now + 60, b.now),
+    c.AddDataSet: lambda b: c.AddDataSet(AGAIN, "images", "bob", TREE, 1, 2, b.now),
+    c.RemoveDataSet: lambda b: c.RemoveDataSet(AGAIN, "images", "bob", b.now),
     c.RemoveSchedule: lambda b: c.RemoveSchedule(AGAIN, "weekly", b.now),
     c.TickSchedule: lambda b: c.TickSchedule("nightly", due(b) + 1, due(b) + 60, True, due(b)),
     c.AssignTasks: lambda b: c.AssignTasks(0, "h2", "h2-1", ((4, 0, 1),), b.now),
