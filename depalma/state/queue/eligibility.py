@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from depalma.model.amounts import counted
 from depalma.model.features import (
     LEVEL_0_1,
     release_of_level,
@@ -40,7 +41,7 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
     if host.code_index < request.code_index:
         return f"has code index {host.code_index}, the job needs {request.code_index}"
     if slots < request.slots:
-        return f"has {slots:g} slots, a task needs {request.slots:g}"
+        return f"offers {counted(slots, 'CPU')}, a task needs {request.slots:g}"
     return host.lacks(request.needs) if request.needs else ""
 
 

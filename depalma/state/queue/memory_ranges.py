@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from math import inf
 
-from depalma.model.jobs import further_requests
+from depalma.model.job_changes import requests_of
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.eligibility import suits, tasks_beside
@@ -23,8 +23,9 @@ from depalma.state.task_states import FINAL_CODES, QUEUED
 def grow(job: Job, index: int, attempt: Attempt, hosts: Iterable[Host], quotas: Quotas) -> bool:
     """Moves a task to the step after that of its attempt. Returns False at the end of the range, and if hosts or quotas
     never allow so much: the task would wait for ever, and the rest of its job behind it."""
-    step = attempt.alternative + 1
-    if not job.spec.memory_max_bytes or step > len(further_requests(job.spec)):
+    had_bytes = job.spec_of(attempt.alternative).memory_bytes  # the range may have been changed since
+    step = next((step for step, each in enumerate(requests_of(job.spec)) if each.memory_bytes > had_bytes), None)
+    if not job.spec.memory_max_bytes or step is None:
         return False
     request = job.request_at(step)
     tasks = request.gang or 1

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from depalma.model import MAX_TASKS
+from depalma.model.amounts import counted
 from depalma.model.gpu_fractions import WHOLE
 from depalma.state.jobs import Job
 from depalma.state.queue.concurrency_limits import EVERYBODY, tags_of
-from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest, shown
+from depalma.state.queue.resource_requests import GPUS, ResourceRequest, described
 
 SLOTS = "slots"
 #: Whose quota it is: kind (tag, user or group) and name.
@@ -100,9 +101,7 @@ def in_units(name: str, most: float) -> float:
 
 def in_words(name: str, number: float) -> str:
     """Returns an amount, as it is counted, for humans."""
-    if name == MEMORY:
-        return f"{figure(number)} bytes of memory"
-    return f"{figure(shown(name, number))} {'GPUs' if name == GPUS else name}"
+    return counted(number, "CPU") if name == SLOTS else described(name, int(number))
 
 
 def figure(number: float) -> str:

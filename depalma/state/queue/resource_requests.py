@@ -7,6 +7,7 @@ from math import frexp, ldexp
 from typing import NamedTuple
 
 from depalma.model import JobSpec, slots_of
+from depalma.model.amounts import counted, size_text
 from depalma.model.features import (
     LEVEL_0_1,
 )
@@ -87,19 +88,24 @@ def needs_of(spec: JobSpec) -> Needs:
 def described(name: str, number: int) -> str:
     """Returns a number of something that is counted, in words."""
     if name == MEMORY:
-        return f"{number} bytes of memory"
+        return f"{size_text(number)} of memory"
     return in_words(number) if name == GPUS else f"{number} {name}"
 
 
 def needs_of_host(request: ResourceRequest) -> str:
     """Returns in words what a task takes of its host."""
-    words = f"{request.slots:g} slot{'s' * (request.slots != 1)}"
+    words = counted(request.slots, "CPU")
     return ", ".join([words, *(described(name, number) for name, number in request.needs)])
 
 
 def shown(name: str, number: float) -> float:
     """Returns a number of something that is counted as users count it."""
     return gpus_of(int(number)) if name == GPUS else number
+
+
+def figure_of(name: str, number: float) -> str:
+    """Returns an amount for a sentence that has already named what is counted."""
+    return size_text(number) if name == MEMORY else f"{shown(name, number):.10g}"
 
 
 def gpu_share(spec: JobSpec) -> float:
