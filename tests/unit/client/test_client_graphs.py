@@ -49,7 +49,7 @@ def test_names_become_places():
             "a: unknown option 'retrys'; allowed: after, after_each, alternatives, arguments, array, backoff_s",
         ),
         ({"jobs": {"a": {**PREPARE, "priority": "high"}}}, "a: priority: expected `int`, got `str`; 'high' given"),
-        ({"jobs": {"a": {**PREPARE, "array": "x"}}}, "a: array: 'x' given"),
+        ({"jobs": {"a": {**PREPARE, "array": "x"}}}, "a: array: 'x' is not an array"),
     ],
 )
 def test_what_is_wrong_is_named(document, said):

@@ -1,0 +1,58 @@
+"""What `depalmactl` says about the project of a job."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from depalma.ctl.render.text_format import count
+from depalma.ctl.session import CliSession
+
+_SHORT = 12
+
+
+def project_lines(project: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+    """Returns the labels and texts for `show`."""
+    if not project:
+        return []
+    lines = []
+    if "source" in project:
+        parts = [project.get("name", "")]
+        if "git_commit" in project:
+            changes = " with uncommitted changes" if project.get("git_dirty") else ""
+            parts.append(f"commit {project['git_commit'][:_SHORT]}{changes}")
+        lines.append(("Project", ", ".join(filter(None, parts))))
+        lines.append(("Snapshot", project["source"]["digest"][-_SHORT:]))
+    if "environment" in project:
+        python = f"Python {project['python']}, " if "python" in project else ""
+        origin = f" from {project['packages_from']}" if "packages_from" in project else ""
+        packages = count(project.get("package_count", 0), "package")
+        lines.append(("Environment", f"{python}{packages}{origin} ({project['environment']['digest'][:_SHORT]})"))
+    if "interpreter" in project:
+        lines.append(("Python", project["interpreter"]))
+    return lines
+
+
+def missing_module_notes(session: CliSession, job: Mapping[str, Any]) -> list[str]:
+    """Returns advice if a job has failed with a ModuleNotFoundError."""
+    failure = job.get("failure") or {}
+    modules = re.findall(r"No module named '?([\w.]+)", f"{failure.get('cause')}\n{failure.get('stderr')}")
+    if not modules or modules[-1].partition(".")[0] in sys.stdlib_module_names:
+        return []
+    from depalma.model.missing_modules import advice
+    from depalma.shipping.installed import requirement_for
+
+    asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked")
+    if not asked:  # The masters are too old for projects.
+        return []
+    module, project = modules[-1], asked.get("project")
+    top = module.partition(".")[0]
+    if any(os.path.exists(path) for path in (top, f"{top}.py", f"src/{top}")):
+        if project and "source" in project:
+            return [f"{module} is missing: check that .gitignore or .depalmaignore does not leave it out"]
+        return [f"{module} is missing on the host: submit with --project . to send this directory along"]
+    package = requirement_for(module).partition("==")[0] or top
+    return [f"{module} is missing on the host: {advice(package, project, in_python=job.get('kind') == 'function')}"]

@@ -1,0 +1,30 @@
+"""What a user without an administrator's rights can do when a task lacks a module. [pure]"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from typing import Any
+
+
+def advice(requirement: str, project: Mapping[str, Any] | None, *, in_python: bool) -> str:
+    """Returns a sentence without its capital and full stop. `project` is the JSON of the job's `Project`."""
+    package = requirement.partition("==")[0]
+    add = f'pass packages=["{requirement}"]' if in_python else f"submit with --with {shlex.quote(requirement)}"
+    if project is None:
+        if in_python:
+            bring = 'Client(project=".") for the packages of your project, or project="installed" for all that you have'
+        else:
+            bring = "--project . for the source and the packages of your project"
+        return f"{add}, or use {bring}"
+    if project.get("interpreter"):
+        return f"install it with `{shlex.join([project['interpreter'], '-m', 'pip', 'install', requirement])}`"
+
+    source = project.get("packages_from", "").removesuffix("added packages").removesuffix(" and ")
+    if source in ("uv.lock", "pyproject.toml"):
+        return f"add it to the project with `uv add {package}`, or {add}"
+    if source.endswith(".py"):
+        return f"add it to the script with `uv add --script {shlex.quote(source)} {package}`, or {add}"
+    if source == "installed":
+        return f"install {package} on your own machine, or {add}"
+    return f"add {package} to {source}, or {add}" if source else add
