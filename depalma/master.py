@@ -236,7 +236,9 @@ class Master:
     async def execute(self, command: AnyCommand, origin: Origin | None = None) -> Applied:
         """Proposes a command and returns its outcome. Errors: Rejected, NotLeader, OutcomeUnknown."""
         leader_services = self._leader_services
-        assignments = leader_services.first_assignments(command) if self.replica.is_quiet else []
+        assignments = []
+        if self.replica.is_quiet:
+            assignments = leader_services.first_assignments(command, authenticated=origin is not None and origin.proven)
         is_single_result = isinstance(command, FinishTasks) and len(command.reports) == 1
         outcome = await self.replica.propose(
             with_origin(encode(command), origin),

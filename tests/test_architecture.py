@@ -39,6 +39,8 @@ HOMES = {
     "cryptography": ("security/certificates.py",),
     "pathspec": ("model/ignore_rules.py",),
     "blake3": ("model/manifests.py",),
+    "uv": ("files/package_files.py",),
+    "packaging": ("files/package_files.py", "project/"),
     "pyfastcdc": ("files/chunking.py",),
     "joblib": ("integrations/joblib_backend.py",),
     "pytest": ("integrations/pytest_plugin.py",),

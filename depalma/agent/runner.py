@@ -41,6 +41,7 @@ from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor.spawner import FORK_SERVER
 from depalma.agent.monitor.task_limits import encode
 from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
 from depalma.agent.workers import forkserver
@@ -56,6 +57,7 @@ from depalma.agent.workers.worker_handle import (
 )
 from depalma.model import AttemptRef, JobSpec, Report
 from depalma.model.checkpoints import CHECKPOINT_VARIABLE
+from depalma.model.environments import python_of
 from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER
@@ -116,6 +118,7 @@ class Runner:
         self.directories = TaskDirectories(root, users_only=users_only, at_work=at_work)
         self.scratch_meter = ScratchMeter(self._scratch_directories)
         self.environment_of: Callable[[int], Path | None] = lambda code_index: None  #: virtual environments
+        self.project_runtime = ProjectRuntime(root)
         self.commands: dict[AttemptRef, RunningCommand] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
@@ -180,6 +183,7 @@ class Runner:
         return {
             "PYTHONUNBUFFERED": "1",  # or what it prints comes at its end, and never if it is killed
             **environment_of(job.spec),
+            **self.project_runtime.variables(job.spec, job.template.person),
             "DEPALMA_JOB_ID": str(job.id),
             JOB_USER: job.spec.user,
             AGENT_SOCKET: self.socket_name,
@@ -258,10 +262,10 @@ class Runner:
         for name in (MAIL_TYPE, MAIL_USER):  # or the jobs that it submits with its environment would send mail too
             variables.pop(name, None)
         if job.code_index > 0:
-            before = variables.get("PYTHONPATH") or os.environ.get("PYTHONPATH", "")
+            before = variables.get("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
             variables["PYTHONPATH"] = os.pathsep.join(filter(None, [self.code_dir(job.code_index), before]))
             environment = self.environment_of(job.code_index)
-            if environment is not None:
+            if environment is not None and not python_of(job.spec, authenticated=bool(job.template.person)):
                 path = variables.get("PATH") or os.environ.get("PATH", os.defpath)
                 variables = {**variables, "VIRTUAL_ENV": str(environment), "PATH": f"{environment}/bin:{path}"}
         if job.spec.checkpoint:  # for `depalmactl checkpoint`; last, so that it hides none of the host's programs
@@ -389,7 +393,10 @@ class Runner:
         code_index = worker_key.code_index
         environment = self.environment_of(code_index)
         python = f"{environment}/bin/python" if environment is not None else sys.executable
-        given = (python, *program, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
+        command = [python, *program]
+        if worker_key.python:
+            command = self.project_runtime.worker_command(worker_key.python, *program)
+        given = (*command, self.code_dir(code_index), self.output_limit_bytes, self.result_limit_bytes)
         words = [os.fsencode(str(word)) for word in given]
         number = _WORKERS_OF_USERS if worker_key.person else _WORKERS
         extra = {os.fsencode(name): os.fsencode(value) for name, value in worker_key.start_variables.items()}

@@ -13,7 +13,7 @@ from aiohttp import WSCloseCode, web
 from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.protocol import Answer, Question, Refused, ReportsCommitted, ToAgent
+from depalma.model.protocol import Answer, Refused, ReportsCommitted, ToAgent
 
 log = logging.getLogger(__name__)
 
@@ -153,7 +153,7 @@ class AgentSession:
             over = frozenset(refs)
             self.killed = {each: why for each, why in self.killed.items() if each[0] not in over}
 
-    async def ask(self, question: Callable[[int], Question]) -> Answer:
+    async def ask(self, question: Callable[[int], ToAgent]) -> Answer:
         """Sends `question(request id)` and returns the agent's answer. Errors: ConnectionError."""
         self._next_request += 1
         number = self._next_request

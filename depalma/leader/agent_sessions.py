@@ -21,6 +21,7 @@ from depalma.leader.agent_queries import AgentQueries
 from depalma.leader.agent_session import AgentSession, NotAdmitted
 from depalma.leader.checkpoints import commit_checkpoint
 from depalma.leader.context import LeaderContext
+from depalma.leader.environments import EnvironmentService
 from depalma.leader.exec_sessions import ExecSessions
 from depalma.leader.failure_review import FailureReview
 from depalma.leader.host_health import HostHealth
@@ -102,6 +103,9 @@ class AgentSessions:
         self.exec_sessions = ExecSessions(self.by_host)
         self.review = FailureReview(context, self.orders, self.by_host)
         self.health = HostHealth(context, self.review, self.by_host, self._capacity_changed)
+        self.environments = EnvironmentService(
+            context, self.by_host, self.orders.data_locations, self._spawn, self._propose
+        )
         self._admission = Admission(context, leases, self.by_host)
         self._heartbeats: list[tuple[AgentSession, Heartbeat]] = []
         self._heartbeat_task: asyncio.Task[None] | None = None
@@ -364,6 +368,10 @@ class AgentSessions:
                 self._spawn(self._propose(session, told))
             case Processes() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
+            case protocol.PackageFiles() | protocol.Reach():
+                session.answered(frame)
+            case protocol.EnvironmentList() | protocol.InstallationFailed():
+                self.environments.take(session, frame)
             case ExecMessage() | ExecEnded():
                 self.exec_sessions.told(session, frame)
             case Hello():

@@ -57,14 +57,14 @@ class DispatchLoop:
         if self._context.state.ready or self._waiting.need_a_look or not self._host_capacity.is_current:
             self._wake.set()
 
-    def first_assignments(self, command: SubmitJob | AddTasks) -> list[AssignTasks]:
+    def first_assignments(self, command: SubmitJob | AddTasks, authenticated: bool = False) -> list[AssignTasks]:
         """Returns the assignments of a submission's first tasks."""
         context = self._context
         if context.state.ready or (
             isinstance(command, AddTasks) and command.job in self._sessions.review.pauses.by_job
         ):
             return []
-        return self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term)
+        return self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term, authenticated)
 
     def send_first_assignment(self, command: AssignTasks, outcome: object) -> None:
         """Sends the agent those tasks of an applied first assignment that the state has accepted."""

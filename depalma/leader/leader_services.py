@@ -80,6 +80,7 @@ class LeaderServices:
             asyncio.create_task(self._dispatch_loop.run(), name="dispatch"),
             asyncio.create_task(self._watch_hosts(), name="leases"),
             asyncio.create_task(self._watch_code(), name="code log"),
+            asyncio.create_task(self.sessions.environments.run(), name="environments"),
             asyncio.create_task(keep_time(self._context), name="time"),
             asyncio.create_task(self._job_retention.run(), name="history"),
             asyncio.create_task(self._close_idle(), name="idle jobs"),
@@ -109,11 +110,11 @@ class LeaderServices:
                 {"message": f"service '{task.get_name()}' failed", "exception": task.exception(), "task": task}
             )
 
-    def first_assignments(self, command: AnyCommand) -> list[AssignTasks]:
+    def first_assignments(self, command: AnyCommand, *, authenticated: bool = False) -> list[AssignTasks]:
         """Returns what to propose right after a command that will be the next one to be applied."""
         if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
             return []
-        return self._dispatch_loop.first_assignments(command)
+        return self._dispatch_loop.first_assignments(command, authenticated)
 
     def send_first_assignment(self, command: AssignTasks, outcome: object, error: BaseException | None) -> None:
         """The replica's callback for a command from `first_assignments`: sends the tasks to their agent."""
@@ -149,6 +150,8 @@ class LeaderServices:
             if job is not None and job.running:
                 self._kill_requeued(job)
                 self.sessions.orders.send_changes(job, self.sessions.by_host)
+            if job is not None and job.ready and job.request.environment:
+                self.sessions.environments.wake()
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
         if changes.feature_level:
             for session in self.sessions.connected():

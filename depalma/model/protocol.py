@@ -13,6 +13,7 @@ from msgspec import Struct
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import CodeEntry
+from depalma.model.environments import FailureKind, Platform
 from depalma.model.features import (
     LEVEL_0_1,
 )
@@ -154,6 +155,37 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
     attempt: AttemptRef
     fence: int
     checkpoint: Checkpoint
+
+
+class EnvironmentList(Frame, frozen=True, tag="environments"):
+    """The keys of all projects' environments here. Sent after each change and each welcome, to leaders since 0.4."""
+
+    platform: Platform
+    ready: tuple[str, ...]
+    installing: tuple[str, ...]
+
+
+class InstallationFailed(Frame, frozen=True, tag="installation_failed"):
+    """Comes before the list that lacks this environment. The last line of `error` is its summary."""
+
+    key: str
+    kind: FailureKind
+    error: str
+
+
+class PackageFiles(Frame, frozen=True, tag="package_files"):
+    """Answers AskPackageFiles with a blob that this host holds; an empty digest if it could make none."""
+
+    request: int
+    digest: str
+
+
+class Reach(Frame, frozen=True, tag="reach"):
+    """Answers AskReach."""
+
+    request: int
+    reachable: tuple[str, ...]
+    has_python: bool
 
 
 class ExecEnded(Frame, frozen=True, tag="visit_over"):
@@ -362,6 +394,35 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
     count_lines: bool = False
 
 
+class InstallEnvironment(Frame, frozen=True, tag="install"):
+    """Install the environment of a project, unless it is there or on its way."""
+
+    key: str
+    brought: str  #: digest of a tree with package files from the client; empty = none
+    of_other_host: str  #: digest from `PackageFiles`; empty = this host is the first of its platform
+
+
+class EnvironmentsWanted(Frame, frozen=True, tag="environments_wanted"):
+    """Jobs still wait with these environments: keep them, or go on installing them."""
+
+    keys: tuple[str, ...]
+
+
+class AskPackageFiles(Frame, frozen=True, tag="ask_package_files"):
+    """Put the files that an environment was made of into the store, for other hosts."""
+
+    request: int
+    key: str
+
+
+class AskReach(Frame, frozen=True, tag="ask_reach"):
+    """Which of these URLs the host can download, and whether it has this version of Python."""
+
+    request: int
+    urls: tuple[str, ...]
+    python: str
+
+
 class OpenExec(Frame, frozen=True, tag="visit_open"):
     """Run this inside a running attempt (no words: a shell), with a terminal or without; see `model/exec_protocol.py`.
     Its number is one of this connection; the exec session ends with it."""
@@ -391,8 +452,9 @@ class ExecMessage(Frame, frozen=True, tag="visit"):
 
 
 #: What answers a question, and what is one.
-Answer = Processes | LoadHistoryAnswer | Installed | Output
+Answer = Processes | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
 Question = AskProcesses | AskLoadHistory | AskInstalled | AskOutput
+ToEnvironments = InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach
 FromExecSession = ExecMessage | ExecEnded
 ToExecSession = OpenExec | ExecMessage | CloseExec
 FromAgent = (
@@ -405,10 +467,13 @@ FromAgent = (
     | CodeProblem
     | CheckpointStored
     | OwnerReport
+    | EnvironmentList
+    | InstallationFailed
     | Answer
     | FromExecSession
 )
 ToAgent = (
+    ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
     CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question | ToExecSession )  # fmt: skip
 

@@ -79,10 +79,10 @@ class Host:
     """
 
     __slots__ = (
-        "acknowledgements", "added_at", "attempts", "by_job", "code_index", "configured_slots", "drain", "facts",
-        "from_file", "gpus", "groups", "incarnation", "labels", "lag", "name", "over", "owner_given", "owner_policy",
-        "pause", "person", "presence", "priority", "reason", "removing", "resources", "runs", "since", "state", "taken",
-        "used",
+        "acknowledgements", "added_at", "attempts", "by_job", "code_index", "configured_slots", "drain", "environments",
+        "facts", "from_file", "gpus", "groups", "incarnation", "installing", "labels", "lag", "name", "over",
+        "owner_given", "owner_policy", "pause", "person", "presence", "priority", "reason", "removing", "resources",
+        "runs", "since", "state", "taken", "used",
     )  # fmt: skip
 
     def __init__(
@@ -112,6 +112,8 @@ class Host:
         self.acknowledgements: dict[int, str] = {}  #: code index → signature
         self.lag: CodeLag | None = None  #: it is behind the code log, and not only for a moment
         self.runs: dict[int, CodeRun] = {}  #: code index → how that command ended here
+        self.environments: frozenset[str] = frozenset()  #: the keys of the projects' environments that it has
+        self.installing: frozenset[str] = frozenset()  #: the keys of those that it is installing
         self.attempts: dict[AttemptRef, Attempt] = {}
         self.by_job: dict[int, int] = {}  #: how many of them are of which job
         self.used: float = 0  #: slots that they take, those waiting there included

@@ -17,7 +17,7 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.concurrency_limits import Gate, tags_of
 from depalma.state.queue.dependencies import check_dependencies
-from depalma.state.queue.eligibility import misfit, no_host_has_python
+from depalma.state.queue.eligibility import may_start, no_host_has_python
 from depalma.state.queue.gangs import check_gangs
 from depalma.state.queue.quotas import Quotas
 from depalma.state.queue.ready_jobs import JobClass, JobQueue
@@ -172,7 +172,7 @@ def _check_host_index(state: ClusterState, classes: list[JobClass]) -> None:
             for request in job_class.request.variants
         ]
         fitting = {
-            name for name, host in state.hosts.items() if any(not misfit(request, host, inf) for request in requests)
+            name for name, host in state.hosts.items() if any(may_start(request, host, inf) for request in requests)
         }
         known = {name for name, number in state.host_index.numbers.items() if bits >> number & 1}
         _must(

@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
+from depalma.model.environments import environment_key
 from depalma.model.features import LEVEL_0_4
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.jobs import Alternative, spec_as
@@ -330,7 +331,7 @@ class Job:
 
     def request_at(self, memory_step: int) -> ResourceRequest:
         """Returns what a task takes at a step of the job's range of memory."""
-        request = request_of(spec_as(self.spec, memory_step), self.code_index)
+        request = request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
         if self.revision:  # older agents would go on with the specification that they were sent first
             alternatives = tuple(each._replace(feature_level=LEVEL_0_4) for each in request.alternatives)
             request = request._replace(feature_level=LEVEL_0_4, alternatives=alternatives)
@@ -373,6 +374,13 @@ class Job:
             position = find(QUEUED, position + 1)
 
     # ------------------------------------------------------------ the whole job
+
+    def set_submitter(self, name: str) -> None:
+        """Records whose token has submitted a new job. That decides whose environment its tasks need."""
+        self.submitted_by = name
+        if self.spec.project is not None:
+            environment = environment_key(self.spec, authenticated=bool(name))
+            self.request = request_of(self.spec, self.code_index, environment)
 
     def change_spec(self, changes: Mapping[str, object]) -> None:
         """Replaces fields of the spec that say nothing about what a task takes."""
@@ -672,6 +680,17 @@ class Job:
 
     def cancel_waiting(self, positions: list[int], at: float, reason: str = "") -> None:
         """Cancels tasks that are queued or blocked."""
+        self._end_waiting(positions, CANCELLED, at, reason)
+
+    def fail_queued(self, positions: list[int], at: float, error: str) -> None:
+        """Fails one or more queued tasks without an attempt."""
+        self._end_waiting(positions, FAILED, at, error)
+        if self.first_bad < 0:
+            self.first_bad = self.first + positions[0]
+        queued = self.states.find(QUEUED, self.cursor)
+        self.cursor = len(self.states) if queued < 0 else queued
+
+    def _end_waiting(self, positions: list[int], code: int, at: float, reason: str) -> None:
         if not positions:
             return
         self._has_ended()
@@ -683,8 +702,8 @@ class Job:
                     masks[position] = 0
             elif position < self.cursor:
                 del self.requeued[bisect_left(self.requeued, position)]
-            states[position] = CANCELLED
-        self.tally[CANCELLED] += len(positions)
+            states[position] = code
+        self.tally[code] += len(positions)
         for history, alike in groupby(positions, self.histories.get):
             indices = [self.first + position for position in alike]
             self.done.add_cancelled(indices, history.last if history else 0, reason, at)

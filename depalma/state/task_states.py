@@ -72,6 +72,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("queued", "held"): "HoldJobs",
     ("queued", "assigned"): "AssignTasks",
     ("queued", "cancelled"): "CancelJobs, CancelTasks; PassTime: its start deadline",
+    ("queued", "failed"): "FailQueuedTasks",
     ("assigned", "running"): "StartTasks",
     ("assigned", "queued"): _AGAIN,
     ("assigned", "succeeded"): "FinishTasks",

@@ -13,6 +13,7 @@ from depalma import errors
 from depalma.state.commands.base import Command
 from depalma.state.commands.code import AckCode, AddCode, AppendCode, FailCode, LagCode
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
+from depalma.state.commands.environments import FailQueuedTasks, NoteEnvironments
 from depalma.state.commands.hosts import (
     AddHost,
     AddToGroup,
@@ -117,6 +118,7 @@ __all__ = [
     "ExecTask",
     "ExtendLeases",
     "FailCode",
+    "FailQueuedTasks",
     "FinishOutcome",
     "FinishTasks",
     "ForgetJobs",
@@ -129,6 +131,7 @@ __all__ = [
     "JoinHost",
     "LagCode",
     "LoseAttempts",
+    "NoteEnvironments",
     "NoteOwner",
     "NoteTokenUses",
     "PassTime",
@@ -208,6 +211,8 @@ AnyCommand = (
     | UndrainHost
     | SetOwner
     | NoteOwner
+    | NoteEnvironments
+    | FailQueuedTasks
     | RevokeHost
     | InviteHost
     | JoinHost

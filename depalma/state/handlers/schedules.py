@@ -130,7 +130,7 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | Comma
         state.events.add("schedule.skipped", command.at, detail={**detail, "reason": refused or reason})
         return Applied(None, state.version)
     job = create(state, schedule.spec, command.at)
-    job.submitted_by = schedule.submitted_by
+    job.set_submitter(schedule.submitted_by)
     schedule.last_job = job.id
     schedule.runs += 1
     state.events.add("schedule.ticked", command.at, job=job.id, detail=detail)

@@ -89,6 +89,8 @@ class HostRecord(Struct, array_like=True, gc=False):
     resources: dict[str, int] = {}
     person: str = ""
     pause: HostPause | None = None
+    environments: list[str] = []
+    installing: list[str] = []
 
 
 class SchedulingPolicyRecord(Struct, array_like=True, gc=False):
@@ -150,7 +152,8 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     """Returns the job of a record; `seen` makes equal results one object. What else is derived is not there yet."""
     job = Job(record.id, record.spec, record.code_index, record.submitted_at)
     job.started_at, job.finished_at = record.started_at, record.finished_at
-    job.open, job.held, job.submitted_by = record.open, record.held, record.submitted_by
+    job.open, job.held = record.open, record.held
+    job.set_submitter(record.submitted_by)
     job.cancelled, job.cancelled_by = record.cancelled, record.cancelled_by
     job.states = bytearray(record.states)
     job.cursor, job.requeued = record.cursor, record.requeued
@@ -207,6 +210,8 @@ def host_record(host: Host) -> HostRecord:
         host.resources,
         host.person,
         host.pause,
+        sorted(host.environments),
+        sorted(host.installing),
     )
 
 
@@ -220,6 +225,7 @@ def host_of(record: HostRecord) -> Host:
     host.lag, host.runs = record.lag, record.runs
     host.owner_policy, host.owner_given, host.presence = record.owner_policy, record.owner_given, record.presence
     host.resources, host.person, host.pause = record.resources, record.person, record.pause
+    host.environments, host.installing = frozenset(record.environments), frozenset(record.installing)
     return host
 
 

@@ -397,8 +397,13 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
 
     def host_change(self) -> c.AnyCommand:
         host = self.host_name()
-        kind = self.rng.choice(["suspect", "recovered", "recovered", "lost", "extend", "lose some"])
+        kind = self.rng.choice(["suspect", "recovered", "recovered", "lost", "extend", "lose some", "environment"])
         incarnation = self.incarnation(host)
+        if kind == "environment" and self.rng.random() < 0.5:
+            return c.FailQueuedTasks((self.job_id(), self.job_id()), "no such package", self.bench.now)
+        if kind == "environment":
+            ready, installing = self.rng.sample([(), ("@" + "e" * 64,)], 2)
+            return c.NoteEnvironments(host, incarnation, ready, installing, self.bench.now)
         if kind == "extend":
             leases = tuple((ref, self.rng.choice([20.0, 60.0])) for ref in self.live_refs(host))
             return c.ExtendLeases(host, incarnation, leases, self.bench.now)
