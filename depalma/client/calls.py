@@ -17,6 +17,7 @@ from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.display import Rows
 from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
+from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob, login_name
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
 from depalma.errors import DepalmaError, Rejected
@@ -108,11 +109,13 @@ def store(data: bytes) -> ApiCall[Payload]:
     return Payload(digest=(yield from upload(data)), size_bytes=len(data))
 
 
-def submit(prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None) -> ApiCall[Submitted]:
+def submit(
+    prepared: PreparedJob, session: str = "", confirmed: Confirmed | None = None, together: SentTogether | None = None
+) -> ApiCall[Submitted]:
     """Creates a job; its results go to the stream of `session`, if the same master serves that."""
     headers = ((SESSION_HEADER, session),) if session else ()
     uploaded = yield from upload_attachments(prepared.pickles, confirmed)
-    body = msgspec.msgpack.encode((yield from stored(prepared, uploaded)))
+    body = msgspec.msgpack.encode((yield from stored(prepared, uploaded, together)))
     answer = yield Request("POST", "/v1/jobs", body, MSGPACK, headers=headers)
     submitted = Submitted(int(answer.json()["id"]), answer.master)
     deadlocks.note(submitted.id, prepared.spec)
@@ -124,24 +127,31 @@ def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
     return [job.id for job in (yield from submit_many(prepared_jobs))]
 
 
-def submit_many(prepared_jobs: Sequence[PreparedJob], session: str = "") -> ApiCall[list[Submitted]]:
+def submit_many(
+    prepared_jobs: Sequence[PreparedJob], session: str = "", together: SentTogether | None = None
+) -> ApiCall[list[Submitted]]:
     """Creates jobs, all or none. They name their master only if it has added them to the stream of `session`."""
     specs = []
     uploaded = yield from upload_attachments(one for prepared in prepared_jobs for one in prepared.pickles)
     for prepared in prepared_jobs:
-        specs.append((yield from stored(prepared, uploaded)))
+        specs.append((yield from stored(prepared, uploaded, together)))
     headers = ((SESSION_HEADER, session),) if session else ()
     answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK, headers=headers)
     master = answer.master if "depalma-streamed" in answer.headers else ""
     return [Submitted(int(job), master) for job in answer.json()["ids"]]
 
 
-def stored(prepared: PreparedJob, uploaded: Uploaded | None = None) -> ApiCall[JobSpec]:
+def stored(
+    prepared: PreparedJob, uploaded: Uploaded | None = None, together: SentTogether | None = None
+) -> ApiCall[JobSpec]:
     """Returns the spec as it is sent, after what is too large for it was uploaded."""
     if uploaded is None:
         uploaded = yield from upload_attachments(prepared.pickles)
     payloads: dict[str, Any] = {}
+    if prepared.spec.open and futures_in([prepared.function]):
+        raise ValueError("the function of an open job refers to a future: pass that with each item instead")
     if prepared.arguments:
+        payloads["sources"] = source_groups(prepared.function, prepared.arguments, together or {})
         payloads["arguments"] = yield from store(uploaded.arguments(prepared.arguments))
     if prepared.function:
         payloads["function_pickle"] = yield from store(uploaded.function(prepared.function))
@@ -152,11 +162,17 @@ def stored(prepared: PreparedJob, uploaded: Uploaded | None = None) -> ApiCall[J
     return msgspec.structs.replace(prepared.spec, **payloads)
 
 
-def add_tasks(job: int, arguments: list[bytes], confirmed: Confirmed | None = None) -> ApiCall[int]:
+def add_tasks(
+    job: int, arguments: list[bytes], confirmed: Confirmed | None = None, together: SentTogether | None = None
+) -> ApiCall[int]:
     """Adds tasks to an open job and returns the index of the first."""
     uploaded = yield from upload_attachments(arguments, confirmed)
     payload = yield from store(uploaded.arguments(arguments))
-    body = msgspec.msgpack.encode({"arguments": payload, "count": len(arguments)})
+    added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
+    sources = source_groups(b"", arguments, together or {})
+    if sources:  # older masters refuse the field
+        added["sources"] = sources
+    body = msgspec.msgpack.encode(added)
     answer = yield Request("POST", f"/v1/jobs/{job}/tasks", body, MSGPACK)
     return int(answer.json()["first"])
 

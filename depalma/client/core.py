@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
-from depalma.client import api_call, calls, lifetime
+from depalma.client import api_call, calls, lifetime, result_download, sources
 from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
@@ -15,10 +16,12 @@ from depalma.client.contexts import ConnectionSettings
 from depalma.client.futures import PendingFutures
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request, Response
+from depalma.client.result_download import Downloaded
 from depalma.client.single_calls import SingleCalls
 from depalma.client.stream import ResultStream
 from depalma.errors import DepalmaError
 from depalma.model import Payload
+from depalma.model.wire import TaskResult
 from depalma.shipping import large_data
 
 if TYPE_CHECKING:
@@ -44,6 +47,7 @@ class ClientCore:
         patience_s: float = PATIENCE_S,
         echo: bool | None = None,
     ) -> None:
+        self._settings = settings
         self.endpoints = Endpoints(settings.masters)
         self.connections = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
         self.stream = ResultStream(self.connections, patience_s=patience_s, echo=echo)
@@ -115,6 +119,22 @@ class ClientCore:
     def fetch(self, payload: Payload) -> bytes:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
         return self.run(calls.blob(payload))
+
+    def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
+        """Returns a result with its bytes, also after `close`: a future that is done has to give its value."""
+        if result.result is None or not result.result.digest:
+            return Downloaded(result, result.result.inline if result.result else None)
+        call = result_download.download(job, result, timeout_s)
+        if not self.closed:
+            return self.run(call)
+        settings, deadline_s = self._settings, self.connections.deadline_s
+        pool = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
+        with contextlib.closing(pool):
+            return api_call.run(call, pool.call)
+
+    def check_futures(self, pickles: Iterable[bytes]) -> None:
+        """Errors: ValueError if these calls have a future of another cluster."""
+        sources.check_cluster(sources.futures_in(pickles), self.endpoints)
 
     def with_data(
         self, payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]

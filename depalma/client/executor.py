@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
-from depalma.client import contexts, functions, lifetime, option_checks, specs
+from depalma.client import contexts, functions, lifetime, option_checks, sources, specs
 from depalma.client.background import in_background
 from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.ctrl_c import is_ctrl_c
@@ -27,6 +27,7 @@ from depalma.client.functions import Function, Pickled, Reference, Snapshot
 from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import PreparedJob
+from depalma.shipping.pickling import Packed
 
 if TYPE_CHECKING:
     from depalma.client.client import Client
@@ -99,7 +100,8 @@ class Executor(StandardExecutor):
     def submit(self, fn: Function, /, *args: Any, **kwargs: Any) -> TaskFuture:
         """Runs `fn(*args, **kwargs)` on the cluster; `fn` may be `"pkg.mod:qualname"` of synced code.
 
-        The call gets the values that globals and arguments have now.
+        The call gets the values that globals and arguments have now. If there are futures among them, it waits for
+        these on the cluster and gets their values.
         Errors: RuntimeError after shutdown, pickling errors.
         """
         option_checks.of_call(fn, kwargs)
@@ -234,7 +236,11 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
-        self._job.add(Call(future, self._code.add_to(call, callee.job.function), callee.job))
+        if isinstance(call, Packed) and call.futures:
+            sources.check_cluster(call.futures, self._core.endpoints)
+        call = self._code.add_to(call, callee.job.function)
+        future._modules = self._code.modules
+        self._job.add(Call(future, call, callee.job))
 
     def _prepare(self, fn: Function) -> PreparedJob:
         """Returns the job without tasks. If the first call is of a plain function, that becomes the job's own."""
@@ -244,7 +250,7 @@ class Executor(StandardExecutor):
                 if self._initializer is not None:
                     spec = replace(prepared.spec, env=prepared.spec.env | self._initializer.env)
                     prepared = replace(prepared, spec=spec, function=b"")
-                elif not isinstance(fn, types.FunctionType):
+                elif not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
             return self._prepared

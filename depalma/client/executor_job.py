@@ -18,11 +18,14 @@ from depalma.client import calls, lifetime
 from depalma.client.background import start_thread
 from depalma.client.core import ClientCore
 from depalma.client.futures import PendingFutures, TaskFuture
+from depalma.client.sources import SentTogether, first_unsent
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
+from depalma.model.sources import SAME_SUBMISSION
 from depalma.model.wire import TaskResult
+from depalma.shipping.pickling import Packed
 
 log = logging.getLogger("depalma")
 
@@ -51,7 +54,7 @@ class ExecutorJob:
 
     def __init__(self, core: ClientCore) -> None:
         self.id = 0
-        self.pending = PendingFutures()
+        self.pending = PendingFutures(core.endpoints)
         self.closed = False
         self._core = core
         self._lock = threading.RLock()  # the garbage collector may close it
@@ -114,6 +117,7 @@ class ExecutorJob:
     # ------------------------------------------------------------ the thread
 
     def _send_all(self) -> None:
+        self.pending.sender = threading.current_thread()
         while self._send_next():
             pass
 
@@ -129,7 +133,7 @@ class ExecutorJob:
                     self._close_job()
                 item.reached.set()
                 return not item.last
-            if batch and item.job is not batch[0].job:
+            if batch and (item.job is not batch[0].job or self._waits_for_other_sender(item)):
                 self._send(batch)
                 batch, size = [], 0
             if not item.future.done():
@@ -139,10 +143,16 @@ class ExecutorJob:
                 self._send(batch)
                 return True
 
+    def _waits_for_other_sender(self, call: Call) -> bool:
+        """Returns whether an argument is still to be sent by another executor, which may be waiting for our batch."""
+        futures = call.data.futures if isinstance(call.data, Packed) else ()
+        return bool(futures) and any(not future._job and future._pending is not self.pending for future in futures)
+
     def _send(self, batch: list[Call]) -> None:
+        batch, together = _with_sources(batch)
         try:
-            if batch and not self._add_to_job(batch):
-                self._begin_job(batch)
+            if batch and not self._add_to_job(batch, together):
+                self._begin_job(batch, together)
         except BaseException as error:  # any error belongs to the futures of these calls
             failed = [call.future for call in batch]
             if isinstance(error, NoLeader):  # the rest would wait as long again, batch by batch
@@ -150,9 +160,11 @@ class ExecutorJob:
             if self.closed or lifetime.ending:  # perhaps nobody looks at them
                 log.warning("depalma: submitting failed for %d of the calls: %s", len(failed), error)
             for future in failed:
+                future._refusal = error
                 future.fail(error)
+        self.pending.note_sent()
 
-    def _add_to_job(self, batch: list[Call]) -> bool:
+    def _add_to_job(self, batch: list[Call], together: SentTogether) -> bool:
         """Returns False if the calls need a new job."""
         tasks = self._tasks
         if tasks is None:
@@ -161,7 +173,7 @@ class ExecutorJob:
             self._close_job()
             return False
         try:
-            adding = calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed)
+            adding = calls.add_tasks(tasks.job, [call.data for call in batch], tasks.confirmed, together)
             first = self._core.single_calls.add_tasks(adding)
         except Rejected as error:
             # The cluster closes a job that was idle for a day, as that of a notebook is. Who cancels one means it.
@@ -175,11 +187,11 @@ class ExecutorJob:
     def _was_cancelled(self, job: int) -> bool:
         return self._core.run(calls.job(job)).reason.startswith("cancelled")
 
-    def _begin_job(self, batch: list[Call]) -> None:
+    def _begin_job(self, batch: list[Call], together: SentTogether) -> None:
         core, empty = self._core, batch[0].job
         prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
         session = core.stream.prepare()
-        submitted = core.run(calls.submit(prepared, session))
+        submitted = core.run(calls.submit(prepared, session, together=together))
         self.id = submitted.id
         if self._cancelled:
             core.cancel_soon(self.id)
@@ -196,6 +208,21 @@ class ExecutorJob:
             self._core.run(calls.close_job(tasks.job))
         except DepalmaError as error:  # results still come, and the cluster closes an idle job by itself
             log.info("job %d was not closed: %s", tasks.job, error)
+
+
+def _with_sources(batch: list[Call]) -> tuple[list[Call], SentTogether]:
+    """Returns the calls whose arguments have tasks or get them now, and their places. The others fail."""
+    sendable: list[Call] = []
+    together: dict[TaskFuture, tuple[int, int]] = {}
+    for call in batch:
+        error = first_unsent(call.data.futures, together) if isinstance(call.data, Packed) else None
+        if error is None:
+            together[call.future] = SAME_SUBMISSION, len(sendable)
+            sendable.append(call)
+        else:
+            call.future._refusal = error
+            call.future.fail(error)
+    return sendable, together
 
 
 class _Tasks:
@@ -225,7 +252,7 @@ class _Tasks:
             self._waiting.update(futures)
             error = self._error
         for future, result in early:
-            future.settle(self.job, result, self._core.with_data, original=True)
+            future.settle(self.job, result, self._core, original=True)
         if error is not None:
             self._fail(error)
 
@@ -237,7 +264,7 @@ class _Tasks:
                 if future is None:
                     self._unmatched[result.task] = result
                     continue
-            future.settle(self.job, result, self._core.with_data, original=True)
+            future.settle(self.job, result, self._core, original=True)
 
     def ended(self, state: str) -> None:
         """Fails the futures that are left: the job is over."""

@@ -20,6 +20,7 @@ from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 if TYPE_CHECKING:
     from depalma.shipping.user_code import UserCode, Version
 
+_NO_MODULES = frozenset[str]()
 _SCALARS = frozenset({int, float, bool, str, type(None)})
 Function = Callable[..., Any] | str
 #: The positional and the keyword arguments of a call.
@@ -111,12 +112,17 @@ class ExecutorCode:
         self._code: UserCode | None = None
         self._function = b""
 
+    @property
+    def modules(self) -> frozenset[str]:
+        """The user's modules that the calls so far have referred to."""
+        return _NO_MODULES if self._code is None else self._code.modules
+
     def add_to(self, call: bytes, function: bytes) -> bytes:
         """Returns the call with its code as it is now; `function` is the pickle of the job's own function."""
         code = self._code
         for pickled in (call, function):
             if isinstance(pickled, Packed) and pickled.modules:
-                known = frozenset[str]() if code is None else code.modules
+                known = _NO_MODULES if code is None else code.modules
                 if not pickled.modules <= known:
                     code = _user_code(pickled.modules | known)
         if code is None:

@@ -5,19 +5,28 @@ For the base class they are pending until they are done, so that they can be can
 
 from __future__ import annotations
 
+import itertools
+import pickle
 import threading
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from depalma.client.task_outcome import original_error, value_of
-from depalma.errors import DepalmaError
+from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
 from depalma.model.wire import TaskResult
+from depalma.shipping import source_results
+from depalma.shipping.pickling import PROTOCOL, FutureArgument, Nested, Packed, ResultOfTask
+from depalma.shipping.rebuilding import Applied
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
+
+    from depalma.client.http.transport import Endpoints
+    from depalma.client.result_download import Downloaded
 
     R = TypeVar("R", default=Any)  #: what a function returns
 else:
@@ -25,17 +34,52 @@ else:
 
     R = TypeVar("R")
 
-#: Runs `then(data)` with a payload's bytes (None without payload), in another thread if they must be fetched;
-#: or `fail(error)` if they cannot be had.
-WithData = Callable[[Payload | None, Callable[[bytes | None], None], Callable[[BaseException], None]], None]
+#: A result of this size that is an argument of another call is downloaded only if the program asks for it.
+_INTERMEDIATE_BYTES = 1 << 20
+_keys = itertools.count()
+
+
+class Fetcher(Protocol):
+    """Gets the bytes of results."""
+
+    def with_data(
+        self, payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]
+    ) -> None:
+        """Calls `then` with a payload's bytes, in another thread if they must be fetched; or else `fail`."""
+
+    def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
+        """Returns a result with its bytes."""
+
+
+class _RemoteValue:
+    """The value of a future that is done, as long as the program has not asked for it."""
+
+    def __init__(self, job: int, result: TaskResult, fetcher: Fetcher, *, original: bool) -> None:
+        self._download = partial(fetcher.download, job, result)
+        self._job = job
+        self._original = original
+        self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
+
+    def get(self, timeout_s: float | None) -> Any:
+        """Returns the value. After an error the next call tries again."""
+        if not self._values:
+            result, data = self._download(timeout_s)
+            value, error = _unpickled(self._job, result, data, self._original)
+            if error is not None:
+                raise error
+            self._values.append(value)
+            del self._values[1:]
+        return self._values[0]
 
 
 class PendingFutures:
     """Futures that are not done, or whose callbacks still run."""
 
-    def __init__(self) -> None:
+    def __init__(self, endpoints: Endpoints | None = None) -> None:
+        self.endpoints = endpoints  #: of their cluster
+        self.sender: threading.Thread | None = None  #: the thread that submits their calls, if it also runs callbacks
         self._futures: set[TaskFuture] = set()
-        self._emptied = threading.Condition()
+        self._changed = threading.Condition()
         self.of_parent = False  #: this is a forked child, to which their results do not come
 
     def __len__(self) -> int:
@@ -50,12 +94,23 @@ class PendingFutures:
         """Forgets a future."""
         self._futures.discard(future)
         if not self._futures:
-            with self._emptied:
-                self._emptied.notify_all()
+            with self._changed:
+                self._changed.notify_all()
 
     def unsent(self) -> list[TaskFuture]:
         """Returns those that have no task yet."""
         return [future for future in self._futures.copy() if not future._job]
+
+    def note_sent(self) -> None:
+        """Wakes those who wait until a future has a task, or is known never to get one."""
+        with self._changed:
+            self._changed.notify_all()
+
+    def wait_until_sent(self, future: TaskFuture) -> None:
+        """Waits for that, unless nobody else is there to send the call."""
+        if not self.of_parent and self.sender is not threading.current_thread():
+            with self._changed:
+                self._changed.wait_for(lambda: future._job or future._refusal is not None or future.done())
 
     def cancel(self) -> None:
         """Cancels all."""
@@ -65,12 +120,20 @@ class PendingFutures:
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Returns whether none was left in time."""
-        with self._emptied:
-            return self._emptied.wait_for(lambda: not self._futures, timeout_s)
+        with self._changed:
+            return self._changed.wait_for(lambda: not self._futures, timeout_s)
 
 
-class TaskFuture(Future[R]):
-    """The future of one task. `host` and `attempt` tell where it ran, once it has."""
+class TaskFuture(Future[R], FutureArgument):
+    """The future of one task. `host` and `attempt` tell where it ran, once it has.
+
+    It may stand anywhere in the arguments of another call, whose task then waits for it and gets its value.
+    """
+
+    _modules: frozenset[str] = frozenset()  #: the user's modules of its call, which its value may need too
+    _small_result = b""  #: the pickle of its value, if that came inline
+    _is_argument = False
+    _refusal: BaseException | None = None  #: why its call could not be submitted
 
     def __init__(self, cancel_remotely: Callable[[int, int], None] | None = None) -> None:
         super().__init__()
@@ -78,6 +141,7 @@ class TaskFuture(Future[R]):
         self.host = ""
         self.attempt = 0
         self._job = 0
+        self._key = next(_keys)  #: what the pickles of other calls name it by
         self._pending: PendingFutures | None = None
         self._cancel_remotely = cancel_remotely
         self.add_done_callback(_follow_cancellation)
@@ -106,10 +170,17 @@ class TaskFuture(Future[R]):
         return bool(self._job) and not self.done()
 
     def result(self, timeout: float | None = None) -> R:
-        """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError."""
+        """Returns what the function returned. Errors: the task's, CancelledError, TimeoutError.
+
+        A large value is downloaded only now if the job has `durable=False`, or if it is an argument of another call.
+        """
         self._refuse_parents()
+        began = time.monotonic()
         try:
-            return super().result(timeout)
+            value = super().result(timeout)
+            if type(value) is _RemoteValue:
+                value = value.get(None if timeout is None else began + timeout - time.monotonic())
+            return value
         finally:
             del self  # or the traceback of its exception would keep it alive
 
@@ -125,6 +196,8 @@ class TaskFuture(Future[R]):
             state = "pending"
         elif (error := super().exception()) is not None:
             state = f"raised {type(error).__name__}"
+        elif type(super().result()) is _RemoteValue:
+            state = "succeeded"
         else:
             state = f"returned {type(super().result()).__name__}"
         task = f" {self._job}.{self.index}" if self._job else ""
@@ -132,16 +205,53 @@ class TaskFuture(Future[R]):
 
     # ------------------------------------------------------------ for the client
 
-    def settle(self, job: int, result: TaskResult, with_data: WithData, *, original: bool) -> None:
+    def settle(self, job: int, result: TaskResult, fetcher: Fetcher, *, original: bool) -> None:
         """Completes the future with the task's result. `original`: raise what the function raised, as executors do, not
         JobFailed."""
         self._job, self.index, self.host, self.attempt = job, result.task, result.host, result.attempt
-        if not self.done():
-            with_data(result.result, partial(self._arrived, result, original), self.fail)
+        if self.done():
+            return
+        payload = result.result
+        if payload is not None and result.state == "succeeded":
+            self._small_result = payload.inline
+            if result.on_host_only or (self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES):
+                self._leave_remote(result, fetcher, original)
+                return
+        fetcher.with_data(payload, partial(self._arrived, result, original), self.fail)
 
     def fail(self, error: BaseException) -> None:
         """Completes it with an error, unless it was cancelled or is done."""
         self._complete(self.set_exception, error)
+
+    def _as_argument(self) -> Nested:
+        self._is_argument = True
+        return self._reference()
+
+    def _reference(self) -> Nested:
+        """Returns what a task finds the value by. A small one that is here goes with the call, and needs no waiting."""
+        if self._small_result:
+            data = Packed(self._small_result)
+        else:
+            data = Packed(pickle.dumps(Applied(source_results.value_of, self._key), PROTOCOL))
+            data.futures = (self,)
+        data.modules = self._modules
+        data.has_definitions = True  # for all that is known
+        return ResultOfTask(data)
+
+    def _await_task(self) -> BaseException | None:
+        """Waits until the cluster has its task. If it never will, returns the error for calls that need its value."""
+        if not self._job and self._pending is not None:
+            self._pending.wait_until_sent(self)
+        if self._job:
+            return None
+        if self._refusal is not None:
+            return self._refusal
+        if self.cancelled():
+            return JobCancelled("the call depends on another one, which was cancelled before it was submitted")
+        return DepalmaError("a future among the arguments is not submitted yet: call flush() on its executor first")
+
+    def _leave_remote(self, result: TaskResult, fetcher: Fetcher, original: bool) -> None:
+        self._complete(self.set_result, _RemoteValue(self._job, result, fetcher, original=original))
 
     def _arrived(self, result: TaskResult, original: bool, data: bytes | None) -> None:
         value, error = _unpickled(self._job, result, data, original)
@@ -211,7 +321,11 @@ class MapFuture(TaskFuture[Any]):
 
     def take(self, timeout_s: float | None) -> Any:
         """Returns what the function returned. Errors: as `result`."""
-        result, data = self.result(timeout_s)
+        began = time.monotonic()
+        arrived = self.result(timeout_s)
+        if callable(arrived):
+            arrived = arrived(None if timeout_s is None else began + timeout_s - time.monotonic())
+        result, data = arrived
         value, error = _unpickled(self._job, result, data, True)
         if error is not None:
             raise error
@@ -220,13 +334,16 @@ class MapFuture(TaskFuture[Any]):
     def _arrived(self, result: TaskResult, original: bool, data: bytes | None) -> None:
         self._complete(self.set_result, (result, data))
 
+    def _leave_remote(self, result: TaskResult, fetcher: Fetcher, original: bool) -> None:
+        self._complete(self.set_result, partial(fetcher.download, self._job, result))
+
 
 class LoneFuture(TaskFuture[R]):
     """The future of `Client.submit`: it has a job of its own, which `cancel` cancels."""
 
-    def __init__(self, with_data: WithData, cancel_remotely: Callable[[int], None]) -> None:
+    def __init__(self, fetcher: Fetcher, cancel_remotely: Callable[[int], None]) -> None:
         super().__init__(lambda job, _: cancel_remotely(job))
-        self._with_data = with_data
+        self._fetcher: Fetcher = getattr(fetcher, "__self__", fetcher)  # the clients still pass its `with_data`
         self._answered: threading.Event | None = None  #: of a call that is sent in the background
 
     def _await_job(self) -> None:
@@ -238,7 +355,7 @@ class LoneFuture(TaskFuture[R]):
     def deliver(self, results: Sequence[TaskResult]) -> None:
         """Takes the one result."""
         for result in results:
-            self.settle(self._job, result, self._with_data, original=False)
+            self.settle(self._job, result, self._fetcher, original=False)
 
     def ended(self, state: str) -> None:
         """Fails if the job was forgotten before its result arrived."""

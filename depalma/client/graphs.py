@@ -79,6 +79,7 @@ class Graph(JobGraph):
         Errors: GraphError for a name that is not there; Rejected, which names the cycle if there is one.
         """
         prepared_jobs = resolved(self._jobs)
+        core_of(self._client).check_futures(one for job in prepared_jobs.values() for one in job.pickles)
         ids = core_of(self._client).run(calls.submit_graph(list(prepared_jobs.values())))
         expect_notices(core_of(self._client), prepared_jobs.values(), ids)
         return {

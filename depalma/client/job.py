@@ -15,7 +15,7 @@ from depalma.client.core import core_of
 from depalma.client.futures import R
 from depalma.client.job_results import JobResults
 from depalma.client.methods.jobs import JobHandleMethods
-from depalma.client.task_outcome import error_of, payload_data, unpack_outputs, value_of
+from depalma.client.task_outcome import error_of, unpack_outputs, value_of
 from depalma.errors import DepalmaError
 from depalma.model import FINAL_STATES, JobView
 from depalma.model.wire import TaskResult
@@ -75,15 +75,14 @@ class TaskHandle(TaskOutcome):
         """What `result` would raise."""
         if self.state == "succeeded":
             return None
-        return error_of(self.job_id, self._result, payload_data(self._result.result, self._core.fetch))
+        return error_of(self.job_id, *self._core.download(self.job_id, self._result))
 
     def result(self) -> Any:
         """Returns what the function returned (a command: its exit code).
 
         Errors: JobFailed (the remote exception is its cause), JobTimeout, JobLost, JobCancelled.
         """
-        data = payload_data(self._result.result, self._core.fetch)
-        return value_of(self.job_id, self._result, data)
+        return value_of(self.job_id, *self._core.download(self.job_id, self._result))
 
     def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Returns the directory with the files that the task was asked to keep: `folder`, which must be new or empty,

@@ -29,8 +29,10 @@ class JobResults:
         """Takes results."""
         with self._changed:
             for result in results:
+                earlier = self.by_index.get(result.task)
                 self.by_index[result.task] = result
-            self.order.extend(results)
+                if earlier is None or not earlier.on_host_only:  # a result that was computed again is no news
+                    self.order.append(result)
         self._tell()
 
     def ended(self, state: str) -> None:

@@ -1,7 +1,7 @@
 """Sends the calls of `Client.submit`, each a job of its own.
 
 A call is sent by its caller, who gets its errors, and has its job when `submit` returns. That costs a commit each, so
-a thread that submits in a tight loop does not wait: its calls go together, as a graph without edges. Whatever could
+a thread that submits in a tight loop does not wait: its calls go together, as a graph. Whatever could
 tell the difference waits for them first: `future.job_id`, any other request of the client, `close`, the program's end.
 """
 
@@ -12,9 +12,9 @@ import threading
 import time
 from functools import partial
 
-from depalma.client import api_call, calls
+from depalma.client import api_call, calls, sources
 from depalma.client.background import ThreadPool
-from depalma.client.futures import LoneFuture, PendingFutures
+from depalma.client.futures import LoneFuture, PendingFutures, TaskFuture
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import FORGOTTEN
 from depalma.client.specs import PreparedJob
@@ -64,7 +64,7 @@ class SingleCalls:
     """The single calls of one client."""
 
     def __init__(self, connections: ConnectionPool, stream: ResultStream) -> None:
-        self.pending = PendingFutures()
+        self.pending = PendingFutures(connections.endpoints)
         self._connections = connections
         self._socket = SubmissionSocket(connections)
         self._stream = stream
@@ -78,6 +78,8 @@ class SingleCalls:
 
     def submit(self, prepared: PreparedJob, future: LoneFuture, *, at_once: bool) -> None:
         """Makes the job of a future. Errors, unless the call is part of a burst: NoLeader, Rejected."""
+        if not self.await_sources(prepared, future):
+            return
         streak = self._streak
         if self._newest is None and time.monotonic() - streak.last_at > BURST_GAP_S:
             streak.calls = 0
@@ -95,6 +97,25 @@ class SingleCalls:
             self.watch(future, api_call.run(submission, self._socket.call), session)
         streak.calls += 1
         streak.last_at = time.monotonic()
+
+    def await_sources(self, prepared: PreparedJob, future: LoneFuture) -> bool:
+        """Waits until the futures in a call have tasks, or are ahead of it in a burst. If one will never have a task,
+        this fails the call's own future and returns False. Errors: ValueError for a future of another cluster.
+
+        The caller waits, and not the sender, because the senders of executors wait for that one.
+        """
+        pickles = prepared.pickles
+        future._modules = sources.modules_in(pickles)
+        needed = sources.futures_in(pickles)
+        if not needed:
+            return True
+        sources.check_cluster(needed, self._connections.endpoints)
+        error = sources.first_unsent((one for one in needed if one._pending is not self.pending or one.done()), {})
+        if error is not None:
+            self.pending.add(future)
+            future._refusal = error
+            future.fail(error)
+        return error is None
 
     def add_tasks(self, call: api_call.ApiCall[int]) -> int:
         """Runs `calls.add_tasks`, after all single calls so far."""
@@ -138,12 +159,15 @@ class SingleCalls:
                 if self._newest is batch:
                     self._newest = None
             batch.answered.set()
+            self.pending.note_sent()
 
     def _send_together(self, batch: list[_Call]) -> None:
         futures = [future for _, future in batch]
         session = self._stream.prepare()
+        together: dict[TaskFuture, tuple[int, int]] = {future: (-1 - place, 0) for place, future in enumerate(futures)}
         try:
-            jobs = api_call.run(calls.submit_many([prepared for prepared, _ in batch], session), self._connections.call)
+            submission = calls.submit_many([prepared for prepared, _ in batch], session, together)
+            jobs = api_call.run(submission, self._connections.call)
         except Exception as error:  # any error belongs to the futures of these calls
             self._streak = _Streak()  # the next call waits for its answer, and raises
             if isinstance(error, Rejected) and len(batch) > 1 and error.code != FORGOTTEN:
@@ -151,6 +175,8 @@ class SingleCalls:
                     self._send_together([call])
                 return
             log.warning("depalma: submitting failed for %d of the calls: %s", len(batch), error)
+            for future in futures:
+                future._refusal = error
             self._notifier.submit(partial(_fail, futures, error))
             return
         for future, job in zip(futures, jobs, strict=True):

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from depalma.client.combined_errors import CombinedFailure, combined
 from depalma.client.remote_errors import remote_exception
 from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
-from depalma.model import Payload
+from depalma.model.sources import DEPENDS_ON
 from depalma.model.wire import TaskResult
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
-
-#: Gets the bytes of a payload, wherever they are.
-Fetch = Callable[[Payload], bytes]
 
 
 def value_of(job: int, result: TaskResult, data: bytes | None) -> Any:
@@ -31,10 +27,10 @@ def value_of(job: int, result: TaskResult, data: bytes | None) -> Any:
 
 
 def _loaded(job: int, result: TaskResult, data: bytes) -> Any:
-    python = results.details_of(data).get("python", results.PYTHON)
     try:
-        return results.loads(data, python)
+        return results.load_value(data)
     except Exception as error:  # unpickling runs user code
+        python = results.details_of(data).get("python", results.PYTHON)
         what = f"the result of task {job}.{result.task} on {result.host} cannot be unpickled here"
         if python != results.PYTHON:
             raise HostMismatch(
@@ -47,12 +43,17 @@ def _loaded(job: int, result: TaskResult, data: bytes) -> Any:
 
 def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
     """Returns the exception for a task that did not succeed."""
+    if result.cause is not None:
+        first_cause = error_of(*result.cause, data)
+        add_note(first_cause.__cause__ or first_cause, f"Task {job}.{result.task} did not run: it {result.error}.")
+        return first_cause
     where = f"task {job}.{result.task}" + (f" on {result.host}" if result.host else "")
     if result.attempt > 1:
         where += f", attempt {result.attempt}"
     message = result.error.strip()
     if result.state == "cancelled":
-        return JobCancelled(f"{where} was cancelled")
+        why = f": it {message}" if message.startswith(DEPENDS_ON) else ""
+        return JobCancelled(f"{where} was cancelled{why}")
     if result.state == "lost":
         return JobLost(f"{where} was lost: {message or 'its host was lost and it may not run twice'}")
     if result.state == "timed_out":
@@ -119,10 +120,3 @@ def unpack_outputs(data: bytes, directory: str | os.PathLike[str] | None) -> Pat
     target = Path(directory) if directory is not None else Path(tempfile.mkdtemp(prefix="depalma-outputs-"))
     task_files.unpack(data, target)
     return target
-
-
-def payload_data(payload: Payload | None, fetch: Fetch) -> bytes | None:
-    """Returns the bytes of a result. Errors: what `fetch` raises."""
-    if payload is None:
-        return None
-    return fetch(payload) if payload.digest else payload.inline

@@ -20,6 +20,8 @@ MAX_SOURCES = 100_000
 SAME_SUBMISSION = 0
 #: How an agent begins the error of a task that it gives back because nobody has a blob. The digest follows.
 BLOB_IS_LOST = "no machine has blob "
+#: How the reason begins when a task is cancelled for lack of a result. It is stored, and retries go by it.
+DEPENDS_ON = "depends on task "
 
 
 class Source(Struct, frozen=True, array_like=True, gc=False):

@@ -47,13 +47,13 @@ class FirstTasks:
             return []
         if isinstance(command, SubmitJob):
             spec = command.spec
-            if spec.hold or spec.after or spec.start_at > command.at:
+            if spec.hold or spec.after or spec.sources or spec.start_at > command.at:
                 return []
             job_id, first, count, running = state.next_job, spec.first_index, spec.count, 0
             request = request_of(spec, state.code_index_for(spec), environment_key(spec, authenticated=authenticated))
         else:
             job = state.jobs.get(command.job)
-            if job is None or job.queued or job.held or job.suspension or job.waits:
+            if job is None or command.sources or job.queued or job.held or job.suspension or job.waits:
                 return []
             spec, request = job.spec, job.request
             job_id, first, count, running = job.id, job.first + job.total, command.count, len(job.running)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import copyreg
 import gc
-import io
 import operator
 import sys
 from collections.abc import Callable, Iterable
@@ -33,13 +32,6 @@ class Extras(NamedTuple):
 
     subclasses: bool = False
     annotation_globals: bool = False
-
-
-def dumps(value: object) -> bytes:
-    """Returns the pickle of a value. Errors: whatever pickling raises."""
-    file = io.BytesIO()
-    Pickler(file, 5).dump(value)
-    return file.getvalue()
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]

@@ -47,16 +47,23 @@ def assemble(pieces: list[Piece], buffers: list[str | bytes], read_only: bool) -
     """Returns the value of a pickle made of `pieces`, whose out-of-band buffers are these attachments or bytes."""
     from depalma.shipping import mapped_files
 
-    views = [mapped_files.private_view(_path(one)) if isinstance(one, str) else memoryview(one) for one in buffers]
+    views = [mapped(one) if isinstance(one, str) else memoryview(one) for one in buffers]
     if writable is not None and not read_only:
         writable.extend(view for view in views if not view.readonly)
     ranges = [piece if isinstance(piece, bytes) else (_path(piece[0]), piece[1], piece[2]) for piece in pieces]
     return mapped_files.unpickle(ranges, [view.toreadonly() for view in views] if read_only else views)
 
 
+def mapped(digest: str) -> memoryview:
+    """Returns the bytes of a blob of the running task, mapped copy-on-write. Errors: OSError."""
+    from depalma.shipping import mapped_files
+
+    return mapped_files.private_view(_path(digest))
+
+
 def is_large(pickled: bytes) -> bool:
-    """Returns whether a pickle has parts that are attachments, so that its value may take much memory."""
-    return __name__.encode() in pickled
+    """Returns whether a pickle has attachments or results of other tasks, so that its value may take much memory."""
+    return __name__.encode() in pickled or b"depalma.shipping.source_results" in pickled
 
 
 def _path(digest: str) -> str:

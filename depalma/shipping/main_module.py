@@ -11,7 +11,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-from depalma.shipping import loading, script
+from depalma.shipping import loading, script, source_results
 from depalma.shipping.rebuilding import Applied
 
 #: The program that the process was started with still runs, so its module has to stay alive.
@@ -67,15 +67,16 @@ class _NameForChildren(str):
             return str, ("__main__",)
         # The child needs the search path first, to find Depalma and the user's modules.
         set_path = Applied(setattr, Applied(__import__, "sys"), "path", sys.path)
-        load_script = Applied(_load_in_child, loading.root_directory(), current.pickles)
+        load_script = Applied(_load_in_child, loading.root_directory(), current.pickles, source_results.pickled_table)
         return operator.getitem, ([set_path, load_script, "__main__"], -1)
 
 
-def _load_in_child(root: str, pickles: dict[bytes, script.Role]) -> None:
+def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes) -> None:
     if script.current() is not None:
         return  # the task itself has copied the name
     install()
     loading.enter(root, (), of_user=False)
+    source_results.begin_task(results)
     script.begin_task(lambda: None, keeps_state=False)
     for data, role in pickles.items():
         script.load(data, role)

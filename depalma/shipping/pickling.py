@@ -35,6 +35,7 @@ class Packed(bytes):
 
     blobs: tuple[Blob, ...] = ()  #: its large data
     modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be user code
+    futures: tuple[Any, ...] = ()  #: the client's futures whose results it lacks
     has_bytecode = False
     has_definitions = False  #: functions or classes that go by value
     extras: Extras | None = None  #: what its functions want to have of the classes that they are given
@@ -54,6 +55,22 @@ class Nested:
 
     def __reduce__(self) -> tuple[Any, ...]:
         return self._opener(), (self_contained(self.data),)  # for other picklers than ours
+
+
+class FutureArgument:
+    """The base of futures that may stand anywhere in a call. The task gets the future's value in its place."""
+
+    def _as_argument(self) -> Nested:
+        raise NotImplementedError
+
+
+class ResultOfTask(Nested):
+    """What a future is pickled as. The classes of the script in its value become those of the task's script."""
+
+    _step = "stored_value"
+
+    def __init__(self, data: Packed) -> None:
+        self.data = data
 
 
 def dumps(value: object, *, stored: bool = False) -> bytes:
@@ -139,6 +156,7 @@ class _Dump:
 
     def __init__(self, stored: bool) -> None:
         self.modules: set[str] = set()
+        self.futures: dict[object, None] = {}
         self.has_bytecode = False
         self.has_definitions = False
         self.extras: Extras | None = None
@@ -156,23 +174,27 @@ class _Dump:
         if not self.modules.isdisjoint(import_scan.IMPORTING_MODULES):
             self.modules.add(import_scan.COMPUTED)
         user_modules = frozenset(filter(installed.may_be_own, self.modules))
-        if not (user_modules or self.has_definitions):
+        if not (user_modules or self.has_definitions or self.futures):
             return data
         packed = as_packed(data)
         packed.modules = user_modules
+        packed.futures = tuple(self.futures)
         packed.has_bytecode = self.has_bytecode
         packed.has_definitions = self.has_definitions
         packed.extras = self.extras
         return packed
 
     def reduce_nested(self, value: Any, *, with_step: bool = True) -> tuple[Any, ...] | None:
-        """Returns the reduction of a value that was pickled before; None for any other."""
+        """Returns the reduction of a value that was pickled before, or of a future; None for any other."""
+        if issubclass(type(value), FutureArgument):
+            value = value._as_argument()
         if not issubclass(type(value), Nested):
             return None
         data = value.data
         opener = step(value._step, value._opener()) if with_step and value._step else value._opener()
         if isinstance(data, Packed):
             self.modules |= data.modules
+            self.futures |= dict.fromkeys(data.futures)
             self.has_bytecode |= data.has_bytecode
             self.has_definitions |= data.has_definitions
             if data.blobs:  # as a buffer, so that `self_contained` can exchange it
@@ -248,9 +270,9 @@ class _PlainPickler(pickle.Pickler):
     found: _Dump
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, Nested):
-            if value._step == "stored_value":
-                raise pickle.PicklingError("the value has definitions, which need the function to be loaded first")
+        if isinstance(value, (Nested, FutureArgument)):
+            if isinstance(value, FutureArgument) or value._step == "stored_value":
+                raise pickle.PicklingError("the value may have definitions, which need the function to be loaded first")
             return self.found.reduce_nested(value, with_step=False)
         module = getattr(value, "__module__", None)
         if type(module) is str:

@@ -4,25 +4,56 @@
 
 The details have the worker's Python, and for an exception its parts (exception_parts.py). Values of built-in types
 have no trailer.
+
+Large buffers, such as those of arrays, stand in the pickle, so that any release and any program can load it. But they
+are aligned, and the details say where they are. So they are written straight from the array's memory, and a reader that
+knows of this uses them where they lie.
 """
 
 from __future__ import annotations
 
 import pickle
 import sys
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 from depalma.shipping import script
 
 MAGIC = b"\0DPR1"
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _END_BYTES = 8 + len(MAGIC)
+_ALIGNMENT = 64
+#: The opcodes that may stand before a large buffer, and how many bytes its length has after each.
+_LENGTH_BYTES = {pickle.BYTEARRAY8: 8, pickle.BINBYTES8: 8, pickle.BINBYTES: 4}
+
+#: What a pickler writes at once. It hands over a large buffer as it is, without a copy.
+_Written = bytes | bytearray | pickle.PickleBuffer
+Data = bytes | bytearray | memoryview
 
 
-def dump_value(value: object, limit_bytes: int) -> bytes:
-    """Returns the bytes of what a function returned. Errors: RuntimeError that says what is wrong with it."""
+class _BufferPlace(NamedTuple):
+    """Where a large buffer stands in a pickle."""
+
+    opcode: int
+    begin: int
+    end: int
+
+
+class _Parts(list[_Written]):
+    """The file of a pickler."""
+
+    write = list.append
+
+    def mention(self, text: bytes) -> bool:
+        """Returns whether the pickle has these bytes outside its large buffers."""
+        return any(text in part for part in self if not isinstance(part, pickle.PickleBuffer))
+
+
+def dump_pieces(value: object, limit_bytes: int) -> list[Data]:
+    """Returns the bytes of what a function returned, in pieces. Errors: RuntimeError that says what is wrong with
+    it."""
     try:
-        data = dumps(value)
+        parts = _dump(value)
     except Exception as error:
         from depalma.shipping.unpicklable import culprit
 
@@ -30,14 +61,50 @@ def dump_value(value: object, limit_bytes: int) -> bytes:
             f"the result, of type {type(value).__qualname__}, cannot be pickled: {error}; "
             f"{culprit('result', value, dumps)}: return plain data in its place"
         ) from None
-    if pickle.STACK_GLOBAL in data:
-        data = _with_details(data, {})
-    if len(data) > limit_bytes:
+    pieces, places = _aligned(parts)
+    if parts.mention(pickle.STACK_GLOBAL):
+        pieces.append(_trailer({"buffers": [tuple(place) for place in places]} if places else {}))
+    size_bytes = sum(map(len, pieces))
+    if size_bytes > limit_bytes:
         raise RuntimeError(
-            f"the result has {len(data)} bytes pickled; allowed: {limit_bytes} (the setting max_blob_bytes). "
+            f"the result has {size_bytes} bytes pickled; allowed: {limit_bytes} (the setting max_blob_bytes). "
             f"Return this {type(value).__qualname__} in parts from several tasks, or write it to shared storage"
         )
-    return data
+    return pieces
+
+
+def dump_value(value: object, limit_bytes: int) -> bytes:
+    """Returns the same in one piece."""
+    return b"".join(dump_pieces(value, limit_bytes))
+
+
+def _aligned(parts: _Parts) -> tuple[list[Data], list[_BufferPlace]]:
+    """Returns the pickle with padding before each large buffer, and where these are then."""
+    pieces: list[Data] = []
+    places: list[_BufferPlace] = []
+    size_bytes = 0
+    for part in parts:
+        piece = part.raw() if isinstance(part, pickle.PickleBuffer) else part
+        header = _header_of(pieces[-1], len(piece)) if piece is not part else b""
+        if header:
+            # The padding is a string of bytes that is pushed and popped, which takes three bytes besides.
+            filler = -(size_bytes + 3) % _ALIGNMENT
+            padding = pickle.SHORT_BINBYTES + bytes([filler]) + bytes(filler) + pickle.POP
+            pieces[-1] = b"".join((pieces[-1][: -len(header)], padding, header))
+            size_bytes += len(padding)
+            places.append(_BufferPlace(size_bytes - len(header), size_bytes, size_bytes + len(piece)))
+        pieces.append(piece)
+        size_bytes += len(piece)
+    return pieces, places
+
+
+def _header_of(before: Data, size_bytes: int) -> bytes:
+    """Returns the opcode and length with which the write before a buffer ends; nothing if it ends otherwise."""
+    for opcode, width in _LENGTH_BYTES.items():
+        header = opcode + size_bytes.to_bytes(8, "little")[:width]
+        if before[-len(header) :] == header:
+            return header
+    return b""
 
 
 def dump_error(error: BaseException, limit_bytes: int) -> bytes:
@@ -59,39 +126,74 @@ def dump_error(error: BaseException, limit_bytes: int) -> bytes:
 
 def dumps(value: object) -> bytes:
     """Returns the pickle of a value; cloudpickle is imported only when it is needed."""
+    return b"".join(part.raw() if isinstance(part, pickle.PickleBuffer) else part for part in _dump(value))
+
+
+def _dump(value: object) -> _Parts:
+    by_name = _Parts()
     try:
-        by_name = pickle.dumps(value, 5)
+        pickle.dump(value, by_name, 5)
     except Exception:
-        by_name = None
-    if by_name is not None and (script.current() is None or b"__main__" not in by_name):
+        by_name.clear()
+    if by_name and (script.current() is None or not by_name.mention(b"__main__")):
         return by_name
     from depalma.shipping import by_value
 
     # Classes of the script go by value, so that another program can read the result too.
+    parts = _Parts()
     try:
-        return by_value.dumps(value)
+        by_value.Pickler(parts, 5).dump(value)
     except Exception:
-        if by_name is None:
+        if not by_name:
             raise
         return by_name  # the task has put something like a connection into the class or the globals of its methods
+    return parts
 
 
-def details_of(data: bytes) -> dict[str, Any]:
+def details_of(data: Data) -> dict[str, Any]:
     """Returns what the trailer says; nothing if there is none."""
-    if not data.endswith(MAGIC):
+    if data[-len(MAGIC) :] != MAGIC:
         return {}
     length = int.from_bytes(data[-_END_BYTES : -len(MAGIC)], "little")
     return dict(pickle.loads(data[-_END_BYTES - length : -_END_BYTES]))
 
 
-def loads(data: bytes, python: str) -> Any:
+def load_value(data: Data) -> Any:
+    """Returns what a function returned. If `data` is writable, large arrays keep it as their memory.
+
+    Errors: whatever unpickling raises.
+    """
+    details = details_of(data)
+    python = details.get("python", PYTHON)
+    if "buffers" not in details or isinstance(data, bytes):
+        return loads(data, python)
+    view = memoryview(data)
+    rest: list[Data] = []
+    buffers = []
+    position = 0
+    for place in map(_BufferPlace._make, details["buffers"]):
+        rest += [view[position : place.opcode], pickle.NEXT_BUFFER]
+        if view[place.opcode] != pickle.BYTEARRAY8[0]:
+            rest.append(pickle.READONLY_BUFFER)
+        buffers.append(view[place.begin : place.end])
+        position = place.end
+    return loads(b"".join([*rest, view[position:]]), python, buffers)
+
+
+def loads(data: Data, python: str, buffers: Iterable[memoryview] = ()) -> Any:
     """Returns the value of a pickle that this version of Python made. Errors: whatever unpickling raises."""
-    # This is how cloudpickle names code. That of another version may crash the interpreter.
-    if python != PYTHON and b"\x8c\x08CodeType" in data and b"cloudpickle" in data:
-        raise pickle.UnpicklingError(f"it contains bytecode of Python {python}")
-    return pickle.loads(data)
+    if python != PYTHON:
+        data = bytes(data)
+        # This is how cloudpickle names code. That of another version may crash the interpreter.
+        if b"\x8c\x08CodeType" in data and b"cloudpickle" in data:
+            raise pickle.UnpicklingError(f"it contains bytecode of Python {python}")
+    return pickle.loads(data, buffers=buffers)
 
 
 def _with_details(data: bytes, details: dict[str, Any]) -> bytes:
+    return data + _trailer(details)
+
+
+def _trailer(details: dict[str, Any]) -> bytes:
     packed = pickle.dumps({"python": PYTHON, **details}, 5)
-    return b"".join((data, packed, len(packed).to_bytes(8, "little"), MAGIC))
+    return b"".join((packed, len(packed).to_bytes(8, "little"), MAGIC))

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from functools import partial
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.caller import CALLER
 from depalma.api.context import Api
@@ -36,7 +37,10 @@ from depalma.model.wire import (
     TaskResult,
     frame,
 )
+from depalma.state.completions import FinishedTask
+from depalma.state.handlers.lost_results import is_on_host_only
 from depalma.state.jobs import Job
+from depalma.state.queue.sources import TaskId, cause_of
 
 #: A client that does not read for this long is disconnected.
 STUCK_S = 60.0
@@ -205,7 +209,7 @@ class CompletionStream:
         if job is None or not self._caller.may_read(job):  # it may have been named before it was submitted
             self._drop(job_id)
             return ResultBatch(job_id, cursor, (), "unknown", True)
-        results = _results(job, cursor, room)
+        results = self._results(job, cursor, room)
         cursor += len(results)
         more = cursor < len(job.finished_order)
         final = job.is_final and not more
@@ -220,6 +224,37 @@ class CompletionStream:
             self._begun.add(job_id)
         return ResultBatch(job_id, cursor, tuple(results), job.state(), final)
 
+    def _results(self, job: Job, cursor: int, room: int) -> list[TaskResult]:
+        order = job.finished_order
+        results: list[TaskResult] = []
+        for place in range(cursor, min(len(order), cursor + BATCH_RESULTS)):
+            index = order[place]
+            if not order.counts_at(place):
+                results.append(TaskResult(index, RETRIED))
+                continue
+            done = job.outcome(index)
+            assert done is not None, f"task {job.id}.{index} is in the order of completion without an outcome"
+            result = _task_result(job, index, done)
+            if job.sources is not None:
+                result = self._with_cause(result, cause_of(done))
+            results.append(result)
+            room -= _size_bytes(result)
+            if room <= 0:
+                break
+        return results
+
+    def _with_cause(self, result: TaskResult, cause: TaskId | None) -> TaskResult:
+        """Adds the failure because of which a task was cancelled, if that is still known and the caller may read it."""
+        job = self._services.machine.state.jobs.get(cause.job) if cause else None
+        if cause is None or job is None or not self._caller.may_read(job):
+            return result
+        done = job.outcome(cause.task)
+        if done is None or done.state in ("succeeded", "cancelled"):
+            return result
+        # The exception takes the place of the task's own result, which is what clients fetch.
+        failure = replace(_task_result(job, cause.task, done), result=None, tail=None)
+        return replace(result, result=done.result, cause=(job.id, failure))
+
     def _drop(self, job: int) -> None:
         del self._jobs[job]
         self._begun.discard(job)
@@ -229,43 +264,38 @@ class CompletionStream:
             unsubscribe()
 
 
-def _results(job: Job, cursor: int, room: int) -> list[TaskResult]:
-    order = job.finished_order
-    results: list[TaskResult] = []
-    for place in range(cursor, min(len(order), cursor + BATCH_RESULTS)):
-        index = order[place]
-        if not order.counts_at(place):
-            results.append(TaskResult(index, RETRIED))
-            continue
-        done = job.outcome(index)
-        assert done is not None, f"task {job.id}.{index} is in the order of completion without an outcome"
-        payload = done.result
-        # The digest of a longer tail is not sent: its blob also holds the output of other jobs.
-        tail = OutputTail(done.tail.inline) if done.tail is not None else None
-        leftover_files = done.folder.names[:1] if done.folder is not None else ()
-        results.append(
-            TaskResult(
-                index,
-                done.state,
-                done.exit_code,
-                done.signal,
-                done.error,
-                payload,
-                done.host,
-                done.attempt,
-                done.error_code,
-                tail,
-                leftover_files,
-            )
-        )
-        room -= 48 + len(done.error) + (len(payload.inline) + len(payload.digest) if payload is not None else 0)
-        if tail is not None:
-            room -= len(tail.inline)
-        if leftover_files:
-            room -= len(leftover_files[0])
-        if room <= 0:
-            break
-    return results
+def _task_result(job: Job, index: int, done: FinishedTask) -> TaskResult:
+    # The digest of a longer tail is not sent: its blob also holds the output of other jobs.
+    tail = OutputTail(done.tail.inline) if done.tail is not None else None
+    leftover_files = done.folder.names[:1] if done.folder is not None else ()
+    return TaskResult(
+        index,
+        done.state,
+        done.exit_code,
+        done.signal,
+        done.error,
+        done.result,
+        done.host,
+        done.attempt,
+        done.error_code,
+        tail,
+        leftover_files,
+        is_on_host_only(job, done),
+    )
+
+
+def _size_bytes(result: TaskResult) -> int:
+    """Returns about how much of a frame a result takes."""
+    size_bytes = 48 + len(result.error)
+    if result.result is not None:
+        size_bytes += len(result.result.inline) + len(result.result.digest)
+    if result.tail is not None:
+        size_bytes += len(result.tail.inline)
+    if result.leftover_files:
+        size_bytes += len(result.leftover_files[0])
+    if result.cause is not None:
+        size_bytes += _size_bytes(result.cause[1])
+    return size_bytes
 
 
 async def stream(api: Api, request: web.Request) -> web.StreamResponse:

@@ -1,7 +1,8 @@
 """A retry that also brings back what was cancelled because of the failure. [pure]
 
-Such work is known by its reason, which names what it waited for (`queue/dependencies.py`). First all of it is reopened,
-however far down the graph; then each job looks at its dependencies anew, and is cancelled again if another has failed.
+Such work is known by its reason, which names what it waited for (`queue/dependencies.py`, `queue/sources.py`). First
+all of it is reopened, however far down the graph; then each job looks at its dependencies anew, and is cancelled again
+if another has failed.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from depalma.state.commands import Applied, CommandRejected, RetryWithDependents
 from depalma.state.completions import WAITED_FOR_TASK
 from depalma.state.handlers.job_control import retry_jobs
 from depalma.state.jobs import Job
+from depalma.state.queue import sources as task_sources
 from depalma.state.queue.dependencies import WAITED_FOR_JOB, watch
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import CANCELLED
@@ -33,8 +35,25 @@ def cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
             if all(source in state.jobs for source in sources):  # nobody knows how a forgotten one ended
                 for source in sources:
                     found.setdefault(source, []).append(job)
+        for cause in dict.fromkeys(cause.job for cause in (yield from _first_causes(job)).values()):
+            found.setdefault(cause, []).append(job)
         yield
     return found
+
+
+def _first_causes(job: Job) -> Steps[dict[int, task_sources.TaskId]]:
+    """Returns, by position, the first cause of each task that was cancelled for lack of a result."""
+    causes: dict[int, task_sources.TaskId] = {}
+    if job.sources is None or job.cancelled or not job.tally[CANCELLED]:
+        return causes
+    for batch in batches(job.positions_of(CANCELLED)):
+        for position in batch:
+            outcome = job.outcome(job.first + position)
+            cause = task_sources.cause_of(outcome) if outcome else None
+            if cause is not None:
+                causes[position] = cause
+        yield
+    return causes
 
 
 def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithDependents) -> Steps[list[int]]:
@@ -59,6 +78,8 @@ def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithD
         state.events.add("job.retried", at, job=job_id, detail={"by": command.by, "tasks": count})
         state.timers.add_job(job)
         yield from watch(state, job, at)
+        for number in range(len(job.sources.groups) if job.sources else 0):
+            yield from task_sources.watch(state, job, number, at)
         yield from state.settle_in_steps(job, at)
         yield
     return [job_id for job_id in tasks if not state.jobs[job_id].is_final]
@@ -66,6 +87,10 @@ def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithD
 
 def _cancelled_for(job: Job, source: Job) -> Steps[Iterable[int] | None]:
     """Returns the positions that are to wait again, but for those of the cancelled range; None if the job is not."""
+    if job.sources is not None and not job.cancelled:
+        causes = yield from _first_causes(job)
+        retried = [at for at, cause in causes.items() if cause.job == source.id and source.outcome(cause.task) is None]
+        return retried or None
     if job.cancelled:
         if not job.cancel_reason.startswith(f"{WAITED_FOR_JOB}{source.id} "):
             return None

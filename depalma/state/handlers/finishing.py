@@ -16,7 +16,7 @@ from depalma.model.features import LEVEL_0_4
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, FinishOutcome, FinishTasks
 from depalma.state.event_log import MOVED, RETURNED
-from depalma.state.handlers import checkpoints
+from depalma.state.handlers import checkpoints, lost_results
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue import memory_ranges
@@ -114,6 +114,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
             words.append(SUCCEEDED)
         else:
             _end_attempt(state, job, attempt, report, _decide(state, job, attempt, report), at, endings)
+            if job.sources is not None and report.outcome == "returned":
+                touched.update((yield from lost_results.task_returned(state, job, report, at)))
             yield
     yield from endings.publish(state, host, at)
     return Applied(FinishOutcome(tuple(recorded), tuple(stale)), state.version)

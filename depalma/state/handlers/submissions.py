@@ -11,6 +11,7 @@ from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, Comm
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.dependencies import begin, jobs_after_problem
+from depalma.state.queue.sources import add_sources, forget_waiters, needed_jobs, sources_problem
 from depalma.state.steps import Steps
 
 
@@ -18,9 +19,11 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | Comma
     """Creates the job; it keeps the code index that is the newest now unless its spec names one."""
     if known := state.dedup.find("submit", command.request):
         return Applied(known.value, state.version)
-    if wrong := _submission_problem(state, command.spec):
+    spec = command.spec
+    wrong = _submission_problem(state, spec) or (yield from sources_problem(state, spec, spec.sources, spec.count))
+    if wrong:
         return wrong
-    job = create(state, command.spec, command.at)
+    job = create(state, spec, command.at)
     yield from begin(state, job, command.at)
     state.settle(job, command.at)
     state.dedup.keep("submit", command.request, job.id, command.at)
@@ -48,7 +51,7 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     return job
 
 
-def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandRejected:
+def add_tasks(state: ClusterState, command: AddTasks) -> Steps[Applied | CommandRejected]:
     """Adds queued tasks to an open job."""
     if known := state.dedup.find("add_tasks", command.request):
         return Applied(known.value, state.version)
@@ -57,9 +60,14 @@ def add_tasks(state: ClusterState, command: AddTasks) -> Applied | CommandReject
         return _unknown(command.job)
     if wrong := _addition_problem(job, command):
         return wrong
+    wrong = yield from sources_problem(state, job.spec, command.sources, command.count)
+    if wrong:
+        return wrong
     index = job.add_tasks(command.count, command.arguments)
     state.timers.add_tasks(job, index - job.first, command.at)
-    state.settle(job, command.at)
+    if command.sources:
+        yield from add_sources(state, job, command.sources, index - job.first, command.at)
+    yield from state.settle_in_steps(job, command.at)
     state.dedup.keep("add_tasks", command.request, index, command.at)
     return Applied(index, state.version)
 
@@ -108,12 +116,14 @@ def cancel_jobs(state: ClusterState, command: CancelJobs) -> Steps[Applied | Com
     return Applied(answer, state.version)
 
 
-def forget_jobs(state: ClusterState, command: ForgetJobs) -> Applied | CommandRejected:
-    """Drops those of the jobs that have ended. Answers Applied(jobs that were dropped)."""
+def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | CommandRejected]:
+    """Drops those of the jobs that have ended, and whose results no job needs. Answers Applied(these jobs)."""
+    needed = (yield from needed_jobs(state)) if command.jobs else set()
     dropped = []
     for job_id in command.jobs:
         job = state.jobs.get(job_id)
-        if job is not None and job.is_final:
+        if job is not None and job.is_final and job_id not in needed:
+            yield from forget_waiters(state, job)
             state.changes.forgotten.append(state.jobs.pop(job_id))
             state.ready.trim(job.spec.user, command.at)
             state.changes.jobs.add(job_id)

@@ -16,6 +16,14 @@ from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import CommandRejected
 from depalma.state.completions import OWN_INDEX, WAITED_FOR_TASK
 from depalma.state.handlers.validation import bad_field
+from depalma.state.queue.sources import (
+    ResultWaiters,
+    add_sources,
+    as_verb,
+    awaited_results,
+    check_sources,
+    follow_results,
+)
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import BLOCKED, WORDS
 
@@ -36,17 +44,18 @@ _NAMED = 3
 
 
 class Dependents:
-    """Which jobs wait for which: for the end of a job, or for each of its tasks."""
+    """Which jobs wait for which: for the end of a job, for each of its tasks, or for single results."""
 
-    __slots__ = ("each", "seen", "whole")
+    __slots__ = ("each", "results", "seen", "whole")
 
     def __init__(self) -> None:
         self.whole: dict[int, dict[int, Dependency]] = {}  #: job → jobs that wait for its end
         self.each: dict[int, dict[int, Dependency]] = {}  #: job → jobs whose tasks wait for its tasks
         self.seen: dict[int, int] = {}  #: job in `each` → how much of its order of completion they have seen
+        self.results = ResultWaiters()
 
     def __contains__(self, job: int) -> bool:
-        return job in self.each or job in self.whole
+        return job in self.each or job in self.whole or job in self.results.by_job
 
     def add(self, job: Job, seen: Mapping[int, int]) -> None:
         """Notes a job under all that it waits for; `seen`: how many completions of these it has seen."""
@@ -98,7 +107,7 @@ def doomed(state: ClusterState, spec: JobSpec) -> str:
     for one in spec.after:
         source = state.jobs[one.job]
         if not one.each and source.is_final and source.state() not in _MEETS[one.when]:
-            return f"it would wait for job {one.job} to {_EXPECTED[one.when]}, which {_was(source.state())}"
+            return f"it would wait for job {one.job} to {_EXPECTED[one.when]}, which {as_verb(source.state())}"
     return ""
 
 
@@ -107,6 +116,8 @@ def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
     if job.spec.after:
         job.wait_for(job.spec.after)
         yield from watch(state, job, at)
+    if job.spec.sources:
+        yield from add_sources(state, job, job.spec.sources, 0, at)
 
 
 def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
@@ -132,6 +143,7 @@ def follow(state: ClusterState, job: Job, at: float) -> Steps[None]:
     for source in changed:
         told = yield from _follow_tasks(state, source, at)
         told |= yield from _follow_end(state, source, at)
+        told |= yield from follow_results(state, source, at)
         for waiter in told:
             state.settle_alone(state.jobs[waiter], at)
             if waiter in state.dependents:
@@ -184,7 +196,7 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
                 for position in positions:
                     job.met_by_task(position, bit)
             else:
-                reason = f"{WAITED_FOR_TASK}{source.id}.{OWN_INDEX} to {expected}; it {_was(WORDS[code])}"
+                reason = f"{WAITED_FOR_TASK}{source.id}.{OWN_INDEX} to {expected}; it {as_verb(WORDS[code])}"
                 cancelled.cancel(list(positions), reason)
         yield
     cancelled.add_events()
@@ -201,7 +213,7 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
             yield
         cancelled.add_events()
     elif source.state() not in _MEETS[one.when]:
-        reason = f"{WAITED_FOR_JOB}{source.id} to {_EXPECTED[one.when]}; it {_was(source.state())}"
+        reason = f"{WAITED_FOR_JOB}{source.id} to {_EXPECTED[one.when]}; it {as_verb(source.state())}"
         yield from state.cancel_in_steps(job, at, reason=reason)
         return
     state.dependents.remove(one, job.id)
@@ -212,14 +224,10 @@ def _bit(job: Job, one: Dependency) -> int:
     return 1 << [(other.job, other.each) for other in job.spec.after if other.each].index((one.job, True))
 
 
-def _was(word: str) -> str:
-    return {"timed_out": "timed out", "lost": "was lost", "cancelled": "was cancelled"}.get(word, word)
-
-
 def waiting_for(job: Job) -> str:
     """Returns in one line what a job that waits for others waits for; empty if for nothing."""
     if not job.unmet:
-        return ""
+        return awaited_results(job)
     names = [
         f"{'each task of equal index of ' if one.each else ''}job {one.job} to {_EXPECTED[one.when]}"
         for one in islice(job.unmet, _NAMED)
@@ -230,6 +238,7 @@ def waiting_for(job: Job) -> str:
 
 def check_dependencies(state: ClusterState, must: Callable[[bool, str], None]) -> None:
     """Checks that the index is what the jobs say, and that only those wait that have something to wait for."""
+    check_sources(state, must)
     derived = Dependents()
     for job in state.jobs.values():
         name, blocked = f"job {job.id}", job.states.count(BLOCKED)
@@ -237,7 +246,8 @@ def check_dependencies(state: ClusterState, must: Callable[[bool, str], None]) -
         must(blocked == job.blocked, f"{name}: {blocked} tasks are blocked, it says {job.blocked}")
         late = [position for position in job.delayed if job.states[position] != BLOCKED]
         must(not late, f"{name}: positions {late} are to be tried again later, and are not blocked")
-        tied = 0 if job.request.gang else blocked - len(job.delayed)  # members of gangs wait for each other
+        # Members of gangs wait for each other, and `check_sources` looks at tasks that wait for results.
+        tied = 0 if job.request.gang or job.sources else blocked - len(job.delayed)
         must(not tied or any(one.each for one in job.unmet), f"{name}: {tied} tasks wait for nothing")
         must(not job.running or not job.waits_for_jobs, f"{name}: waits for jobs and runs")
         must(not tied or len(job.masks) == job.total, f"{name}: {len(job.masks)} masks of {job.total} tasks")

@@ -17,10 +17,14 @@ Predecessors = Mapping[int, Sequence[int]]
 def predecessors_of(specs: Sequence[JobSpec]) -> Predecessors:
     """Returns who waits for whom. Dependencies on jobs outside the graph are left out."""
     return {
-        position: [-1 - dependency.job for dependency in spec.after if dependency.job < 0]
+        position: [-1 - job for job in _awaited(spec) if job < 0]
         for position, spec in enumerate(specs)
-        if spec.after
+        if spec.after or spec.sources
     }
+
+
+def _awaited(spec: JobSpec) -> list[int]:
+    return [one.job for one in spec.after] + [source.job for group in spec.sources for source in group.sources]
 
 
 def find_cycle(predecessors: Predecessors) -> list[int]:

@@ -20,7 +20,7 @@ def test_a_result_that_comes_when_the_program_ends_is_an_error() -> None:
     with Client(["http://127.0.0.1:9"], token="t") as client:
         client._core._fetchers = ThreadPoolExecutor(1)
         client._core._fetchers.shutdown()
-        future = LoneFuture(client._core.with_data, client._core.cancel_soon)
+        future = LoneFuture(client._core, client._core.cancel_soon)
         future.deliver([TaskResult(0, "succeeded", result=Payload(digest="0" * 64, size_bytes=10))])
         assert isinstance(future.exception(timeout=30), DepalmaError)
 
@@ -29,7 +29,7 @@ def test_closing_does_not_wait_for_results_that_cannot_be_had(monkeypatch: pytes
     """Masters that are gone were waited for, for half a minute each result."""
     monkeypatch.setattr("depalma.client.core._CLOSE_S", 0.3)
     client = Client(["http://127.0.0.1:9"], token="t", deadline_s=30.0)
-    futures = [LoneFuture(client._core.with_data, client._core.cancel_soon) for _ in range(8)]
+    futures = [LoneFuture(client._core, client._core.cancel_soon) for _ in range(8)]
     for future in futures:
         future.deliver([TaskResult(0, "succeeded", result=Payload(digest="0" * 64, size_bytes=10))])
     began = time.monotonic()

@@ -206,10 +206,12 @@ def test_every_end_has_its_error(result: TaskResult, kind: type[Exception], word
 # ---------------------------------------------------------------- futures
 
 
-def at_once(
-    payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]
-) -> None:
-    then(payload.inline if payload else None)
+class _InlineResults:
+    def with_data(self, payload: Payload | None, then: Callable[[bytes | None], None], fail: object) -> None:
+        then(payload.inline if payload else None)
+
+
+at_once = _InlineResults()
 
 
 def test_an_executors_future_raises_what_the_function_raised() -> None:

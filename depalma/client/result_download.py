@@ -1,0 +1,88 @@
+"""Downloads the result of a task, and has it computed again if it was only on a host that has lost it."""
+
+from __future__ import annotations
+
+import time
+from typing import NamedTuple
+
+from depalma.client import calls
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import BYTES, Request
+from depalma.errors import JobLost, Rejected
+from depalma.model import FINAL_STATES, Payload, TaskView
+from depalma.model.wire import TaskResult
+
+
+class Downloaded(NamedTuple):
+    """How a task has ended, and the bytes of its value or exception."""
+
+    result: TaskResult
+    data: bytes | None
+
+
+def download(job: int, result: TaskResult, timeout_s: float | None = None) -> ApiCall[Downloaded]:
+    """Returns a result with its bytes. If the task had to run again, it is that of the new attempt, which may have
+    failed.
+
+    Errors: TimeoutError if that takes longer than `timeout_s`, JobLost if the task cannot run again.
+    """
+    deadline = None if timeout_s is None else time.monotonic() + timeout_s
+    while result.result is not None:
+        try:
+            return Downloaded(result, (yield from calls.blob(result.result)))
+        except Rejected as error:
+            if error.code != "unknown_blob" or not result.on_host_only:
+                raise
+        result = yield from _computed_again(f"{job}.{result.task}", deadline)
+    return Downloaded(result, None)
+
+
+def _computed_again(task: str, deadline: float | None) -> ApiCall[TaskResult]:
+    """Asks for the result of a task until there is one. A leader that is asked for a lost one queues its task."""
+    while True:
+        view = yield from _when_final(task, deadline)
+        try:
+            # The range holds only for a large result, which is then downloaded and verified by its digest.
+            answer = yield Request("GET", f"/v1/tasks/{task}/result", accept=BYTES, headers=(("Range", "bytes=0-0"),))
+        except Rejected as error:
+            if error.code == "result_gone":
+                raise JobLost(str(error)) from None
+            if error.code == "no_result" and view.state != "succeeded":
+                return _result_of(view, None)
+            if error.code not in ("not_finished", "no_result"):
+                raise
+            continue
+        headers = answer.headers
+        if headers["depalma-state"] != view.state:  # Another attempt has ended between the two requests.
+            continue
+        if "depalma-digest" in headers:
+            return _result_of(view, Payload(digest=headers["depalma-digest"], size_bytes=int(headers["depalma-size"])))
+        return _result_of(view, Payload(inline=answer.body))
+
+
+def _when_final(task: str, deadline: float | None) -> ApiCall[TaskView]:
+    while True:
+        left_s = calls.SLICE_S if deadline is None else deadline - time.monotonic()
+        if left_s <= 0:
+            raise TimeoutError(f"the result of task {task} was lost, and is still being computed again")
+        wait_s = min(calls.SLICE_S, left_s)
+        view = yield from calls.typed(
+            f"/v1/tasks/{task}", TaskView, {"wait": f"{wait_s:.3f}s", "until": "final"}, wait_s
+        )
+        if view.state in FINAL_STATES:
+            return view
+
+
+def _result_of(view: TaskView, payload: Payload | None) -> TaskResult:
+    return TaskResult(
+        view.index,
+        view.state,
+        view.exit_code,
+        view.signal,
+        view.error,
+        payload,
+        view.host,
+        view.attempt,
+        view.error_code,
+        on_host_only=view.state == "succeeded",
+    )

@@ -1,0 +1,43 @@
+"""Collects the results that a task gets as arguments, in the form that `shipping/source_results.py` reads."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from depalma.blobs.service import BlobService
+from depalma.model.protocol import Assignment
+from depalma.model.sources import Source
+from depalma.state.cluster_state import ClusterState
+from depalma.state.queue.sources import outcome_of
+from depalma.state.steps import Steps, batches
+
+#: A larger table of results goes as a blob, since it has to fit into one message to a worker.
+TABLE_LIMIT_BYTES = 32_768
+_PROTOCOL = 5
+
+
+def with_results(state: ClusterState, assignment: Assignment, sources: Iterable[Source]) -> Steps[Assignment | None]:
+    """Returns the assignment with the results of its sources; None if one is not there, as it is computed again."""
+    table: dict[int, bytes | str] = {}
+    for batch in batches(sources):
+        for source in batch:
+            outcome = outcome_of(state, source)
+            if outcome is None or outcome.state != "succeeded":
+                return None
+            if outcome.result is not None:
+                table[source.key] = outcome.result.digest or outcome.result.inline
+        yield
+    digests = dict.fromkeys(result for result in table.values() if isinstance(result, str))
+    return replace(assignment, attached=(*assignment.attached, *digests), source_results=pickle.dumps(table, _PROTOCOL))
+
+
+async def with_table_as_blob(assignment: Assignment, blobs: BlobService) -> Assignment:
+    """Returns the assignment with a digest in the place of its table. Errors: those of `put_bytes`.
+
+    No job names that blob, so it is soon collected. A host that comes too late for it gives the task back.
+    """
+    digest = await blobs.put_bytes(assignment.source_results)
+    return replace(assignment, attached=(*assignment.attached, digest), source_results=pickle.dumps(digest, _PROTOCOL))
