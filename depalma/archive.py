@@ -13,6 +13,7 @@ import contextlib
 import gzip
 import io
 import os
+import re
 import shutil
 import sys
 import tarfile
@@ -22,7 +23,7 @@ import zipfile
 import zlib
 from collections.abc import Iterable, Iterator
 from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 from msgspec import Struct
 
@@ -40,6 +41,7 @@ _COPIED_BYTES = 16 * 1024 * 1024
 _CHUNK_BYTES = 64 * 1024
 _HEADER_BYTES = 1024 * 1024
 _PATH_BYTES = 2048
+_FORBIDDEN_IN_NAMES = re.compile(r"[\x00-\x1f\x7f\\\ud800-\udfff]")
 #: Code comes first on the path of workers, which need these themselves.
 _TAKEN_MODULES = sys.stdlib_module_names | {"depalma", "cloudpickle", "msgspec"}
 
@@ -326,18 +328,19 @@ def _member_problem(member: tarfile.TarInfo, limits: Limits) -> str:
 
 def name_problem(name: str, depth: int) -> str:
     """Returns why a path is not allowed for a member; empty if it is."""
-    parts = name.split("/")
-    if name.startswith("/") or PurePosixPath(name).is_absolute():
+    encoded = name.encode(errors="replace")
+    parts = encoded.split(b"/")
+    if name.startswith("/"):
         return "an absolute path"
-    if any(part in ("", ".", "..") for part in parts):
+    if b"" in parts or b"." in parts or b".." in parts:
         return "a path with an empty part, '.' or '..'"
     if len(parts) > depth:
         return f"deeper than {depth} directories"
-    if any(len(part.encode(errors="surrogateescape")) > 255 for part in parts):
+    if max(map(len, parts)) > 255:
         return "a name longer than 255 bytes"
-    if len(name.encode(errors="surrogateescape")) > _PATH_BYTES:
+    if len(encoded) > _PATH_BYTES:
         return f"a path longer than {_PATH_BYTES} bytes"
-    if any(ord(sign) < 32 or ord(sign) == 127 or sign == "\\" or "\ud800" <= sign <= "\udfff" for sign in name):
+    if _FORBIDDEN_IN_NAMES.search(name):
         return "a name with a control character, a backslash or bytes that are not UTF-8"
     return ""
 

@@ -1,0 +1,184 @@
+"""The format of a tree: a directory as one chunked blob (docs/adr/0044).
+
+```
+chunks of the large files, by name | listing, pack | listing, pack | … | table of contents
+                                   |<-------------------- the index ------------------->|
+```
+
+A listing has the entries of about a hundred files, and the pack after it has the contents of the small ones among them.
+Listings form layers, each sorted by name, and an entry replaces that of the same name in a lower layer. So a new
+version can keep all chunks of the last one, even if its changes are scattered over every pack.
+
+Whoever reads a tree trusts nothing in it.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from enum import IntEnum
+from itertools import groupby
+from typing import Annotated, Literal, NamedTuple
+
+import msgspec
+from blake3 import blake3
+from msgspec import Meta, Struct
+
+from depalma.archive import ArchiveError, name_problem
+from depalma.model.manifests import Chunk, Manifest
+
+#: Smaller files are packed, since a chunk of their own would cost more than 1 % of their size in each manifest.
+LARGE_BYTES = 4096
+MAX_LAYERS = 16
+MAX_DEPTH = 100
+#: Every pack begins with this, because a chunk cannot be empty.
+PACK_START = b"P"
+
+_Count = Annotated[int, Meta(ge=0)]
+
+
+class Kind(IntEnum):
+    """What an entry stands for."""
+
+    FILE = 0
+    PROGRAM = 1  #: an executable file
+    DIRECTORY = 2
+    LINK = 3
+    REMOVED = 4  #: hides the entry of a lower layer
+
+
+class Entry(Struct, frozen=True, array_like=True, gc=False):
+    """A path in a tree."""
+
+    name: str
+    kind: Kind
+    size_bytes: _Count = 0
+    fingerprint: bytes = b""  #: of a file's contents; see `fingerprint_of`
+    link: str = ""  #: the text of a link
+
+    @property
+    def is_file(self) -> bool:
+        """Whether it has contents."""
+        return self.kind <= Kind.PROGRAM
+
+    @property
+    def is_large(self) -> bool:
+        """Whether it has chunks of its own."""
+        return self.size_bytes >= LARGE_BYTES
+
+    @property
+    def packed_bytes(self) -> int:
+        """How much of its pack it takes."""
+        return 0 if self.is_large else self.size_bytes
+
+
+class Contents(Struct, frozen=True, array_like=True):
+    """The table of contents, which is the last chunk."""
+
+    format: Literal["tree 1"]
+    layers: Annotated[list[_Count], Meta(max_length=MAX_LAYERS)]  #: the number of listings in each, the lowest first
+
+
+class Member(NamedTuple):
+    """An entry, and where its contents are."""
+
+    entry: Entry
+    chunks: range  #: those of a large file; else its pack
+    offset: int = 0  #: of a small file in its pack
+
+
+def fingerprint_of(chunk_hashes: Iterable[bytes]) -> bytes:
+    """Returns what identifies the contents of a file. A small file counts as one chunk."""
+    return blake3(b"".join(chunk_hashes)).digest(length=20)
+
+
+class Tree:
+    """Reads the index of a tree. `read` returns the verified bytes of a chunk. Errors of all methods: ArchiveError."""
+
+    def __init__(self, manifest: Manifest, read: Callable[[Chunk], bytes]) -> None:
+        """Reads only the last chunk."""
+        self.manifest = manifest
+        self._read = read
+        try:
+            self.layers = msgspec.msgpack.decode(read(manifest[len(manifest) - 1]), type=Contents).layers
+        except (msgspec.MsgspecError, IndexError, UnicodeDecodeError) as error:
+            raise ArchiveError(f"blob {manifest.digest[:12]} is not a stored directory") from error
+        #: The numbers of the chunks of the index.
+        self.index = range(len(manifest) - 1 - 2 * sum(self.layers), len(manifest))
+        if self.index.start < 0:
+            raise _damaged("its table of contents names more chunks than there are")
+
+    @property
+    def listings(self) -> range:
+        """The numbers of the chunks that `members` reads."""
+        return self.index[:-1:2]
+
+    def members(self) -> Iterator[Member]:
+        """Yields the members by name. Each lies in a directory that came before it, and so never behind a link."""
+        directories = {""}
+        next_chunk = 0
+        for member in self._topmost():
+            entry = member.entry
+            problem = name_problem(entry.name, MAX_DEPTH)
+            if problem or entry.name.rpartition("/")[0] not in directories:
+                raise _damaged(f"{entry.name[:200]!r}: {problem or 'it lies in no directory'}")
+            is_bad_link = entry.kind == Kind.LINK and (not entry.link or "\0" in entry.link)
+            if is_bad_link or (entry.size_bytes and not entry.is_file):
+                raise _damaged(f"{entry.name!r} is neither a file, a directory nor a link")
+            if entry.kind == Kind.DIRECTORY:
+                directories.add(entry.name)
+            if entry.is_large:
+                chunks = self._chunks_of(entry, next_chunk)
+                next_chunk = chunks.stop
+                yield Member(entry, chunks)
+            else:
+                yield member
+        if next_chunk != self.index.start:
+            raise _damaged("some of its chunks belong to no file")
+
+    def _chunks_of(self, entry: Entry, first: int) -> range:
+        hashes: list[bytes] = []
+        size_bytes = 0
+        while size_bytes < entry.size_bytes and first + len(hashes) < self.index.start:
+            chunk = self.manifest[first + len(hashes)]
+            hashes.append(chunk.hash)
+            size_bytes += chunk.size_bytes
+        if size_bytes != entry.size_bytes or fingerprint_of(hashes) != entry.fingerprint:
+            raise _damaged(f"{entry.name!r} does not match its chunks")
+        return range(first, first + len(hashes))
+
+    def _topmost(self) -> Iterator[Member]:
+        """Merges the layers, with one listing of each in memory."""
+        layers, rest = [], self.listings
+        for count in self.layers:
+            layers.append(self._layer(rest[:count]))
+            rest = rest[count:]
+        # Among equal names, `merge` keeps the order of the layers.
+        for _, versions in groupby(heapq.merge(*layers, key=_name_of), key=_name_of):
+            *_, topmost = versions
+            if topmost.entry.kind != Kind.REMOVED:
+                yield topmost
+
+    def _layer(self, listings: range) -> Iterator[Member]:
+        last_name = ""
+        for number in listings:
+            try:
+                entries = msgspec.msgpack.decode(self._read(self.manifest[number]), type=list[Entry])
+            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                raise _damaged(f"a listing cannot be read: {error}") from error
+            pack, offset = range(number + 1, number + 2), len(PACK_START)
+            if offset + sum(entry.packed_bytes for entry in entries) != self.manifest.size_of(pack):
+                raise _damaged("a listing does not match its pack")
+            for entry in entries:
+                if entry.name <= last_name:
+                    raise _damaged(f"{entry.name[:200]!r} is out of order")
+                yield Member(entry, pack, offset)
+                last_name, offset = entry.name, offset + entry.packed_bytes
+
+
+def _name_of(member: Member) -> str:
+    return member.entry.name
+
+
+def _damaged(why: str) -> ArchiveError:
+    return ArchiveError(f"the stored directory is damaged: {why}")
