@@ -109,19 +109,18 @@ def sources_problem(
         return None
     if spec.kind != "function" or spec.gang or any(one.each for one in spec.after):
         return bad_field("sources", "futures as arguments", "only for functions, without gang and without after_each")
-    total = sum(len(group.sources) for group in groups)
-    if total > MAX_SOURCES:
-        return bad_field("sources", f"{total} futures", f"up to {MAX_SOURCES} in one submission")
-    end = 0
+    end = total = 0
     for group in groups:
+        total += len(group.sources)
+        if total > MAX_SOURCES:
+            return bad_field("sources", f"{total} futures or more", f"up to {MAX_SOURCES} in one submission")
         if not (group.sources and end <= group.first < group.first + group.count <= count):
             allowed = f"ranges of the {count} tasks, in order and without overlap, each with at least one source"
             return bad_field("sources", f"{group.count} tasks from {group.first} on", allowed)
         end = group.first + group.count
-        for batch in batches(group.sources):
-            for source in batch:
-                if not _is_earlier_call(state, source, group, earlier):
-                    return bad_field("sources", f"task {source.job}.{source.task}", "an earlier task of a function")
+        for source in group.sources:
+            if not _is_earlier_call(state, source, group, earlier):
+                return bad_field("sources", f"task {source.job}.{source.task}", "an earlier task of a function")
             yield
     return None
 
@@ -184,18 +183,17 @@ def watch(state: ClusterState, job: Job, number: int, at: float) -> Steps[None]:
     """Looks at the sources of a group, and blocks or cancels its tasks if need be. Settle the job afterwards."""
     assert job.sources is not None
     group = job.sources.groups[number]
-    for batch in batches(enumerate(group.sources)):
-        for place, source in batch:
-            outcome = outcome_of(state, source)
-            if source.job not in state.jobs:
-                yield from cancel_group(state, job, number, depends_on(source, "whose job is no longer kept"), at)
-                return
-            if outcome is None:
-                job.sources.missing.setdefault(number, {})[place] = None
-                state.dependents.results.add(state.jobs[source.job], source.task, Waiter(job.id, number, place))
-            elif outcome.state != "succeeded":
-                yield from cancel_group(state, job, number, _first_cause(source, outcome), at)
-                return
+    for place, source in enumerate(group.sources):
+        outcome = outcome_of(state, source)
+        if source.job not in state.jobs:
+            yield from cancel_group(state, job, number, depends_on(source, "whose job is no longer kept"), at)
+            return
+        if outcome is None:
+            job.sources.missing.setdefault(number, {})[place] = None
+            state.dependents.results.add(state.jobs[source.job], source.task, Waiter(job.id, number, place))
+        elif outcome.state != "succeeded":
+            yield from cancel_group(state, job, number, _first_cause(source, outcome), at)
+            return
         yield
     if number in job.sources.missing:
         for positions in batches(_positions(job, group, QUEUED)):
@@ -257,9 +255,8 @@ def cancel_group(state: ClusterState, job: Job, number: int, reason: str, at: fl
 
 
 def _stop_waiting(state: ClusterState, job: int, sources: JobSources, number: int) -> Steps[None]:
-    for places in batches(sources.missing.pop(number, ())):
-        for place in places:
-            state.dependents.results.remove(sources.groups[number].sources[place], Waiter(job, number, place))
+    for place in sources.missing.pop(number, ()):
+        state.dependents.results.remove(sources.groups[number].sources[place], Waiter(job, number, place))
         yield
 
 
