@@ -17,8 +17,20 @@ import aiohttp
 from yarl import URL
 
 from depalma.accounting import JobUse
-from depalma.client import api_call, calls, display, exec, functions, lifetime, option_checks, specs
+from depalma.client import (
+    api_call,
+    calls,
+    display,
+    exec,
+    functions,
+    lifetime,
+    option_checks,
+    result_download,
+    sources,
+    specs,
+)
 from depalma.client.api_call import ApiCall, AsyncCaller
+from depalma.client.async_futures import AsyncTaskFuture
 from depalma.client.client import Client
 from depalma.client.core import DEADLINE_S, PATIENCE_S, core_of
 from depalma.client.exec import ExecResult
@@ -101,11 +113,13 @@ class AsyncClient(
         """Runs `fn(*args, **kwargs)`; returns its future, to be awaited. Cancelling it cancels the job."""
         option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [(args, kwargs)], options={})
-        future = LoneFuture(self._core.with_data, self._core.cancel_soon)
-        session = await self._prepared()
-        submitted = await self._run(calls.submit(prepared, session))
-        self._core.single_calls.watch(future, submitted, session)
-        return asyncio.wrap_future(future)
+        future = LoneFuture(self._core, self._core.cancel_soon)
+        await self._await_sources(prepared.pickles)
+        if self._core.single_calls.await_sources(prepared, future):
+            session = await self._prepared()
+            submitted = await self._run(calls.submit(prepared, session))
+            self._core.single_calls.watch(future, submitted, session)
+        return AsyncTaskFuture(future)
 
     async def map(
         self,
@@ -141,6 +155,7 @@ class AsyncClient(
         return AsyncGraph(self)
 
     async def _start(self, prepared: specs.PreparedJob) -> AsyncJobHandle:
+        await self._await_sources(prepared.pickles)
         session = await self._prepared()
         submitted = await self._run(calls.submit(prepared, session))
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
@@ -148,6 +163,13 @@ class AsyncClient(
             self._core.stream.notices.expect(submitted.id, prepared.echo)
         handle._watch(session, submitted.master)
         return handle
+
+    async def _await_sources(self, pickles: Iterable[bytes]) -> None:
+        """Waits until the executors' futures in these calls are submitted, which would otherwise block the loop."""
+        futures = sources.futures_in(pickles)
+        sources.check_cluster(futures, self._core.endpoints)
+        if not all(future.running() or future.done() for future in futures):
+            await _in_thread(sources.first_unsent, futures, {})
 
     async def _prepared(self) -> str:
         return self._core.stream.session or await _in_thread(self._core.stream.prepare)
@@ -323,6 +345,7 @@ class AsyncGraph(JobGraph):
     async def submit(self) -> dict[str, AsyncJobHandle]:
         """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
         prepared_jobs = resolved(self._jobs)
+        await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
         ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
         expect_notices(self._client._core, prepared_jobs.values(), ids)
         return {
@@ -340,20 +363,19 @@ class AsyncTaskHandle(TaskOutcome):
 
     async def error(self) -> Exception | None:
         """Returns what `result` would raise."""
-        return None if self.state == "succeeded" else error_of(self.job_id, self._result, await self._data())
+        return None if self.state == "succeeded" else error_of(self.job_id, *await self._download())
 
     async def result(self) -> Any:
         """Returns what the function returned (a command: its exit code). Errors: see `TaskHandle.result`."""
-        return value_of(self.job_id, self._result, await self._data())
+        return value_of(self.job_id, *await self._download())
 
     async def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
         data = await self._client._run(calls.output_files(self.id))
         return await _in_thread(unpack_outputs, data, folder)
 
-    async def _data(self) -> bytes | None:
-        payload = self._result.result
-        return None if payload is None else await self._client._run(calls.blob(payload))
+    async def _download(self) -> result_download.Downloaded:
+        return await self._client._run(result_download.download(self.job_id, self._result))
 
 
 class AsyncJobHandle(JobHandleMethods, AsyncCaller):

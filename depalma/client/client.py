@@ -86,12 +86,14 @@ class Client(
         `fn` may be `"pkg.mod:qualname"` of synced code. The future raises a JobFailed that is also an instance of the
         remote exception's class; its `cancel` cancels the job.
 
+        Futures may stand anywhere in the arguments. The task waits for them on the cluster, and gets their values.
+
         It returns when the cluster has the job, except in a tight loop: those calls are sent together in the
         background, and `future.job_id` or `flush` waits for that.
         """
         option_checks.of_call(fn, kwargs)
         prepared = specs.function_job(fn, [(args, kwargs)], options={})
-        future = LoneFuture(self._core.with_data, self._core.cancel_soon)
+        future = LoneFuture(self._core, self._core.cancel_soon)
         self._core.single_calls.submit(prepared, future, at_once=lifetime.ending or self._core.closed)
         return future
 
@@ -148,6 +150,7 @@ class Client(
         return Graph(self)
 
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
+        self._core.check_futures(prepared.pickles)
         session = self._core.stream.prepare() if watch else ""
         submitted = self._run(calls.submit(prepared, session))
         results = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Iterable, Iterator, Mapping
 
@@ -9,15 +10,18 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma import items
-from depalma.blobs.service import BadBlob, UnknownBlob
+from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
+from depalma.event_loop import in_slices
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.leader.job_outputs import job_outputs_for
+from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
+from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
 from depalma.state.jobs import Attempt, Job
@@ -31,6 +35,8 @@ _ARGUMENT_LIMIT_BYTES = 16 * INLINE_LIMIT_BYTES
 MAX_SENT_JOBS = 2_000
 #: Limit of templates and arguments in one frame; more of them are spread over several.
 _FRAME_LIMIT_BYTES = 1024 * 1024
+#: A task that is given back comes again at once, and the masters' disks may stay full for long.
+_AFTER_FAILED_STORE_S = 1.0
 
 
 class TaskMessages:
@@ -54,6 +60,8 @@ class TaskMessages:
         size_bytes = 0
         for ref in refs:
             assignment = await self._assignment(session, ref, tables)
+            if assignment is not None and (sources := self._sources(ref)):
+                assignment = await self._with_results(session, assignment, sources)
             # While its argument was awaited, the attempt may have ended and its job been forgotten.
             if assignment is None or self._live(session, ref) is None:
                 continue
@@ -63,7 +71,7 @@ class TaskMessages:
                 size_bytes += len(msgspec.msgpack.encode(templates[job]))
             tasks.append(assignment)
             size_bytes += len(assignment.argument or b"") + sum(map(len, assignment.gang))
-            size_bytes += 66 * len(assignment.user_code + assignment.attached)
+            size_bytes += 66 * len(assignment.user_code + assignment.attached) + len(assignment.source_results)
             if size_bytes > _FRAME_LIMIT_BYTES:
                 self._send_live(session, templates, tasks)
                 templates, tasks, size_bytes = {}, [], 0
@@ -81,7 +89,7 @@ class TaskMessages:
         job = self._context.state.jobs[job_id]
         function = job.spec.function_pickle
         arguments, position = job.argument_of(task)
-        if (arguments and arguments.digest) or (function and function.digest):
+        if (arguments and arguments.digest) or (function and function.digest) or self._sources(ref):
             return False
         assignment = _bare(job, ref, attempt)
         if job.spec.kind == "function":
@@ -152,7 +160,7 @@ class TaskMessages:
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         return JobTemplate(
             job_id,
-            job.spec,
+            replace(job.spec, sources=()) if job.spec.sources else job.spec,  # each task is sent with its own
             job.code_index,
             state.tree_digest(job.code_index),
             person=user,
@@ -189,6 +197,28 @@ class TaskMessages:
         if not payload.digest:
             return replace(bare, argument=items.read(payload.inline, position))
         return await self._from_blob(bare, payload, position)
+
+    def _sources(self, ref: AttemptRef) -> tuple[Source, ...]:
+        job = self._context.state.jobs.get(ref[0])
+        return job.sources.of_task(ref[1] - job.first) if job is not None and job.sources is not None else ()
+
+    async def _with_results(
+        self, session: AgentSession, bare: Assignment, sources: tuple[Source, ...]
+    ) -> Assignment | None:
+        """Adds the results that are the task's arguments. If that cannot be done now, has the task given back."""
+        assignment = await in_slices(with_results(self._context.state, bare, sources))
+        problem = "the result of another task, which is its argument, is not there"
+        if assignment is not None and len(assignment.source_results) > TABLE_LIMIT_BYTES:
+            try:
+                assignment = await with_table_as_blob(assignment, self._context.blobs)
+            except (BadBlob, NoMajority, OSError) as error:
+                assignment, problem = None, f"its arguments could not be stored: {error}"
+                await asyncio.sleep(_AFTER_FAILED_STORE_S)
+        if assignment is None:
+            self.kill(session, [(bare.job, bare.task, bare.attempt)], outcome="returned", reason=problem)
+        else:
+            self.data_locations.note(session.host, assignment.attached)
+        return assignment
 
     async def _attachments(self, payload: Payload | None) -> Table:
         if payload is None or not payload.digest:

@@ -50,7 +50,7 @@ _NO_RETRY = "FinishTasks, no retry left"
 _CANCELLED_WAITING = (
     "CancelJobs, CancelTasks; what it waited for ended otherwise than it asked for; PassTime: its start deadline"
 )
-_BACK_OFF = "FinishTasks: failed with retries left, and a back-off; or the rest of its gang has not ended"
+_BACK_OFF = "FinishTasks: failed with retries left, and a back-off; its gang has not ended; a result is missing"
 _GANG = "FinishTasks, HostLost or HostUp: another one of its gang goes back to the queue"
 _AGAIN_HELD = "as to queued, in a job that is held meanwhile"
 _RETRIED = "RetryJobs"
@@ -58,6 +58,7 @@ _RETRIED_HELD = "RetryJobs, in a job that is held"
 _RETRIED_GANG = "RetryJobs, as another one of its gang failed"
 _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
 _BROUGHT_BACK = "RetryWithDependents of what it waited for"
+_RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _SUSPENDED = "SuspendJobs"
 _RESUMED = "ResumeJobs"
 
@@ -70,6 +71,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("blocked", "queued"): "what it waited for ended as it asked for; PassTime: its time has come",
     ("blocked", "cancelled"): _CANCELLED_WAITING,
     ("queued", "held"): "HoldJobs",
+    ("queued", "blocked"): "FinishTasks: a task with the same sources has missed a result",
     ("queued", "assigned"): "AssignTasks",
     ("queued", "cancelled"): "CancelJobs, CancelTasks; PassTime: its start deadline",
     ("queued", "failed"): "FailQueuedTasks",
@@ -88,8 +90,10 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("running", "lost"): _LOST,
     ("assigned", "blocked"): _BACK_OFF,
     ("running", "blocked"): _BACK_OFF,
-    ("succeeded", "blocked"): f"{_GANG}, after a back-off",
-    ("succeeded", "queued"): f"{_GANG}; or RetryJobs",
+    ("succeeded", "blocked"): f"{_GANG}, after a back-off; or {_RECOMPUTED}",
+    ("succeeded", "queued"): f"{_GANG}; RetryJobs; or {_RECOMPUTED}",
+    ("succeeded", "suspended"): "as to queued, in a job that is suspended",
+    ("succeeded", "cancelled"): "as to queued, but the result of one of its sources cannot be had any more",
     ("succeeded", "held"): "as to queued, in a job that is held",
     ("cancelled", "blocked"): _BROUGHT_BACK,
     ("cancelled", "suspended"): f"{_BROUGHT_BACK}, in a job that is suspended",

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from depalma import items
 from depalma.model import MAX_TASKS, Dependency, JobSpec, Payload, Report
+from depalma.model.sources import MAX_SOURCES, SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.handlers.graphs import MAX_GRAPH
 from depalma.state.handlers.validation import MAX_GANG
@@ -180,6 +181,17 @@ def unlike_sizes(scale: float) -> Commands:
     yield "cancel", c.CancelJobs("", jobs, AT)
 
 
+def futures_as_arguments(scale: float) -> Commands:
+    """A chain of calls is cancelled, and with it one call that takes all their results."""
+    count = int(MAX_SOURCES * scale)
+    call: dict[str, Any] = {"kind": "function", "function": "a:b", "on_host": "played"}
+    links = tuple(SourceGroup(task, 1, (Source(0, SAME_SUBMISSION, task - 1),)) for task in range(1, count))
+    job = yield "submit the chain", c.SubmitJob("", JobSpec(count=count, sources=links, **call), AT)
+    of_all = SourceGroup(0, 1, tuple(Source(task, job, task) for task in range(count)))
+    yield "submit the sum", c.SubmitJob("", JobSpec(sources=(of_all,), **call), AT)
+    yield "cancel the first", c.CancelTasks("", ((job, 0),), AT)
+
+
 def many_jobs(scale: float) -> Commands:
     """A limit and a quota are set for the tag of a very long queue."""
     for _ in range(10):
@@ -192,5 +204,13 @@ def many_jobs(scale: float) -> Commands:
 CLIENT_SHAPES: tuple[Shape, ...] = (
     chain, dense_graph, fan_of_tasks, paired_arrays, unpaired_array, scattered_tasks, gangs, unlike_jobs,
 )  # fmt: skip
-SHAPES: tuple[Shape, ...] = (*CLIENT_SHAPES, lost_chain, failed_array, start_deadlines, unlike_sizes, many_jobs)
+SHAPES: tuple[Shape, ...] = (
+    *CLIENT_SHAPES,
+    lost_chain,
+    failed_array,
+    start_deadlines,
+    unlike_sizes,
+    many_jobs,
+    futures_as_arguments,
+)
 WITH_HUGE_ARRAYS = (fan_of_tasks, paired_arrays, unpaired_array, scattered_tasks, gangs, failed_array)

@@ -121,7 +121,7 @@ async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
 async def add_to(api: Api, job_id: int, added: TasksToAdd, request_id: str) -> tuple[int, int]:
     """Returns the index of the first of the tasks, and a version that has them. `execute` checks whose job it is."""
     arguments = await prepare_items(added.arguments, added.count, api.services.blobs)
-    applied = await api.execute(AddTasks(request_id, job_id, arguments, added.count, now()))
+    applied = await api.execute(AddTasks(request_id, job_id, arguments, added.count, now(), added.sources))
     assert isinstance(applied.value, int)
     return applied.value, applied.version
 

@@ -7,7 +7,7 @@ from typing import cast
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.api.context import Api
+from depalma.api.context import Api, now
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
@@ -16,9 +16,12 @@ from depalma.api.routes.blobs import send_file
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.api.routes.jobs import find_job
 from depalma.api.schemas import Lines, TaskList
+from depalma.blobs.service import UnknownBlob
 from depalma.leader.task_failures import with_failures
 from depalma.model import TaskState, TaskView
 from depalma.scheduler.preemption import ending_lines
+from depalma.state.commands import RecomputeResult
+from depalma.state.handlers.lost_results import is_on_host_only
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import why as explain_waiting
 from depalma.state.queries.placement_reasons import explain
@@ -115,7 +118,15 @@ async def result(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem("no_result", f"task {job.id}.{index} {done.state} without a result value")
     headers = {"Depalma-State": done.state, "Depalma-Index": str(api.state.version)}
     if payload.digest:
-        return await send_file(api, payload.digest, headers)
+        headers |= {"Depalma-Digest": payload.digest, "Depalma-Size": str(payload.size_bytes)}
+        try:
+            return await send_file(api, payload.digest, headers)
+        except UnknownBlob:
+            if not is_on_host_only(job, done):
+                raise
+        # Whoever may read a result may have it computed again, as with a cache.
+        await api.services.execute(RecomputeResult((job.id, index, done.attempt), now()))
+        raise Problem("not_finished", f"the result of task {job.id}.{index} was lost; it is being computed again")
     headers["Content-Type"] = "application/octet-stream"
     return web.Response(body=payload.inline, headers=headers)
 

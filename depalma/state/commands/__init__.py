@@ -63,6 +63,7 @@ from depalma.state.commands.tasks import (
     CommitCheckpoint,
     ExecTask,
     FinishTasks,
+    RecomputeResult,
     RequeueTasks,
     StartTasks,
 )
@@ -138,6 +139,7 @@ __all__ = [
     "PauseHost",
     "QueueMail",
     "RaiseFeatureLevel",
+    "RecomputeResult",
     "ReleaseJobs",
     "RemoveDataSet",
     "RemoveGroup",
@@ -220,6 +222,7 @@ AnyCommand = (
     | AddToGroup
     | RemoveGroup
     | ChangeMasters
+    | RecomputeResult
     | RequeueTasks
     | CommitCheckpoint
     | RaiseFeatureLevel

@@ -95,6 +95,16 @@ class CommitCheckpoint(Command, frozen=True, tag="task.checkpoint"):
     at: float
 
 
+class RecomputeResult(Command, frozen=True, tag="task.recompute"):
+    """The result of this attempt was only on its host, and is lost: the task runs again. Repeating it changes
+    nothing."""
+
+    since = LEVEL_0_4
+
+    attempt: AttemptRef
+    at: float
+
+
 class RequeueTasks(Command, frozen=True, tag="task.requeue"):
     """These tasks of a job (None: all) are to be ended and queued again if they are on a host, at no cost in retries.
     Answers Applied(how many are)."""

@@ -13,6 +13,7 @@ from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, spec_problem
 from depalma.state.queue.dependencies import begin, each_problem
 from depalma.state.queue.job_graph import find_cycle, predecessors_of
+from depalma.state.queue.sources import in_graph, sources_problem
 from depalma.state.steps import Steps
 
 MAX_GRAPH = 10_000
@@ -30,8 +31,7 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | C
     base = state.next_job
     jobs = []
     for spec in specs:
-        after = tuple(_resolved(one, base) for one in spec.after)
-        jobs.append(create(state, msgspec.structs.replace(spec, after=after), command.at))
+        jobs.append(create(state, _with_ids(spec, base), command.at))
         yield
     for job in jobs:
         yield from begin(state, job, command.at)
@@ -76,19 +76,30 @@ def check_acyclic(specs: Sequence[JobSpec]) -> CommandRejected | None:
 
 
 def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[CommandRejected | None]:
+    earlier: list[JobSpec] = []
     for place, spec in enumerate(specs):
         unknown = next((one.job for one in spec.after if one.job >= 0 and one.job not in state.jobs), None)
         if unknown is not None:
             message = f"{_label(specs, place)}: after: there is no job {unknown} (or it is no longer kept)"
             return CommandRejected("unknown_job", message)
         wrong = each_problem(spec, lambda job: specs[-1 - job] if job < 0 else state.jobs[job].spec)
+        wrong = wrong or (yield from sources_problem(state, spec, spec.sources, spec.count, earlier))
         if wrong:
             return _within(specs, place, wrong)
+        earlier.append(spec)
         if not -1 <= spec.code_index <= state.code_index:
             allowed = f"-1 (newest) to {state.code_index}"
             return _within(specs, place, bad_field("code_index", spec.code_index, allowed))
         yield
     return None
+
+
+def _with_ids(spec: JobSpec, base: int) -> JobSpec:
+    """Returns the spec with the ids that the jobs of its graph have now."""
+    if not (spec.after or spec.sources):
+        return spec
+    after = tuple(_resolved(one, base) for one in spec.after)
+    return msgspec.structs.replace(spec, after=after, sources=in_graph(spec.sources, base))
 
 
 def _resolved(one: Dependency, base: int) -> Dependency:

@@ -79,6 +79,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.CommitCheckpoint: lambda b: c.CommitCheckpoint(
         "h1", (1, 0, 1), b.fences.get((1, 0, 1), 0), Checkpoint(DIGEST, 9, 1), b.now
     ),
+    c.RecomputeResult: lambda b: c.RecomputeResult((1, 0, 1), b.now),
     c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 1, (0,), b.now),
     c.RaiseFeatureLevel: lambda b: c.RaiseFeatureLevel(4, ("m1",), b.now),
     c.RetryWithDependents: lambda b: c.RetryWithDependents(AGAIN, (3,), b.now),
@@ -162,6 +163,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.ResumeJobs: lambda b: c.ResumeJobs(AGAIN, (6, 99), b.now),
     c.QueueMail: lambda b: c.QueueMail(float("nan")),
     c.CommitCheckpoint: lambda b: c.CommitCheckpoint("h1", (1, 0, 1), 0, Checkpoint(DIGEST, 9, 1), b.now),
+    c.RecomputeResult: lambda b: c.RecomputeResult((99, 0, 1), b.now),
     c.RequeueTasks: lambda b: c.RequeueTasks(AGAIN, 99, None, b.now),
     c.RaiseFeatureLevel: lambda b: c.RaiseFeatureLevel(4, ("m2",), b.now),
     c.RetryWithDependents: lambda b: c.RetryWithDependents(AGAIN, (3, 99), b.now),

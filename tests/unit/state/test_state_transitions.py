@@ -11,8 +11,10 @@ import pytest
 import depalma.state
 from depalma import items
 from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState
+from depalma.model.sources import BLOB_IS_LOST, Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.task_states import TRANSITIONS, transitions_markdown
+from tests.unit.state.pipeline_makers import CALL, large
 
 pytestmark = pytest.mark.one_python
 
@@ -155,12 +157,32 @@ def moves_of_dependents(make_bench) -> set[tuple[str, str]]:
     return found
 
 
+def moves_after_lost_results(make_bench):
+    """Job 3 misses the result of job 2, while that is suspended, or after its own source was forgotten."""
+    found = set()
+    for before in (c.SuspendJobs("", (2,), 1.0), c.ForgetJobs((1,), 1.0)):
+        bench = make_bench()
+        bench.host()
+        bench.submit(**CALL)
+        is_open = isinstance(before, c.SuspendJobs)
+        bench.submit(**CALL, durable=False, open=is_open, sources=(SourceGroup(0, 1, (Source(0, 1, 0),)),))
+        for job in (1, 2):
+            bench.assign((job, 0, 1))
+            bench.finish((job, 0, 1), result=large(job))
+        bench.ok(before)
+        bench.submit(2, **CALL, sources=(SourceGroup(0, 2, (Source(0, 2, 0),)),))
+        bench.assign((3, 0, 1))
+        bench.finish((3, 0, 1), outcome="returned", error=BLOB_IS_LOST + large(2).digest)
+        found |= bench.seen
+    return found
+
+
 @pytest.mark.parametrize("word", REACHABLE)
 def test_moves(word, make_bench):
     """What happens from a state, over all commands and kinds of job, is exactly what the table says."""
     legal = {pair for pair in TRANSITIONS if pair[0] == word}
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
-    found = moves_from(make_bench, word) | moves_of_dependents(make_bench)
+    found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True)
 
