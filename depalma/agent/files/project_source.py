@@ -8,8 +8,8 @@ from pathlib import Path
 
 import msgspec
 
-from depalma.agent.workers.project_copy import SOURCE_TREE, search_paths
-from depalma.model import JobSpec
+from depalma.agent.workers.project_copy import COPY_SUFFIX, SOURCE_TREE, search_paths
+from depalma.model.jobs import JobSpec, has_staged_files
 from depalma.model.nesting import JOB_PROJECT
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
@@ -28,13 +28,17 @@ def with_project(variables: dict[str, str], spec: JobSpec, root: Path, user: str
 
 
 def start_directory(spec: JobSpec, scratch: str) -> str:
-    """Returns the working directory of a command; empty for its scratch directory."""
-    if spec.cwd or spec.project is None or not spec.project.directory:
+    """Returns the working directory of a task; empty for its scratch directory."""
+    if spec.cwd or spec.project is None or spec.project.source is None:
         return spec.cwd
-    return f"{scratch}/{spec.project.directory}"
+    return os.path.normpath(f"{_top_of_copy(spec, scratch)}/{spec.project.directory}")
 
 
 def command_paths(spec: JobSpec, scratch: str, of_job: Mapping[str, str]) -> dict[bytes, bytes]:
     """Returns PATH and PYTHONPATH of a command, which name its own copy of the snapshot."""
-    paths = search_paths(scratch, spec.project.import_paths if spec.project else (), of_job)
+    paths = search_paths(_top_of_copy(spec, scratch), spec.project.import_paths if spec.project else (), of_job)
     return {name.encode(): os.fsencode(value) for name, value in paths.items()}
+
+
+def _top_of_copy(spec: JobSpec, scratch: str) -> str:
+    return scratch if has_staged_files(spec) else scratch + COPY_SUFFIX

@@ -37,7 +37,8 @@ class ProjectCopy:
     """Makes the copy for a job with these variables. Errors: OSError."""
 
     def __init__(self, scratch: str, variables: Mapping[str, str]) -> None:
-        import json  # Only workers of projects pay for it.
+        import json  # Only workers of projects pay for these.
+        import shutil
 
         project = json.loads(variables[JOB_PROJECT])
         directory = project.get("directory", "")
@@ -51,6 +52,7 @@ class ProjectCopy:
         began_s = process_time()
         self._originals = dict(_entries(self._tree))
         self._look_s = process_time() - began_s
+        shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
 
     def clean(self, took_s: float) -> None:

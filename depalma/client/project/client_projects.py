@@ -58,6 +58,8 @@ class ClientProjects:
         self._inherited = None if self._options else inherited_project()
         if self._options:  # Mistakes show at once, and a later change of directory has no effect.
             self._default = self._request_for({})
+            if self._default and self._options.get("project"):
+                self._options["project"] = self._default.packages_from or self._default.root
 
     @cached_property
     def _default(self) -> ProjectRequest | None:

@@ -25,7 +25,7 @@ def project_lines(project: Mapping[str, Any] | None) -> list[tuple[str, str]]:
             changes = " with uncommitted changes" if project.get("git_dirty") else ""
             parts.append(f"commit {project['git_commit'][:_SHORT]}{changes}")
         lines.append(("Project", ", ".join(filter(None, parts))))
-        lines.append(("Snapshot", project["source"]["digest"][-_SHORT:]))
+        lines.append(("Snapshot", project["source"]["digest"][:_SHORT]))
     if "environment" in project:
         python = f"Python {project['python']}, " if "python" in project else ""
         origin = f" from {project['packages_from']}" if "packages_from" in project else ""
