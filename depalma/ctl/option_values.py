@@ -6,12 +6,11 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from math import isfinite, nan
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from depalma.model import gpu_fractions
-from depalma.model.id_lists import array_bounds
 from depalma.model.quantities import parse_duration, parse_size
 
 _ENV_NAME = r"^[A-Za-z_][A-Za-z0-9_]*$"
@@ -64,19 +63,6 @@ def _range(limits: click.IntRange | click.FloatRange) -> str:
     return f" above {limits.min}" if limits.min_open else f" {limits.min} or more"
 
 
-class TaskRange(NamedTuple):
-    """Tasks first … last (both included), at most `max_running` of them at once (0: no limit)."""
-
-    first: int
-    last: int
-    max_running: int
-
-    @property
-    def tasks(self) -> int:
-        """Returns how many tasks there are."""
-        return self.last - self.first + 1
-
-
 def parse_gpus(text: str) -> float:
     """Returns a number of GPUs, or a part of one. Errors: ValueError."""
     try:
@@ -85,22 +71,6 @@ def parse_gpus(text: str) -> float:
     except ValueError:
         raise ValueError(f"{text!r} given; allowed: {gpu_fractions.ALLOWED}") from None
     return gpus
-
-
-def parse_array(text: str) -> TaskRange:
-    """Returns the tasks of `A-B` or `A-B%N`. Errors: ValueError."""
-    bounds = array_bounds(text)
-    if not bounds:
-        raise ValueError(f"{text!r} is not an array (such as 0-99, or 0-99%10 for at most 10 at once)")
-    first, last, limit = bounds
-    array = TaskRange(first, last, limit or 0)
-    if array.last < array.first:
-        raise ValueError(f"{text!r}: an array rises from its first index to its last")
-    if array.tasks > MAX_TASKS:
-        raise ValueError(f"{text!r} has {array.tasks:,} tasks; allowed: {MAX_TASKS:,}")
-    if limit == 0:
-        raise ValueError(f"{text!r}: at least 1 task at once after the %")
-    return array
 
 
 def parse_env(entries: Sequence[str]) -> dict[str, str]:
@@ -156,5 +126,4 @@ class Parsed(AnyType):
 
 SIZE = Parsed("size", parse_size)
 DURATION = Parsed("duration", parse_duration)
-ARRAY = Parsed("array", parse_array)
 GPUS = Parsed("gpus", parse_gpus)

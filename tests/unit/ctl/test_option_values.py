@@ -9,9 +9,10 @@ import click
 import pytest
 
 from depalma.ctl.commands.submit import submit
-from depalma.ctl.option_values import TaskRange, parse_array, parse_env, parse_gpus
+from depalma.ctl.option_values import parse_env, parse_gpus
 from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.spec.job_options import build_spec
+from depalma.model.arrays import Array, parse_array
 from depalma.model.quantities import parse_duration, parse_size
 from depalma.model.times import parse_moment, parse_past
 from tests.command_line import root_context
@@ -59,9 +60,16 @@ def test_bad_duration(text: str) -> None:
 
 @pytest.mark.parametrize(
     ("text", "expected"),
-    [("0-99", TaskRange(0, 99, 0)), ("5-5", TaskRange(5, 5, 0)), ("1-100%10", TaskRange(1, 100, 10))],
+    [
+        ("0-99", Array(0, 100)),
+        ("5-5", Array(5, 1)),
+        ("1-100%10", Array(1, 100, 10)),
+        ("3,1,2", Array(1, 3)),
+        ("1, 3,7-9,8%2", Array(0, 5, 2, (1, 3, 7, 8, 9))),
+        ("0-9:4", Array(0, 3, 0, (0, 4, 8))),
+    ],
 )
-def test_array(text: str, expected: TaskRange) -> None:
+def test_array(text: str, expected: Array) -> None:
     assert parse_array(text) == expected
 
 
@@ -110,7 +118,7 @@ def test_array_counts_both_ends() -> None:
     assert parse_array("5-9").tasks == 5
 
 
-@pytest.mark.parametrize("text", ["5", "9-5", "0-99%0", "1,2,3", "0-99:2", "a-b", "0-99999999"])
+@pytest.mark.parametrize("text", ["5", "9-5", "0-99%", "1,,3", "0-99:0", "0-99999:2", "a-b", "0-99999999"])
 def test_bad_array_names_the_value(text: str) -> None:
     with pytest.raises(ValueError) as caught:
         parse_array(text)
