@@ -59,7 +59,12 @@ def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dic
     cwd, echo = of_any_job.pop("cwd", None), of_any_job.pop("echo", None)
     if not isinstance(echo, bool | None):
         raise bad_option("echo", echo, "True, False or None")
-    values = fields(of_any_job, ("cwd", "echo", *also))
+    durable = of_any_job.pop("durable", None)
+    if not isinstance(durable, bool | None):
+        raise bad_option("durable", durable, "True or False")
+    values = fields(of_any_job, ("cwd", "durable", "echo", *also))
+    if durable is not None:
+        values["durable"] = durable
     if cwd:
         values["cwd"] = os.path.abspath(os.path.expanduser(_path_text("cwd", cwd)))
     levels = log_levels.variables()
