@@ -50,7 +50,7 @@ BAD = [
     ("retry_exit_codes", "[x]", "'x' given; allowed: whole numbers"),
     ("array", "1.5", "1.5 given; allowed: a count, or like 0-99"),
     ("array", "true", "True given"),
-    ("array", "5-1", "allowed: 1 to"),
+    ("array", "5-1", "rises"),
     ("array", "[1]", "[1] given"),
     ("arguments", "x", "'x' given; allowed: a list of texts"),
     ("arguments", "[1, 2]", "1 given; allowed: texts (in quotes"),
