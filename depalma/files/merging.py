@@ -1,0 +1,51 @@
+"""Moves the files of one directory into another, without following any link."""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+
+def hidden_place_for(target: Path, purpose: str) -> Path:
+    """Returns a path for temporary files from which they can be renamed into a directory, or become it."""
+    if target.is_dir():  # it may be a mount point, or the only place where its user may write
+        return target / f".depalma-{purpose}"
+    return target.with_name(f".depalma-{purpose}-{target.name[:40]}")
+
+
+def conflicts(source: Path, target: Path) -> Iterator[Path]:
+    """Yields the paths that `merge` would replace with something different. Errors: OSError."""
+    if _is_directory(source) and _is_directory(target):
+        for name in sorted(os.listdir(source)):
+            yield from conflicts(source / name, target / name)
+    elif os.path.lexists(target) and not _are_equal(source, target):
+        yield target
+
+
+def merge(source: Path, target: Path) -> None:
+    """Moves `source` to `target`. Directories are joined, and all else is replaced if it differs. Errors: OSError."""
+    if _is_directory(source) and _is_directory(target):
+        for name in os.listdir(source):
+            merge(source / name, target / name)
+        source.rmdir()
+    elif _are_equal(source, target):
+        source.unlink()
+    else:
+        if _is_directory(target):
+            shutil.rmtree(target)
+        target.unlink(missing_ok=True)
+        source.rename(target)
+
+
+def _is_directory(path: Path) -> bool:
+    return not path.is_symlink() and path.is_dir()
+
+
+def _are_equal(one: Path, other: Path) -> bool:
+    if one.is_symlink() or other.is_symlink():
+        return one.is_symlink() and other.is_symlink() and one.readlink() == other.readlink()
+    filecmp.clear_cache()  # it goes by times, which are too coarse for files that were just unpacked
+    return other.exists() and filecmp.cmp(one, other, shallow=False)
