@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from html import escape
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -55,6 +55,14 @@ def glance(connections: ConnectionPool, call: ApiCall[T]) -> T | DepalmaError:
     if thread := start_thread(ask, "depalma-glance"):  # looking up a name has no timeout
         thread.join(GLANCE_S)
     return seen[-1]
+
+
+def log_warnings(answer: Mapping[str, Any]) -> None:
+    """Logs what the masters have said about jobs that cannot start. A Python warning might raise, with the job made."""
+    for warning in filter(None, (answer.get("warning"), *answer.get("warnings", ()))):
+        import logging  # depalmactl starts faster without it
+
+        logging.getLogger("depalma").warning("depalma: %s", warning)
 
 
 def client_html(urls: Sequence[str], masters: list[MasterView] | DepalmaError) -> str:

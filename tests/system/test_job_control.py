@@ -67,10 +67,12 @@ def test_a_handle_waits_anew_after_a_retry(client: Client, tmp_path: Path) -> No
     assert not job.retry()
 
 
-def test_a_cancelled_job_cannot_be_retried(ctl: Ctl) -> None:
+def test_a_cancelled_job_can_be_retried(ctl: Ctl) -> None:
     job = ctl("submit", "-q", "--hold", "--", "true").stdout.strip()
     ctl("cancel", "-q", job)
-    assert f"job {job} was cancelled" in ctl("retry", job, code=5).stderr
+    assert f"job {job} retried" in ctl("retry", job).stderr
+    ctl("release", job)
+    ctl("wait", job)
 
 
 def test_tasks_are_added_to_an_open_job(ctl: Ctl, value: Callable[..., Any], client: Client) -> None:

@@ -7,12 +7,16 @@ from typing import TypeVar
 
 from aiohttp import web
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
+from depalma.api.stored_names import spec_as_stored
 from depalma.event_loop import in_slices
+from depalma.model import JobSpec
+from depalma.model.job_changes import JobChanges
 from depalma.state.commands import (
     AnyCommand,
     HoldJobs,
@@ -24,9 +28,13 @@ from depalma.state.commands import (
     SuspendJobs,
 )
 from depalma.state.handlers.dependents import cancelled_waiters
+from depalma.state.handlers.job_changes import was_cancelled
+from depalma.state.queries.never_starts import never_warnings
 
 #: Jobs of one request.
 MAX_JOBS = 10_000
+#: A retry right after a cancellation waits this long for the tasks to end. Clients ask again after a second.
+_STOPPING_S = 0.8
 
 
 class JobsToControl(Struct, frozen=True, forbid_unknown_fields=True):
@@ -48,15 +56,25 @@ class JobsToSet(Struct, frozen=True, forbid_unknown_fields=True):
     priority: int | None = None
     name: str | None = None
     tags: tuple[str, ...] | None = None
+    changes: JobChanges | None = None
 
 
-class JobsChanged(Struct, frozen=True):
+class JobsToRetry(Struct, frozen=True, forbid_unknown_fields=True):
+    jobs: tuple[int, ...]
+    by: str = ""
+    changes: JobChanges | None = None
+    cancelled: bool = False  #: cancelled jobs run again too, instead of being refused
+
+
+class JobsChanged(Struct, frozen=True, omit_defaults=True):
     changed: list[int]  #: the others were like this already, or have ended
+    warnings: list[str] = []  #: about the first jobs that cannot start as they are now
 
 
-T = TypeVar("T", JobsToControl, JobsToSuspend, JobsToSet)
+T = TypeVar("T", JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)
 _CONTROL = BodyDecoder(JobsToControl)
 _SUSPEND = BodyDecoder(JobsToSuspend)
+_RETRY = BodyDecoder(JobsToRetry)
 _SET = BodyDecoder(JobsToSet)
 
 
@@ -86,10 +104,18 @@ async def resume(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
-    """Queues failed tasks again."""
-    wanted = checked(await api.parsed(request, _CONTROL))
+    """Queues failed tasks again, with changes if there are any."""
+    wanted: JobsToRetry = checked(await api.parsed(request, _RETRY))
+    jobs = [api.state.jobs[job] for job in wanted.jobs if job in api.state.jobs]
+    cancelled = [job for job in jobs if wanted.cancelled and was_cancelled(job)]
+    stopping = [job for job in cancelled if not job.is_final]
+    await api.wait_until(
+        lambda: all(job.is_final for job in stopping), [("job", job.id) for job in stopping], _STOPPING_S
+    )
     kind = await retry_kind(api, wanted.jobs)
-    return await _done(api, request, kind(idempotency_key(request), wanted.jobs, now(), wanted.by))
+    changes = _as_stored(api, wanted.changes)
+    command = kind(idempotency_key(request), wanted.jobs, now(), wanted.by, changes, cancelled=bool(cancelled))
+    return await _done(api, request, command)
 
 
 async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
@@ -102,12 +128,28 @@ async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
-    """Changes priority, name or tags of unfinished jobs."""
+    """Changes unfinished jobs."""
     wanted: JobsToSet = checked(await api.parsed(request, _SET))
     command = SetJobs(
-        idempotency_key(request), wanted.jobs, now(), wanted.by, wanted.priority, wanted.name, wanted.tags
+        idempotency_key(request),
+        wanted.jobs,
+        now(),
+        wanted.by,
+        wanted.priority,
+        wanted.name,
+        wanted.tags,
+        _as_stored(api, wanted.changes),
     )
     return await _done(api, request, command)
+
+
+def _as_stored(api: Api, changes: JobChanges | None) -> JobChanges | None:
+    """Returns changes with labels spelt as in the state; None for no changes, which masters of any release take."""
+    if changes is None or not changes.given():
+        return None
+    if not changes.labels:
+        return changes
+    return replace(changes, labels=spec_as_stored(JobSpec(kind="command", labels=changes.labels), api.state).labels)
 
 
 def checked(wanted: T) -> T:
@@ -124,7 +166,10 @@ def checked(wanted: T) -> T:
 async def _done(api: Api, request: web.Request, command: AnyCommand) -> web.StreamResponse:
     applied = await api.execute(command)
     assert isinstance(applied.value, tuple | list)
-    return api.reply(request, JobsChanged(list(applied.value)), version=applied.version)
+    warnings = (
+        await in_slices(never_warnings(api.state, applied.value)) if isinstance(command, SetJobs | RetryJobs) else []
+    )
+    return api.reply(request, JobsChanged(list(applied.value), warnings), version=applied.version)
 
 
 ROUTES = (
@@ -137,7 +182,7 @@ ROUTES = (
     Route("POST", "/v1/jobs/resume", Permission.CONTROL, resume, Mode.WRITE, "Resume suspended jobs", body=_CONTROL,
           returns=JobsChanged),
     Route("POST", "/v1/jobs/retry", Permission.CONTROL, retry, Mode.WRITE, "Run failed tasks of jobs again",
-          body=_CONTROL, returns=JobsChanged),
-    Route("POST", "/v1/jobs/set", Permission.CONTROL, change, Mode.WRITE, "Change priority, name or tags of jobs",
+          body=_RETRY, returns=JobsChanged),
+    Route("POST", "/v1/jobs/set", Permission.CONTROL, change, Mode.WRITE, "Change jobs that wait or run",
           body=_SET, returns=JobsChanged),
 )  # fmt: skip

@@ -19,11 +19,13 @@ from depalma.state.jobs import Job
 from depalma.state.queries.failure_groups import FailureGroups
 from depalma.state.queries.job_matches import JobMatches, JobSearch
 from depalma.state.queries.job_statistics import JobFigures
+from depalma.state.steps import Steps, batches
 
 K = TypeVar("K")
 V = TypeVar("V")
 KEEP_S = 30.0
 _MAX_ENTRIES = 100
+_MAX_DEPENDENTS = 1_000
 #: A job takes some 160 bytes in a search, a task up to 48 in the figures of its job.
 _MAX_JOBS = 600_000
 _MAX_TASKS = 4_000_000
@@ -69,6 +71,29 @@ class _Archived(NamedTuple):
     good_until: float  #: even if that changes, as a busy cluster forgets jobs all the time
 
 
+class _Dependents:
+    """Which jobs name which in their `after`. The state itself knows that only while they wait."""
+
+    def __init__(self) -> None:
+        self._by_source: dict[int, set[int]] = {}
+        self._next_job = 0  #: all jobs below it were read
+
+    def of(self, state: ClusterState, source: int) -> Steps[tuple[int, ...]]:
+        """Returns the first jobs that depend on one."""
+        stop = state.next_job
+        unread = range(self._next_job, stop)
+        for batch in batches(unread if len(unread) < len(state.jobs) else list(state.jobs)):
+            for job_id in batch:
+                if job_id in state.jobs and job_id < stop:
+                    for dependency in state.jobs[job_id].spec.after:
+                        self._by_source.setdefault(dependency.job, set()).add(job_id)
+            yield
+        self._next_job = max(self._next_job, stop)
+        if len(self._by_source) > 2 * len(state.jobs):
+            self._by_source = {job: found for job, found in self._by_source.items() if job in state.jobs}
+        return tuple(sorted(self._by_source.get(source, ()))[:_MAX_DEPENDENTS])
+
+
 class Caches:
     """The caches of one master."""
 
@@ -77,6 +102,7 @@ class Caches:
         self._jobs: _Recent[int, JobCache] = _Recent(lambda cache: cache.figures.rows, _MAX_TASKS)
         self._archived: _Recent[JobSearch, _Archived] = _Recent(lambda each: each.size, _MAX_JOBS)
         self._changed: set[Key] = set()
+        self.dependents = _Dependents()
         self.unpacking = asyncio.Semaphore(2)  #: archives are read in threads that blobs need too
 
     def changed(self, keys: Collection[Key]) -> None:

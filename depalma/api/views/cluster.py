@@ -20,7 +20,6 @@ from depalma.api.views.job_search import job_rows
 from depalma.api.views.parameters import PAGE_QUERY, page_of, sort_of, states_of, text_of
 from depalma.model import HostState
 from depalma.model.cluster_views import HostMap, HostRow, HostsFound, HostTask, HostTasks, Summary
-from depalma.model.jobs import spec_as
 from depalma.state.hosts import Host
 from depalma.state.queries.job_matches import JobSearch, count_by_state, first_jobs
 from depalma.state.queries.obstacles import public_reason
@@ -151,7 +150,7 @@ async def tasks(api: Api, request: web.Request) -> web.StreamResponse:
         users[jobs[number].spec.user] += count
     rows = []
     for (number, index, _), attempt in islice(host.attempts.items(), _MAX_TASKS):
-        spec, word = spec_as(jobs[number].spec, attempt.alternative), jobs[number].state_of(index)
+        spec, word = jobs[number].spec_of(attempt.alternative), jobs[number].state_of(index)
         row = HostTask(
             id=f"{number}.{index}",
             job=number,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import Callable, Generator, Iterable, Mapping
+from functools import partial
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -22,8 +23,18 @@ from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.matches import ArchivedMatches
 from depalma.model import JobView
+from depalma.model.features import LEVEL_0_4
 from depalma.model.job_views import BulkAction, BulkOutcome, JobsFound
-from depalma.state.commands import AnyCommand, CancelJobs, HoldJobs, ReleaseJobs, ResumeJobs, SuspendJobs
+from depalma.state.commands import (
+    AnyCommand,
+    CancelJobs,
+    HoldJobs,
+    ReleaseJobs,
+    ResumeJobs,
+    RetryWithDependents,
+    SuspendJobs,
+)
+from depalma.state.handlers.job_changes import rerun_problem, was_cancelled
 from depalma.state.printable_text import moment
 from depalma.state.queries.job_matches import NOT_YET, SORTS, JobSearch, count_by_state, first_jobs
 from depalma.state.queries.views import job_view
@@ -128,6 +139,8 @@ def _select(api: Api, wanted: BulkAction) -> Generator[None, None, tuple[dict[in
 async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -> int:
     """Returns how many of the jobs were changed."""
     kind = await retry_kind(api, jobs) if wanted.action == "retry" else _COMMANDS[wanted.action]
+    if _reruns_cancelled(api, wanted):
+        kind = partial(RetryWithDependents, cancelled=True)
     while possible := _possible(api, wanted, jobs):
         try:
             applied = await api.execute(kind(request_id, possible, now(), wanted.by))
@@ -140,9 +153,18 @@ async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -
     return 0
 
 
+def _reruns_cancelled(api: Api, wanted: BulkAction) -> bool:
+    """Only a search for cancelled jobs retries them: one for a tag must not undo cancellations."""
+    asks_for_them = wanted.action == "retry" and "cancelled" in states_of(wanted.search, STATES)
+    return asks_for_them and api.state.feature_level >= LEVEL_0_4
+
+
 def _possible(api: Api, wanted: BulkAction, jobs: list[int]) -> tuple[int, ...]:
     """Leaves out the jobs for which a command would be refused as a whole."""
     known = api.state.jobs
+    if _reruns_cancelled(api, wanted):
+        kept = [known[job] for job in jobs if job in known]
+        return tuple(job.id for job in kept if not (was_cancelled(job) and rerun_problem(api.state, job)))
     return tuple(job for job in jobs if job in known and not (wanted.action == "retry" and known[job].cancelled))
 
 

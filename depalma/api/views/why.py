@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from copy import copy
 from heapq import merge
-from itertools import chain, islice, takewhile
+from itertools import chain, islice
 from typing import Any
 
 from aiohttp import web
@@ -14,9 +14,11 @@ from depalma.api.context import Api, now
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import MAX_INTEGER, integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.views.job_details import find_verdict
 from depalma.api.views.job_search import job_rows
 from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
 from depalma.event_loop import in_slices
+from depalma.model.job_changes import changed_spec
 from depalma.model.job_views import QueuePage, WhyWaiting
 from depalma.model.views import Outage
 from depalma.scheduler import foreign_load
@@ -25,9 +27,10 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import needs_line
+from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import obstacles
 from depalma.state.queries.placement_reasons import waiting_reason
-from depalma.state.queries.queue_position import position_lines
+from depalma.state.queries.queue_position import jobs_ahead, position_lines, queues_in_turn
 from depalma.state.queue.eligibility import room_of_gang
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import UserQueues
@@ -37,13 +40,6 @@ _WHAT_IF = ("memory_bytes", "cpus", "gpus", "group", "priority", "timeout_s", "s
 _AHEAD = 10
 
 
-def _in_turn(state: ClusterState) -> Iterator[UserQueues]:
-    """Yields the queues by priority, and within one by how little of their shares the users have had."""
-    for priority in state.ready.priorities():
-        users = state.ready.levels[priority].queues_by_user.values()
-        yield from sorted(users, key=lambda each: (each.usage.key, each.usage.number))
-
-
 def _ids(queues: UserQueues) -> Iterator[int]:
     return iter(merge(*(queue.jobs for _, queue in queues.heads)))
 
@@ -51,24 +47,8 @@ def _ids(queues: UserQueues) -> Iterator[int]:
 async def queue(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the jobs with a task that may start, in the order of this moment."""
     page = page_of(request)
-    ids = islice(chain.from_iterable(map(_ids, _in_turn(api.state))), page.start, page.stop)
+    ids = islice(chain.from_iterable(map(_ids, queues_in_turn(api.state))), page.start, page.stop)
     return api.reply(request, QueuePage(api.state.ready.jobs, page.start, job_rows(api, ids)))
-
-
-def _ahead(state: ClusterState, job: Job, tried: Job) -> tuple[int, list[int]]:
-    """Returns how many other jobs come before the job as it is tried, and the first of them."""
-    usage = state.shares.by_user.get(job.spec.user)
-    own = (-tried.spec.priority, *((usage.key, usage.number) if usage is not None else (0.0, MAX_INTEGER)))
-    total = -1 if job.ready and tried.spec.priority < job.spec.priority else 0  # it is not ahead of itself
-    first: list[int] = []
-    for queues in _in_turn(state):
-        turn = (-queues.level.priority, queues.usage.key, queues.usage.number)
-        if turn > own:
-            break
-        below = job.id if turn == own else MAX_INTEGER
-        total += sum(queue.jobs.rank(below) for _, queue in queues.heads)
-        first += islice(filter(job.id.__ne__, takewhile(below.__gt__, _ids(queues))), _AHEAD - len(first))
-    return total, first
 
 
 def _tried(job: Job, request: web.Request) -> Job:
@@ -85,7 +65,7 @@ def _tried(job: Job, request: web.Request) -> Job:
     if not changes:
         return job
     tried = copy(job)
-    tried.change_spec(changes)
+    tried.spec = changed_spec(job.spec, changes)
     if wrong := spec_problem(tried.spec):
         raise Problem(wrong.code, wrong.message)
     tried.request, tried.queue = request_of(tried.spec, job.code_index), None
@@ -125,12 +105,16 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     offers = {name: offer for name, offer in offers.items() if name not in failing}
     if waits:
         forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)
-    ahead_total, ahead = _ahead(state, job, tried) if waits else (0, [])
+    ahead_total, ahead = jobs_ahead(state, job, tried, _AHEAD) if waits else (0, [])
     least = foreign_load.least(offer.foreign for offer in offers.values())
     reduced = {
         name: foreign_load.allowed(each.slots, each.foreign, least) for name, each in offers.items() if each.foreign
     }
+    verdict = await find_verdict(api, tried)
     answer = WhyWaiting(
+        verdict=verdict.line,
+        never_starts=bool(never_warning(state, tried)),
+        in_the_way=job_rows(api, verdict.in_the_way),
         job=job.id,
         state=tried.state(),
         waiting=job.queued,

@@ -7,10 +7,11 @@ from typing import Any, Protocol, Unpack
 
 import msgspec
 
-from depalma.client import calls, specs
+from depalma.client import calls, job_changes, specs
 from depalma.client.api_call import ApiCall, api_method
 from depalma.client.http.transport import MSGPACK, Request, segment
 from depalma.client.job_results import JobResults
+from depalma.client.options import ChangeOptions
 from depalma.client.specs import JobOptions, login_name
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 
@@ -69,13 +70,14 @@ class JobMethods:
         return (yield from calls.change("resume", ids_of(jobs)))
 
     @api_method
-    def retry(self, *jobs: int | HasId) -> ApiCall[list[int]]:
-        """Runs the tasks again that failed, timed out or were lost; returns the ids of jobs that had some.
+    def retry(self, *jobs: int | HasId, **changes: Unpack[ChangeOptions]) -> ApiCall[list[int]]:
+        """Runs the tasks again that failed, timed out or were lost, and of a cancelled job all that did not succeed.
 
-        A handle that has already given results does not give the new ones: use its own `retry`, or a new handle.
-        Errors: Rejected (job_cancelled).
+        `client.retry(42, memory="8G")` changes the job first, as `set_jobs` does. Returns the ids of the jobs that run
+        again or were changed. A handle that has already given results does not give the new ones: use its own `retry`.
+        Errors: Rejected (job_cancelled) while the tasks of a cancelled job are still being stopped.
         """
-        return (yield from calls.change("retry", ids_of(jobs)))
+        return (yield from job_changes.change("retry", ids_of(jobs), changes, cancelled=True))
 
     @api_method
     def set_jobs(
@@ -84,11 +86,14 @@ class JobMethods:
         priority: int | None = None,
         name: str | None = None,
         tags: Sequence[str] | None = None,
+        **changes: Unpack[ChangeOptions],
     ) -> ApiCall[list[int]]:
-        """Changes the given attributes of jobs that are not over; returns their ids. Running tasks stay where they
-        are."""
-        changes = {"priority": priority, "name": name, "tags": None if tags is None else specs.texts("tags", tags)}
-        return (yield from calls.change("set", ids_of(jobs), changes))
+        """Changes jobs that are not over, and returns their ids: `client.set_jobs(42, timeout_s=7200)`.
+
+        A new time limit holds for running tasks too. They keep their hosts and resources.
+        """
+        tags = None if tags is None else specs.texts("tags", tags)
+        return (yield from job_changes.change("set", ids_of(jobs), changes, priority=priority, name=name, tags=tags))
 
     @api_method
     def add_schedule(
@@ -152,6 +157,12 @@ class JobHandleMethods:
         return (yield from calls.log(f"{self.id}.{index}", stream)).decode("utf-8", "replace")
 
     @api_method
+    def why(self) -> ApiCall[str]:
+        """Returns in one line why the job waits, or how it ended."""
+        answer = yield from calls.get(f"/v1/jobs/{self.id}/why", {})
+        return str(answer.get("verdict") or answer["reason"] or answer["state"])
+
+    @api_method
     def explain(self, index: int | None = None) -> ApiCall[list[str]]:
         """Returns lines that say why the job (or one task) waits, ran where it ran, or failed."""
         path = f"/v1/jobs/{self.id}" if index is None else f"/v1/tasks/{self.id}.{index}"
@@ -199,12 +210,12 @@ class JobHandleMethods:
         return self.id in (yield from calls.change("resume", [self.id]))
 
     @api_method
-    def retry(self) -> ApiCall[bool]:
-        """Runs the tasks again that failed, timed out or were lost; this handle then waits for their new results.
+    def retry(self, **changes: Unpack[ChangeOptions]) -> ApiCall[bool]:
+        """Does what `Client.retry` does; this handle then waits for the new results.
 
-        Returns False if there were none. Errors: Rejected (job_cancelled).
+        Returns False if nothing was to run again or to change.
         """
-        if self.id not in (yield from calls.change("retry", [self.id])):
+        if self.id not in (yield from job_changes.change("retry", [self.id], changes, cancelled=True)):
             return False
         self._results = self._view = None
         return True

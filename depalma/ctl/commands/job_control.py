@@ -2,19 +2,77 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.render.output import show_value
-from depalma.ctl.render.text_format import count, listed
+from depalma.ctl.option_values import DURATION, GPUS, Number, Parsed, Whole, parse_counts
+from depalma.ctl.render.output import show_ids, show_value
+from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import login_name
+from depalma.ctl.time_options import MOMENT
+from depalma.errors import Rejected
+from depalma.model.quantities import parse_size_range
 
 _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
+_CHANGES = (
+    click.option(
+        "--timeout",
+        "timeout_s",
+        type=DURATION,
+        metavar="TIME",
+        help="The time limit of each task, counted from its start (0: none).",
+    ),
+    click.option(
+        "--memory",
+        type=Parsed("size", parse_size_range),
+        metavar="SIZE[..MAX]",
+        help="The memory of each task, such as 8G (0: no limit).",
+    ),
+    click.option("--cpus", type=Number(0, min_open=True), metavar="N", help="The CPUs of each task."),
+    click.option("--gpus", type=GPUS, metavar="N", help="The GPUs of each task."),
+    click.option("--group", metavar="GROUP", help="Use only the hosts of this group ('': any host)."),
+    click.option("--on-host", metavar="HOST", help="Use only this host ('': any host)."),
+    click.option(
+        "--label",
+        "labels",
+        multiple=True,
+        metavar="RULE",
+        help="Replace the rules for the labels of hosts ('': none). May be repeated.",
+    ),
+    click.option(
+        "--resource",
+        "resources",
+        multiple=True,
+        metavar="NAME=N",
+        callback=parse_counts,
+        help="Replace the countable resources of each task. May be repeated.",
+    ),
+    click.option("-j", "--max-running", type=Whole(0), metavar="N", help="Run at most N tasks at once (0: no limit)."),
+    click.option("--retries", type=Whole(0), metavar="N", help="Try a failed task again up to N times."),
+    click.option("--at", "start_at", type=MOMENT, help="Bring a planned start forward to this time."),
+    click.option("--priority", type=int, metavar="N", help="Jobs with a higher number start first."),
+)
+
+
+def _change_options(function: Callable[..., None]) -> Callable[..., None]:
+    for option in reversed(_CHANGES):
+        function = option(function)
+    return function
+
+
+def _changes(options: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Returns the options that were given as the API names them; None if there are none."""
+    changes = {name: value for name, value in options.items() if value not in (None, (), {})}
+    if "memory" in changes:
+        changes["memory_bytes"], changes["memory_max_bytes"] = changes.pop("memory")
+    if "labels" in changes:
+        changes["labels"] = [rule for rule in changes["labels"] if rule]
+    return changes or None
 
 
 @command("hold", examples=("depalmactl hold 42", "depalmactl hold 40-45 last"))
@@ -22,20 +80,20 @@ _JOBS = click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="
 @click.pass_obj
 def hold(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Start no further task of these jobs until they are released; running tasks go on."""
-    _control(session, "hold", jobs, "held", "were held or over already")
+    _control(session, "hold", jobs, "held", "already held or finished")
 
 
 @command("release", examples=("depalmactl release 42", "depalmactl release 40-45"))
 @_JOBS
 @click.pass_obj
 def release(session: CliSession, jobs: tuple[list[str], ...]) -> None:
-    """Release held jobs: after `hold`, or `submit --hold`."""
-    _control(session, "release", jobs, "released", "were not held")
+    """Let jobs start that were held by `hold` or `submit --hold`."""
+    _control(session, "release", jobs, "released", "not held")
 
 
 @command("suspend", examples=("depalmactl suspend 42", "depalmactl suspend 40-45 --reason 'the file server is full'"))
 @_JOBS
-@click.option("--reason", metavar="TEXT", help="Reason, shown by `show` and `explain`.")
+@click.option("--reason", metavar="TEXT", help="The reason, which `show` and `why` print.")
 @click.pass_obj
 def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None) -> None:
     """Suspend jobs: their running tasks are stopped (SIGSTOP to all processes), and no further task starts.
@@ -43,7 +101,7 @@ def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None
     Suspended tasks keep their memory and their slot on the host; the time does not count towards their time limits. A
     suspended job can be cancelled.
     """
-    _control(session, "suspend", jobs, "suspended", "were suspended or over already", {"reason": reason})
+    _control(session, "suspend", jobs, "suspended", "already suspended or finished", {"reason": reason})
 
 
 @command("resume", examples=("depalmactl resume 42", "depalmactl resume 40-45"))
@@ -51,47 +109,62 @@ def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None
 @click.pass_obj
 def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Resume suspended jobs."""
-    _control(session, "resume", jobs, "resumed", "were not suspended")
+    _control(session, "resume", jobs, "resumed", "not suspended")
 
 
-@command("retry", examples=("depalmactl retry 42", "depalmactl retry last && depalmactl wait last"))
+@command(
+    "retry", examples=("depalmactl retry 42", "depalmactl retry 42 --memory 8G", "depalmactl retry 40-45 --timeout 4h")
+)
+@_change_options
 @_JOBS
 @click.pass_obj
-def retry(session: CliSession, jobs: tuple[list[str], ...]) -> None:
-    """Run the tasks again that failed, timed out or were lost; what was cancelled because of them waits again.
+def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -> None:
+    """Run the failed tasks of jobs again, with changes if you give options.
 
-    The job keeps its id; each task gets its next attempt and all of its retries. A cancelled job is refused.
+    Of a cancelled job, all tasks run again that had not succeeded. The job keeps its id. Jobs that were cancelled
+    because this one failed wait for it again. To repeat a whole job, use `submit --like JOB`.
     """
-    _control(session, "retry", jobs, "retried", "have no failed task")
+    fields = {"changes": _changes(options), "cancelled": True}
+    _control(session, "retry", jobs, "retried", "no task has failed; `submit --like` repeats a job", fields)
 
 
 @command(
     "set",
-    examples=("depalmactl set 42 --priority 10", "depalmactl set 40-45 --tag exp2 --name sweep"),
+    examples=(
+        "depalmactl set 42 --timeout 48h",
+        "depalmactl set 42 --memory 8G --cpus 4",
+        "depalmactl set 40-45 --tag exp2 --name sweep",
+    ),
 )
-@click.option("--priority", type=int, metavar="N", help="Higher runs first.")
-@click.option("--name", metavar="NAME", help="A name for humans.")
-@click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags; may be repeated.")
+@_change_options
+@click.option("--name", metavar="NAME", help="The name in lists of jobs.")
+@click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replace the tags. May be repeated.")
 @click.option("--no-tags", is_flag=True, help="Remove all tags.")
 @_JOBS
-@click.pass_context
+@click.pass_obj
 def set_command(
-    ctx: click.Context,
+    session: CliSession,
+    /,
     jobs: tuple[list[str], ...],
     priority: int | None,
     name: str | None,
     tags: tuple[str, ...],
     no_tags: bool,
+    **options: Any,
 ) -> None:
-    """Change jobs that wait or run. Running tasks stay where they are."""
-    session = ctx.find_object(CliSession)
-    assert session is not None
+    """Change jobs that wait or run.
+
+    A new time limit holds for running tasks too. New resources hold for the tasks that start from now on.
+    """
     if tags and no_tags:
-        raise click.UsageError("--tag or --no-tags, not both", ctx)
-    changes = {"priority": priority, "name": name, "tags": list(tags) if tags or no_tags else None}
-    if all(value is None for value in changes.values()):
-        raise click.UsageError("nothing to change: give --priority, --name, --tag or --no-tags", ctx)
-    _control(session, "set", jobs, "changed", "are over", changes)
+        raise click.UsageError("give --tag or --no-tags, not both")
+    changes = _changes(options)
+    fields = {"priority": priority, "name": name, "tags": list(tags) if tags or no_tags else None, "changes": changes}
+    if all(value is None for value in fields.values()):
+        raise click.UsageError("nothing to change: give an option such as --timeout, --memory or --priority")
+    only_new_tasks = changes is not None and not changes.keys().isdisjoint(("cpus", "memory_bytes", "gpus"))
+    done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
+    _control(session, "set", jobs, done, "already finished; use `retry` or `submit --like`", fields)
 
 
 def _control(
@@ -99,22 +172,34 @@ def _control(
     action: str,
     jobs: tuple[list[str], ...],
     done: str,
-    others: str,
-    changes: Mapping[str, Any] | None = None,
+    why_not: str,
+    fields: Mapping[str, Any] | None = None,
 ) -> None:
     """Applies an action to all of the jobs, or to none if one is unknown; prints the ids of those that changed."""
     numbers = ids.resolve(session, jobs)
-    body = {"jobs": numbers, "by": login_name(), **{k: v for k, v in (changes or {}).items() if v is not None}}
-    changed: Sequence[int] = session.post(f"/v1/jobs/{action}", body)["changed"]
-    rest = sorted(set(numbers) - set(changed))
+    body = {"jobs": numbers, "by": login_name()}
+    body |= {name: value for name, value in (fields or {}).items() if value is not None}
+    try:
+        answer = session.post(f"/v1/jobs/{action}", body)
+    except Rejected as error:
+        from depalma.client.job_changes import for_old_masters
+
+        answer = session.post(f"/v1/jobs/{action}", for_old_masters(body, error))
+    changed: Sequence[int] = answer["changed"]
+    unchanged = sorted(set(numbers) - set(changed))
+    for warning in answer.get("warnings", ()):
+        session.warn(clean(warning))
     if session.structured:
-        show_value(session, {"changed": changed, "unchanged": rest}, [], key="changed")
+        show_value(session, {"changed": changed, "unchanged": unchanged}, [], key="changed")
         return
-    for number in changed:
-        click.echo(number)
-    if back := sorted(set(changed) - set(numbers)):
-        session.narrate(f"cancelled because of the failure, and waiting again: {listed(back, limit=20)}")
+    show_ids(session, changed)
+    dependents = sorted(set(changed) - set(numbers))
     if changed:
-        session.narrate(f"{count(len(changed), 'job')} {done}")
-    if rest:
-        session.narrate(f"{others}: {listed(rest, limit=20)}")
+        also = f", with the dependent {_named(dependents)}" if dependents else ""
+        session.narrate(f"{_named(sorted(set(changed) & set(numbers)))} {done}{also}")
+    if unchanged:
+        session.narrate(f"{_named(unchanged)} unchanged: {why_not}")
+
+
+def _named(jobs: Sequence[int]) -> str:
+    return f"job {jobs[0]}" if len(jobs) == 1 else f"jobs {listed(jobs, limit=10)}"

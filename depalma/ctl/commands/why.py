@@ -1,4 +1,4 @@
-"""`queue` and `why`: whose turn it is, what keeps a job waiting, and what would help."""
+"""`why`, and its hidden twins: what keeps a job waiting, what would help, and how a job ended."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.commands.jobs import outage_text
 from depalma.ctl.commands.search import LIMIT, show_jobs
 from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number
 from depalma.ctl.render.output import show_value
-from depalma.ctl.render.text_format import count, listed, moment
+from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import MOMENT
+
+_QUEUE_ROWS = 50
+_IN_THE_WAY_ROWS = 5
 
 
 @command("queue", examples=("depalmactl queue", "depalmactl queue --limit 500 -o wide"))
@@ -25,34 +27,108 @@ def queue(session: CliSession, limit: int) -> None:
     show_jobs(session, "/v1/queue", limit)
 
 
-@command("why", examples=("depalmactl why 42", "depalmactl why 42 --memory 8G --group gpu    # what if"))
-@click.option("--memory", "memory_bytes", type=SIZE, help="Try with so much memory.")
-@click.option("--cpus", type=Number(min=0), metavar="N", help="Try with so many CPUs.")
-@click.option("--gpus", type=GPUS, help="Try with so many GPUs.")
-@click.option("--group", metavar="GROUP", help="Try with this group of hosts; empty: with any.")
+@command(
+    "why",
+    examples=("depalmactl why 42", "depalmactl why 42.7", "depalmactl why 42 --memory 8G --group gpu    # what if"),
+)
+@click.option("-v", "--verbose", is_flag=True, help="Also print every host, and the events of the job.")
+@click.option("--memory", "memory_bytes", type=SIZE, help="Try with this much memory.")
+@click.option("--cpus", type=Number(min=0), metavar="N", help="Try with this many CPUs.")
+@click.option("--gpus", type=GPUS, metavar="N", help="Try with this many GPUs.")
+@click.option("--group", metavar="GROUP", help="Try with this group of hosts ('': any host).")
 @click.option("--priority", type=int, metavar="N", help="Try with this priority.")
-@click.option("--timeout", "timeout_s", type=DURATION, help="Try with this time limit.")
+@click.option("--timeout", "timeout_s", type=DURATION, metavar="TIME", help="Try with this time limit.")
 @click.option("--at", "start_at", type=MOMENT, help="Try with this earliest start.")
-@click.argument("job", type=ids.JOB, metavar="JOB")
+@click.argument("target", type=ids.TARGET, required=False, metavar="[JOB[.TASK]]")
 @click.pass_obj
-def why(session: CliSession, /, job: str, **what_if: Any) -> None:
-    """Say why a job waits, with all hosts grouped by their first obstacle. Options are tried; nothing is changed."""
-    found = session.get(f"/v1/jobs/{job}/why", **what_if)
-    starts = f"about {moment(found['starts_about'])}" if found["starts_about"] else "unknown"
-    lines: list[tuple[str, object]] = [
-        ("State", ": ".join(filter(None, (found["state"], found["reason"])))),
-        ("Waiting", count(found["waiting"], "task")),
-    ]
+def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what_if: Any) -> None:
+    """Say why a job or a task waits, or why it ended as it did. Without a job, list the queue.
+
+    The options that try something change nothing. To apply them, give them to `set`.
+    """
+    job, task = target or (None, None)
+    if (job is None or task is not None) and any(value is not None for value in what_if.values()):
+        raise click.UsageError("name a whole job to try these options with, such as: why 42 --memory 8G")
+    if job is None:
+        show_jobs(session, "/v1/queue", _QUEUE_ROWS)
+    elif task is not None:
+        _why_task(session, ids.job_id(session, job), task)
+    else:
+        found = session.get(f"/v1/jobs/{job}/why", **what_if)
+        is_for_people = not session.structured and session.output != "name"
+        if is_for_people:
+            click.echo(("With these changes: " if found["what_if"] else "") + _verdict(found))
+        if verbose and session.structured:
+            found["lines"] = session.get(f"/v1/jobs/{job}/explain")["lines"]
+        show_value(session, found, _details(found), key="job")
+        if is_for_people and (verbose or not found["waiting"]):
+            click.echo()
+            _explain(session, f"/v1/jobs/{job}")
+
+
+def _verdict(found: dict[str, Any]) -> str:
+    before_0_4 = f"Job {found['job']} is {found['state']}. {found['reason']}".strip()
+    return clean(found.get("verdict", before_0_4))
+
+
+def _why_task(session: CliSession, job: int, index: int) -> None:
+    if not session.structured:
+        task = session.get(f"/v1/tasks/{job}.{index}")
+        if task["state"] in ("queued", "held", "blocked"):
+            click.echo(_verdict(session.get(f"/v1/jobs/{job}/why")))
+        else:
+            where = f" on {task['host']}" if task["host"] else ""
+            cause = task["error"].strip().rpartition("\n")[2]
+            click.echo(clean(f"Task {task['id']}: {task['state'].replace('_', ' ')}{where}{cause and ': ' + cause}"))
+        click.echo()
+    _explain(session, f"/v1/tasks/{job}.{index}")
+
+
+def _details(found: dict[str, Any]) -> list[tuple[str, object]]:
+    """Returns what follows the verdict, each line with its heading."""
+    lines: list[tuple[str, object]] = []
     if found["waiting"]:
-        ahead = listed(each["id"] for each in found["ahead"]) + ", …" * (found["ahead_total"] > len(found["ahead"]))
-        at_once = f"{count(found['starting'], 'task')} at once"
-        lines += [
-            ("Needs", found["needs"]),
-            ("Before it", ahead and f"{count(found['ahead_total'], 'job')}: {ahead}"),
-            ("Start", at_once if found["starting"] else f"{starts} ({found['forecast']})"),
-        ]
+        lines += [("Waiting", count(found["waiting"], "task")), ("Needs", found["needs"])]
+    for other in found.get("in_the_way", ())[:_IN_THE_WAY_ROWS]:
+        about = ", ".join(filter(None, (other["name"], other["user"])))
+        lines.append(("In the way", f"job {other['id']} ({about}) with {count(other['tasks']['running'], 'task')}"))
+    if found["waiting"] and not found.get("never_starts"):
+        if found["ahead"]:
+            more = ", …" if found["ahead_total"] > len(found["ahead"]) else ""
+            ahead = listed(each["id"] for each in found["ahead"])
+            lines.append(("Before it", f"{count(found['ahead_total'], 'job')}: {ahead}{more}"))
+        lines.append(("Start", _start(found)))
     lines += [("Outage", outage_text(outage, f"task {outage['task']}")) for outage in found.get("outages", ())]
     for group in found["obstacles"]:
         first = group["hosts"][0]
         lines.append(("Hosts", f"that {group['text']}: {group['count']:,} ({first['name']}: {first['detail']})"))
-    show_value(session, found, lines, key="job")
+    if found.get("never_starts"):
+        lines.append(("To change it", f"depalmactl set {found['job']} --help"))
+    elif found["what_if"] and found["waiting"]:
+        lines.append(("To apply it", f"give the same options to `depalmactl set {found['job']}`"))
+    return lines
+
+
+def _start(found: dict[str, Any]) -> str:
+    if found["starting"]:
+        return f"{count(found['starting'], 'task')} at once"
+    when = f"about {moment(found['starts_about'])}" if found["starts_about"] else "unknown"
+    return f"{when} ({found['forecast']})"
+
+
+@command("explain", examples=("depalmactl explain 42", "depalmactl explain 42.7", "depalmactl explain last -o json"))
+@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.pass_obj
+def explain(session: CliSession, target: ids.Target) -> None:
+    """Say why a job or a task waits, why it ran where it ran, or why it ended as it did."""
+    job, task = target
+    _explain(session, f"/v1/jobs/{job}" if task is None else f"/v1/tasks/{ids.job_id(session, job)}.{task}")
+
+
+def _explain(session: CliSession, path: str) -> None:
+    answer = session.get(f"{path}/explain")
+    if session.structured:
+        show_value(session, answer, [], key="lines")
+    else:
+        for line in answer["lines"]:
+            click.echo(clean(line))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
@@ -16,8 +17,16 @@ from depalma.state.commands import (
     SuspendJobs,
 )
 from depalma.state.event_log import Detail
+from depalma.state.handlers.job_changes import (
+    change_job,
+    change_problem,
+    reopen_cancelled,
+    rerun_problem,
+    was_cancelled,
+)
 from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, range_problem, tags_problem, text_problem
 from depalma.state.jobs import Job, Suspension
+from depalma.state.queue.dependencies import watch
 from depalma.state.queue.gangs import failed_members
 from depalma.state.steps import Steps
 from depalma.state.task_states import FAILURES
@@ -49,41 +58,44 @@ def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | Com
     return _control(state, "resume", command, Job.resume, "job.resumed")
 
 
-def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRejected] | CommandRejected:
-    """Changes priority, name or tags of jobs that live."""
+def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | CommandRejected]:
+    """Changes jobs that live."""
     given = {"priority": command.priority, "name": command.name, "tags": command.tags}
-    changes = {field: value for field, value in given.items() if value is not None}
+    changes = {field: value for field, value in given.items() if value is not None} | _further_changes(command)
     if not changes:
         return bad_field("set", "nothing", "at least one of priority, name, tags")
-    wrong = (
-        (
-            range_problem("priority", command.priority, -MAX_PRIORITY, MAX_PRIORITY)
-            if command.priority is not None
-            else None
-        )
-        or (text_problem("name", command.name) if command.name is not None else None)
-        or (tags_problem(command.tags) if command.tags is not None else None)
-    )
+    wrong = range_problem("priority", command.priority or 0, -MAX_PRIORITY, MAX_PRIORITY)
+    wrong = wrong or text_problem("name", command.name or "") or tags_problem(command.tags or ())
     if wrong:
         return wrong
 
+    def problem(job: Job) -> CommandRejected | None:
+        return change_problem(state, job, changes, command.at) if command.changes and _lives(job) else None
+
     def change(job: Job) -> bool:
-        state.ready.withdraw(job)  # its place there depends on what changes; it is put back when the job is settled
-        _count_live(state, job, -1)  # under its old tags
-        job.change_spec(changes)
-        _count_live(state, job, 1)
+        change_job(state, job, changes, command.at)
         return True
 
-    detail = {field: value if isinstance(value, int | str) else ", ".join(value) for field, value in changes.items()}
-    return _control(state, "set", command, change, "job.set", lambda _: detail)
+    return (yield from _control(state, "set", command, change, "job.set", lambda _: _detail(changes), problem))
 
 
-def _count_live(state: ClusterState, job: Job, sign: int) -> None:
-    """Counts what a job has on hosts under its limits and quotas, or takes it away there."""
-    if job.counted:
-        state.limits.count(job, sign * job.counted)
-        for request, tasks in job.on_hosts():
-            state.quotas.count(job, request, sign * tasks)
+def _further_changes(command: SetJobs | RetryJobs) -> dict[str, Any]:
+    return command.changes.given() if command.changes else {}
+
+
+def _detail(changes: dict[str, Any]) -> Detail:
+    """Returns changes as the flat values of an event."""
+    detail = dict(changes)
+    for field, value in changes.items():
+        if isinstance(value, dict):
+            detail[field] = ", ".join(f"{name}={number}" for name, number in value.items())
+        elif isinstance(value, tuple):
+            detail[field] = ", ".join(value)
+    return detail
+
+
+def _lives(job: Job) -> bool:
+    return not job.is_final and not job.cancelled
 
 
 def _control(
@@ -93,19 +105,21 @@ def _control(
     change: Callable[[Job], bool],
     event: str,
     detail: Callable[[Job], Detail] = lambda _: {},
+    problem: Callable[[Job], CommandRejected | None] = lambda _: None,
 ) -> Steps[Applied | CommandRejected]:
     """Does `change` to each job of the command that lives, all or none, and answers those for which it said True."""
     if known := state.dedup.find(kind, command.request):
         return Applied(known.value, state.version)
-    if wrong := _jobs_problem(state, command.jobs, command.by):
+    wrong = yield from _jobs_problem(state, command.jobs, command.by, problem)
+    if wrong:
         return wrong
     changed = []
     for job_id in dict.fromkeys(command.jobs):
         job = state.jobs[job_id]
-        if not job.is_final and not job.cancelled and change(job):
+        if _lives(job) and change(job):
             changed.append(job_id)
             state.events.add(event, command.at, job=job_id, detail={"by": command.by, **detail(job)})
-            state.settle(job, command.at)
+            yield from state.settle_in_steps(job, command.at)
             yield
     answer = tuple(changed)
     state.dedup.keep(kind, command.request, answer, command.at)
@@ -121,21 +135,13 @@ def retry_jobs(
     """
     if known := state.dedup.find("retry", command.request):
         return Applied(known.value, state.version)
-    if wrong := _jobs_problem(state, command.jobs, command.by):
+    wrong = yield from _jobs_problem(state, command.jobs, command.by, lambda job: _retry_problem(state, job, command))
+    if wrong:
         return wrong
-    cancelled = next((job for job in command.jobs if state.jobs[job].cancelled), None)
-    if cancelled is not None:
-        return CommandRejected(
-            "job_cancelled", f"job {cancelled} was cancelled: nothing of it runs again; submit it anew"
-        )
     changed = []
     for job_id in dict.fromkeys(command.jobs):
-        job = state.jobs[job_id]
-        tasks = yield from job.reopen(failed_members(job) if job.request.gang else job.positions_of(*FAILURES))
-        if tasks:
+        if (yield from _retry(state, state.jobs[job_id], command)):
             changed.append(job_id)
-            state.events.add("job.retried", command.at, job=job_id, detail={"by": command.by, "tasks": tasks})
-            state.settle(job, command.at)
         yield
     if also is not None:
         changed += yield from also(changed)
@@ -144,9 +150,50 @@ def retry_jobs(
     return Applied(answer, state.version)
 
 
-def _jobs_problem(state: ClusterState, jobs: tuple[int, ...], by: str) -> CommandRejected | None:
-    """Refuses a list of jobs one of which is unknown, and a `by` that is too long."""
+def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> CommandRejected | None:
+    if job.cancelled and not command.cancelled:
+        return CommandRejected("job_cancelled", f"job {job.id} was cancelled: nothing of it runs again; submit it anew")
+    wrong = rerun_problem(state, job) if command.cancelled and was_cancelled(job) else None
+    if wrong is None and command.changes:
+        wrong = change_problem(state, job, command.changes.given(), command.at)
+    return wrong
+
+
+def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
+    """Returns whether the job had tasks to run again, or waits or runs and was changed."""
+    # An earlier job of the same command may have cancelled this one, after it was checked.
+    reruns = command.cancelled and was_cancelled(job) and rerun_problem(state, job) is None
+    if reruns:
+        tasks = yield from reopen_cancelled(state, job, command.at)
+    elif job.cancelled:
+        return False
+    else:
+        tasks = yield from job.reopen(failed_members(job) if job.request.gang else job.positions_of(*FAILURES))
+    changes = _further_changes(command)
+    if job.is_final or not (tasks or changes):
+        return False
+    if changes:
+        change_job(state, job, changes, command.at)
+    detail = {"by": command.by, "tasks": tasks, **_detail(changes)}
+    state.events.add("job.retried", command.at, job=job.id, detail=detail)
+    if reruns:
+        yield from watch(state, job, command.at)
+    yield from state.settle_in_steps(job, command.at)
+    return True
+
+
+def _jobs_problem(
+    state: ClusterState, jobs: tuple[int, ...], by: str, problem: Callable[[Job], CommandRejected | None]
+) -> Steps[CommandRejected | None]:
+    """Refuses a list of jobs one of which is unknown or has a `problem`, and a `by` that is too long."""
     unknown = next((job for job in jobs if job not in state.jobs), None)
     if unknown is not None:
         return CommandRejected("unknown_job", f"there is no job {unknown}")
-    return None if len(by) <= 200 else bad_field("by", by, "at most 200 characters")
+    if len(by) > 200:
+        return bad_field("by", by, "at most 200 characters")
+    for job_id in dict.fromkeys(jobs):
+        wrong = problem(state.jobs[job_id])
+        if wrong is not None:
+            return wrong
+        yield
+    return None

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from depalma.model import AttemptRef
+from depalma.model.amounts import size_text
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import EventRecord
 from depalma.state.jobs import Job
@@ -89,10 +90,16 @@ def _of_task(record: EventRecord, place: int) -> str:
     return f"{record.kind}{state}: attempt {record.refs[place][2]}{where}{_details(record)}"
 
 
+def _detail_text(name: str, value: object) -> str:
+    if name.endswith("_bytes") and isinstance(value, int | float):
+        return f"{name.removesuffix('_bytes')} {size_text(value)}"
+    return f"{name} {'none' if value is None else value}"
+
+
 def _details(record: EventRecord, *, zeros: bool = False) -> str:
     """Returns what there is to say; with `zeros` also that a number is 0, or that there is none any more."""
     words = [
-        f"{name} {'none' if value is None else value}"
+        _detail_text(name, value)
         for name, value in (record.detail or {}).items()
         if name not in _SILENT and (value or (zeros and (value is None or type(value) in (int, float))))
     ]

@@ -19,7 +19,7 @@ from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
 #: Those that pass by themselves come first.
 OBSTACLES = {
     "free": "fit, and have room now",
-    "busy": "fit, but their slots are in use",
+    "busy": "fit, but their CPUs are in use",
     "taken": "fit, but their memory, GPUs or resources are in use",
     "failing": "have just failed its tasks",
     "unhealthy": "are unhealthy",
@@ -28,7 +28,7 @@ OBSTACLES = {
     "release": "need a newer agent for the job's options",
     "drained": "are drained",
     "down": "are not connected",
-    "slots": "have too few slots",
+    "slots": "offer too few CPUs",
     "memory": "have too little memory",
     "gpus": "have too few GPUs",
     "resource": "lack a resource",

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from depalma.model import FINAL_STATES
 from depalma.model.gpu_fractions import given
-from depalma.model.jobs import spec_as
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
 from depalma.state.queries.deadlocks import deadlock_lines
-from depalma.state.queries.queue_position import limit_reasons, position_lines
+from depalma.state.queries.never_starts import no_host_cause
+from depalma.state.queries.queue_position import limit_text, position_lines, reached_limits
 from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, room_of_gang
 from depalma.state.queue.gangs import ending_line, gang_line
 from depalma.state.queue.gpus import shortage
-from depalma.state.queue.resource_requests import GPUS, ResourceRequest, described, gpu_share, needs_of_host
+from depalma.state.queue.resource_requests import GPUS, ResourceRequest, described, figure_of, gpu_share, needs_of_host
 from depalma.state.task_states import CANCELLED, QUEUED, RUNNING
 
 #: Hosts that are named one by one.
@@ -49,7 +49,7 @@ def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
         which = f"alternative {attempt.alternative}" if attempt.alternative else "its job says first"
         lines.append(f"runs as {which}: {needs_of_host(job.request_of(attempt))}")
     if attempt.gpus:
-        lines.append(f"has {given(attempt.gpus, gpu_share(spec_as(job.spec, attempt.alternative)))}")
+        lines.append(f"has {given(attempt.gpus, gpu_share(job.spec_of(attempt.alternative)))}")
     if line := gang_line(job, index):
         lines.append(line)
     host = state.hosts[attempt.host]
@@ -86,12 +86,13 @@ def waiting_reason(state: ClusterState, job: Job) -> str:
         return f"no host {request.on_host} is known"
     if request.group and not any(request.group in host.groups for host in state.hosts.values()):
         return f"no host is in group {request.group}"
+    cause = no_host_cause(state, request)
+    if cause:
+        return f"no host can ever run it: {cause}"
     limit = job.spec.max_running
     if limit and len(job.running) + (job.request.gang or 1) > limit:
-        size = job.request.gang
-        of_gang = f" is {limit}, and a gang of {size} starts at once" if len(job.running) < limit else ""
-        return f"{len(job.running)} of its tasks run, its own limit{of_gang}"
-    return "; ".join(limit_reasons(state, job))
+        return limit_text(job, "the job", limit, len(job.running))
+    return "; ".join(reached.text for reached in reached_limits(state, job))
 
 
 def suspended_reason(job: Job) -> str:
@@ -179,7 +180,7 @@ def _gang_room(state: ClusterState, job: Job) -> str:
     request = job.request
     size, weight = request.gang, request.slots
     now, empty = room_of_gang(request, state.hosts.values())
-    needs = f"a gang of {size} needs {size * weight:g} slots at once"
+    needs = f"a gang of {size} needs {size * weight:g} CPUs at once"
     if empty < size:
         return f"{needs}: never, as it is now; the hosts that fit have room for {empty} of its tasks when all are free"
     if now < size:
@@ -208,11 +209,13 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
         if name == GPUS and host.free(name, number, host.taken) < number:
             return f"fits, but {shortage(host.gpu_count, host.taken, number)}"
         if taken + number > has:
-            return f"fits, but {taken} of {described(name, has)} are taken, a task needs {number}"
+            part = f"{figure_of(name, taken)} of {described(name, has)}"
+            return f"fits, but {part} are taken, a task needs {figure_of(name, number)}"
+    cpus_are = "1 CPU is" if host.slots == 1 else f"{host.slots} CPUs are"
     if free >= weight:
-        return f"fits, {free:g} of {host.slots} slots are free"
+        return f"fits, {free:g} of {cpus_are} free"
     needed = f", a task needs {weight:g}" if weight != 1 else ""
-    return f"fits, but {min(host.used - lent, host.slots):g} of {host.slots} slots are taken{needed}"
+    return f"fits, but {min(host.used - lent, host.slots):g} of {cpus_are} taken{needed}"
 
 
 def _history_lines(job: Job, index: int) -> list[str]:

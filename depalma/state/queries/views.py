@@ -20,7 +20,7 @@ from depalma.model import (
 )
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
-from depalma.model.jobs import shown_argv, spec_as
+from depalma.model.jobs import shown_argv
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import left_files
 from depalma.state.attempt_history import AttemptHistory
@@ -28,7 +28,9 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
+from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason
+from depalma.state.queries.progress import job_progress, task_progress
 from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 
@@ -60,6 +62,8 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         command=command_of(spec),
         submitted_by=job.submitted_by,
         checkpoint=_checkpoint_view(job, job.first),
+        never_starts=bool(never_warning(state, job)),
+        progress=job_progress(state, job),
     )
 
 
@@ -107,11 +111,12 @@ def _last_line(text: str) -> str:
 def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
     """Returns one task with its attempts. Errors: IndexError when the job has none of this index."""
     view = _task_view(state, job, index)
-    if job.spec.memory_max_bytes and view.host:
-        view = replace(view, alternative=0, memory_bytes=spec_as(job.spec, view.alternative).memory_bytes)
+    if (job.spec.memory_max_bytes or job.earlier_requests) and view.host:
+        view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
         view = replace(view, checkpoint=_checkpoint_view(job, index))
-    return view
+    progress = task_progress(state, job, index)
+    return view if progress is None else replace(view, progress=progress)
 
 
 def _checkpoint_view(job: Job, index: int) -> CheckpointView | None:
@@ -154,7 +159,7 @@ def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         reason=suspended_reason(job) or attempt.reason,
         attempts=_attempts(history, _live(attempt, word)),
         gpus=attempt.gpus,
-        gpu_share=gpu_share(spec_as(job.spec, attempt.alternative)),
+        gpu_share=gpu_share(job.spec_of(attempt.alternative)),
         alternative=attempt.alternative,
     )
 

@@ -52,7 +52,7 @@ def test_what_waits_is_told_why() -> None:
     """The rest of it, or all of it."""
     view = Lab().trial(count=5)
     assert (view.starting, view.waiting) == ({"h1": 2, "h2": 2}, 1)
-    assert "h1: fits, 2 of 2 slots are free" in view.lines
+    assert "h1: fits, 2 of 2 CPUs are free" in view.lines
     view = Lab().trial(gpus=1)
     assert (view.starting, view.starts_by) == ({}, None)
     assert "h1: has 0 GPUs, a task needs 1" in view.lines
@@ -74,5 +74,5 @@ def test_a_limit_is_named() -> None:
     """And a held job would not start at all."""
     lab = Lab()
     lab.do(c.SetLimit("", "user", "ann", 0, 15.0))
-    assert "limit of user ann: 0 at once, 0 are on hosts" in lab.trial(user="ann").lines
+    assert "the limit of user ann is 0 tasks at once, and 0 are running" in lab.trial(user="ann").lines
     assert "held until it is released" in lab.trial(hold=True).lines

@@ -86,7 +86,7 @@ def test_a_limit_of_its_own(bench):
     job = bench.submit(3, max_running=1)
     bench.assign((1, 0, 1))
 
-    assert job_view(bench.state, job).reason == "1 of its tasks run, its own limit"
+    assert job_view(bench.state, job).reason == "the limit of the job is 1 task at once, and 1 is running"
 
 
 def test_a_task_with_its_attempts(bench):
@@ -191,11 +191,11 @@ def test_explain_names_every_host(bench):
         "queued: 0 tasks on hosts, 2 queued",
         "first in the queue",
         "h5: down: its agent has not connected yet",
-        "h1: fits, but 1 of 2 slots are taken, a task needs 2",
+        "h1: fits, but 1 of 2 CPUs are taken, a task needs 2",
         "h2: not in group g",
-        "h3: has 1 slots, a task needs 2",
+        "h3: offers 1 CPU, a task needs 2",
         "h4: lost: silent",
-        "h6: fits, 2 of 2 slots are free",
+        "h6: fits, 2 of 2 CPUs are free",
     ]
     assert explain(bench.state, job, 1)[0] == "first in the queue"
 
@@ -209,9 +209,9 @@ def test_explain_speaks_of_code_memory_and_the_wanted_host(bench):
     code = bench.submit()
 
     assert "h1: the job wants host h2" in explain(bench.state, on_host)
-    assert any("bytes of memory" in line for line in explain(bench.state, memory))
+    assert any("iB of memory" in line for line in explain(bench.state, memory))
     assert "h1: has code index 0, the job needs 1" in explain(bench.state, code)
-    assert "jobs with queued tasks before it: 2 (2 of the same user)" in explain(bench.state, code)
+    assert "first in the queue" in explain(bench.state, code), "the two older jobs can never start"
     assert bench.plan() == []
 
 
@@ -290,7 +290,7 @@ def test_explain_names_the_own_limit_and_the_hold(bench):
     limited, held = bench.submit(3, max_running=1), bench.submit(1, hold=True)
     bench.assign((1, 0, 1))
 
-    assert explain(bench.state, limited)[1] == "1 of its tasks run, its own limit"
+    assert explain(bench.state, limited)[1] == "the limit of the job is 1 task at once, and 1 is running"
     assert explain(bench.state, held, 0)[0] == "held until it is released"
 
 

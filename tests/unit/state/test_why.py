@@ -25,11 +25,11 @@ def told(bench, job, index=None):
 @pytest.mark.parametrize(
     ("spec", "line"),
     [
-        ({}, "needs: 1 slot"),
-        ({"cpus": 0.5, "gpus": 1}, "needs: 0.5 slots, 1 GPU"),
-        ({"cpus": 2, "resources": {"tape": 2}, "group": "g"}, "needs: 2 slots, 2 tape, group g"),
-        ({"on_host": "h1", "labels": ("a", "b>2")}, "needs: 1 slot, host h1, label a, label b>2"),
-        ({"count": 2, "gang": -1, "prefer": ("c=d",)}, "needs: 1 slot; prefers c=d; 2 tasks at once"),
+        ({}, "needs: 1 CPU"),
+        ({"cpus": 0.5, "gpus": 1}, "needs: 0.5 CPUs, 1 GPU"),
+        ({"cpus": 2, "resources": {"tape": 2}, "group": "g"}, "needs: 2 CPUs, 2 tape, group g"),
+        ({"on_host": "h1", "labels": ("a", "b>2")}, "needs: 1 CPU, host h1, label a, label b>2"),
+        ({"count": 2, "gang": -1, "prefer": ("c=d",)}, "needs: 1 CPU; prefers c=d; 2 tasks at once"),
     ],
 )
 def test_what_it_needs(bench, spec, line):

@@ -142,11 +142,12 @@ async def test_why_groups_hosts_and_what_if_changes_nothing(bench: Bench, agent:
         groups = {group["id"]: group["count"] for group in found["obstacles"]}
         return groups, [each["id"] for each in found["ahead"]], found["starting"] > 0
 
-    assert await why("") == ({"drained": 1, "memory": 2, "group": 1}, [first], False)
+    assert await why("") == ({"drained": 1, "memory": 2, "group": 1}, [], False), "jobs that cannot start are not ahead"
     assert await why("memory_bytes=1000000000&group=&priority=1") == ({"free": 3, "drained": 1}, [], True)
-    assert await why("cpus=9&priority=-1") == ({"drained": 1, "slots": 2, "group": 1}, [first, later], False)
     assert "cpus" in (await bench.get(f"/v1/jobs/{job}/why?cpus=0", 400))["detail"]
     assert digest_of(bench.master.state) == before
+    await bench.post("/v1/jobs/set", {"jobs": [first, job, later], "changes": {"memory_bytes": 0}})
+    assert await why("cpus=9&priority=-1") == ({"drained": 1, "slots": 2, "group": 1}, [first, later], False)
     await bench.post("/v1/jobs/set", {"jobs": [later], "priority": 1})
     assert ids(await bench.get("/v1/queue")) == [later, first, job]
 

@@ -1,0 +1,133 @@
+"""Changes what a submitted job asks for, and takes back its cancellation: the work behind `set` and `retry`. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from depalma.model import JobSpec
+from depalma.model.features import LEVEL_0_4
+from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import CommandRejected
+from depalma.state.handlers.validation import spec_problem
+from depalma.state.jobs import NOTHING_ADDED, Job
+from depalma.state.queue.gangs import members
+from depalma.state.steps import Steps
+from depalma.state.task_states import CANCELLED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
+
+_IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
+
+
+def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> CommandRejected | None:
+    """Refuses changes that the job cannot take."""
+    spec = changed_spec(job.spec, changes)
+    wrong = spec_problem(spec)
+    if wrong is not None:
+        return wrong
+    if spec.start_at > max(at, job.spec.start_at):
+        return CommandRejected("bad_field", f"start_at: job {job.id} can only start earlier; hold it to delay it")
+    is_fixed = spec.alternatives or len(job.earlier_requests) > MAX_EARLIER_REQUESTS
+    if is_fixed and _was_on_hosts(job) and requests_of(spec) != requests_of(job.spec):
+        why = "has alternatives and has started" if spec.alternatives else "was changed too often"
+        advice = f"use `submit --like {job.id}`"
+        return CommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
+    if _concerns_agents(job, spec):
+        for name in sorted({attempt.host for attempt in job.running.values()}):
+            if state.hosts[name].feature_level < LEVEL_0_4:
+                message = f"job {job.id} runs on {name}, whose agent cannot change jobs; upgrade it to 0.4 or newer"
+                return CommandRejected("host_too_old", message)
+    return None
+
+
+def change_job(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> None:
+    """Applies changes that were checked. Settle the job afterwards, which puts it back into the queue."""
+    spec = changed_spec(job.spec, changes)
+    state.ready.withdraw(job)
+    _count_live(state, job, -1)  # under its old tags and group
+    if _concerns_agents(job, spec):
+        job.revision += 1
+    if _was_on_hosts(job) and requests_of(spec) != requests_of(job.spec):
+        job.earlier_requests += requests_of(job.spec)
+    memory_changes = (spec.memory_bytes, spec.memory_max_bytes) != (job.spec.memory_bytes, job.spec.memory_max_bytes)
+    if memory_changes and job.resumption is not None:
+        job.resumption.memory_steps.clear()
+        job.resumption.memory_step = 0
+    job.spec = spec
+    job.request = job.request_at(job.memory_step)
+    state.counted_requests.pop(job.id, None)
+    if job.running and job.requests_differ:
+        state.counted_requests[job.id] = job.on_hosts()
+    _count_live(state, job, 1)
+    if "start_at" in changes and job.asleep:
+        if spec.start_at > at:
+            state.timers.add_job(job)
+        else:
+            job.wake()
+
+
+def _was_on_hosts(job: Job) -> bool:
+    return bool(job.running or job.histories) or job.started_at is not None
+
+
+def _concerns_agents(job: Job, spec: JobSpec) -> bool:
+    """Returns whether agents may have a template of the job that the new specification outdates."""
+    differs = spec.timeout_s != job.spec.timeout_s or requests_of(spec) != requests_of(job.spec)
+    # Running tasks may exceed a lowered limit, which the invariants allow only in a job with a revision.
+    return _was_on_hosts(job) and (differs or 0 < spec.max_running < len(job.running))
+
+
+def _count_live(state: ClusterState, job: Job, sign: int) -> None:
+    """Counts what a job has on hosts under its limits and quotas, or takes it away there."""
+    if job.counted:
+        state.limits.count(job, sign * job.counted)
+        for request, tasks in job.on_hosts():
+            state.quotas.count(job, request, sign * tasks)
+
+
+def was_cancelled(job: Job) -> bool:
+    """Returns whether the job was cancelled as a whole, or has ended with cancelled tasks and no failed one."""
+    return job.cancelled or job.state() == "cancelled"
+
+
+def rerun_problem(state: ClusterState, job: Job) -> CommandRejected | None:
+    """Refuses a cancelled job that cannot run again now."""
+    if not job.is_final:
+        return CommandRejected("job_cancelled", f"job {job.id} is still being stopped; retry it when it has ended")
+    for dependency in job.spec.after:
+        if dependency.job not in state.jobs:
+            why = f"job {job.id} waited for job {dependency.job}, which is no longer kept"
+            return CommandRejected("job_cancelled", f"{why}; use `submit --like {job.id}`")
+    return None
+
+
+def reopen_cancelled(state: ClusterState, job: Job, at: float) -> Steps[int]:
+    """Lets all tasks of a cancelled job wait again that have not succeeded, and returns how many.
+
+    Afterwards, have it watch its dependencies and settle it.
+    """
+    if job.tally[SUCCEEDED] == job.total:
+        return 0
+    # Its start deadlines count from the submission, and would cancel it again at once.
+    job.change_spec({"start_within_s": 0.0, "task_start_within_s": 0.0})
+    job.added = NOTHING_ADDED
+    job.cancelled_by, job.first_bad, job.exit_code_seen = "", -1, 0
+    if job.request.gang:
+        yield from job.wait_again((), at)
+        yield from job.reopen(_ended_members_of_unsuccessful_gangs(job))
+    else:
+        yield from job.wait_again(job.positions_of(CANCELLED), at)
+        yield from job.reopen(job.positions_of(*FAILURES))
+    state.timers.add_job(job)
+    return job.queued
+
+
+def _ended_members_of_unsuccessful_gangs(job: Job) -> Iterator[int]:
+    # Up to the gang in which the range of cancelled tasks began: the rest is queued already.
+    stop = len(job.states.rstrip(bytes([QUEUED]))) + 1
+    is_unsuccessful = job.states[:stop].translate(_IS_UNSUCCESSFUL)
+    position = is_unsuccessful.find(True)
+    while position >= 0:
+        gang = members(job, position // job.request.gang)
+        yield from (member for member in gang if job.states[member] in FINAL_CODES)
+        position = is_unsuccessful.find(True, gang.stop)

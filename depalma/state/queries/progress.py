@@ -1,0 +1,80 @@
+"""How far tasks and jobs are, and what they use: from the leader's samples and the last values in the state. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model.progress import PROGRESS, CurrentUse, LastValues, Progress, TaskSample
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Job
+
+
+def live_samples(state: ClusterState, job: Job) -> list[TaskSample]:
+    """Returns the samples of the attempts that still run."""
+    return [sample for sample in state.samples.get(job.id, {}).values() if _is_live(job, sample)]
+
+
+def _is_live(job: Job, sample: TaskSample) -> bool:
+    attempt = job.running.get(sample.task)
+    return attempt is not None and attempt.number == sample.attempt
+
+
+def fraction_of(values: LastValues) -> float | None:
+    """Returns the progress among reported values, within 0 and 1."""
+    fraction = dict(values).get(PROGRESS)
+    return None if fraction is None else min(1.0, max(0.0, fraction))
+
+
+def task_progress(state: ClusterState, job: Job, index: int) -> Progress | None:
+    """Returns what the running or final attempt of a task has reported last; None if it has reported nothing."""
+    sample = state.samples.get(job.id, {}).get(index)
+    if sample is not None and sample.values and _is_live(job, sample):
+        return Progress(fraction_of(sample.values), sample.ends_at, dict(sample.values))
+    record = job.outcome(index) if job.done.has_values else None
+    if record is None or not record.values:
+        return None
+    fraction = 1.0 if record.state == "succeeded" else fraction_of(record.values)
+    return Progress(fraction, None, dict(record.values))
+
+
+def job_progress(state: ClusterState, job: Job) -> Progress | None:
+    """Returns how far a job is, with each ended task counted as done; None if no task has reported."""
+    if job.id not in state.samples and not job.done.has_values:
+        return None
+    if job.total == 1:
+        return task_progress(state, job, job.first)
+    samples = [sample for sample in live_samples(state, job) if sample.values]
+    if not samples and not job.done.has_values:
+        return None
+    done = job.done.ended + sum(fraction_of(sample.values) or 0.0 for sample in samples)
+    return Progress(round(done / job.total, 6), _estimated_end(job, samples), {})
+
+
+def _estimated_end(job: Job, samples: list[TaskSample]) -> float | None:
+    """Assumes that waiting tasks take as long as the running ones, and follow them on the same slots."""
+    ends = sorted(sample.ends_at for sample in samples if sample.ends_at is not None)
+    if not ends or (job.queued and job.held):
+        return None
+    starts = [sample.counted_since for sample in samples if sample.ends_at is not None]
+    task_s = (sum(ends) - sum(starts)) / len(ends)
+    full_rounds, rest = divmod(job.queued, len(job.running))
+    end = ends[-1]
+    if rest:
+        end = max(end, ends[min(rest, len(ends)) - 1] + task_s)
+    return round(end + full_rounds * task_s)
+
+
+def current_use(state: ClusterState, job: Job) -> CurrentUse | None:
+    """Returns what the running tasks use; None while none has been measured."""
+    samples = live_samples(state, job)
+    memory = [sample.memory_bytes for sample in samples if sample.memory_bytes is not None]
+    if not memory:
+        return None
+    return CurrentUse(len(memory), round(sum(sample.cpus or 0.0 for sample in samples), 2), sum(memory), max(memory))
+
+
+def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
+    """Returns the time until the first running task reaches its time limit; None if none will."""
+    if not job.spec.timeout_s or not job.running:
+        return None
+    starts = {index: attempt.started_at or now for index, attempt in job.running.items()}
+    starts.update((sample.task, sample.counted_since) for sample in live_samples(state, job))
+    return max(0, round(job.spec.timeout_s - max(0.0, now - min(starts.values()))))

@@ -1,0 +1,140 @@
+"""Says in one line why a job waits, and finds the running jobs that are in its way. [pure]"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from depalma.model.amounts import counted
+from depalma.state.cluster_state import ClusterState
+from depalma.state.hosts import Host
+from depalma.state.jobs import Job
+from depalma.state.queries.never_starts import never_warning
+from depalma.state.queries.obstacles import public_reason
+from depalma.state.queries.placement_reasons import waiting_reason
+from depalma.state.queries.queue_position import jobs_ahead, reached_limits
+from depalma.state.queries.views import job_reason
+from depalma.state.queue.eligibility import misfit, suits, tasks_beside
+from depalma.state.queue.quotas import SLOTS, amount, holders_of, in_words
+from depalma.state.queue.resource_requests import ResourceRequest
+from depalma.state.steps import Steps
+
+_MOST_IN_THE_WAY = 10
+#: Jobs that the line names.
+_NAMED = 3
+_ENDINGS = {"succeeded": "has succeeded", "failed": "has failed", "timed_out": "has timed out", "lost": "was lost"}
+_HOST_STATES = {"owner": "in use by its owner", "kicked": "set aside"}
+
+
+class Verdict(NamedTuple):
+    """Why a job waits."""
+
+    line: str
+    in_the_way: tuple[int, ...] = ()  #: running jobs, those with the most tasks first
+
+
+def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Steps[Verdict]:
+    """Returns the verdict. `withheld` says why the leader does not use hosts on which the state sees room."""
+    if job.is_final or job.cancelled:
+        return Verdict(_ending(job))
+    never = never_warning(state, job)
+    if never:
+        return Verdict(never)
+    reason = waiting_reason(state, job)
+    if job.suspension is not None or job.held:
+        return Verdict(f"Job {job.id} is {reason}.")
+    if job.waits:
+        return Verdict(f"Job {job.id} {reason}.")
+    if not job.queued:
+        return Verdict(f"Job {job.id} is running." if job.running else f"Job {job.id} is open, and has no task to run.")
+    if reason:
+        line = f"Job {job.id} {reason}." if reason.startswith("waits") else f"Job {job.id} waits: {reason}."
+        return Verdict(line, (yield from _under_same_limits(state, job)))
+    return (yield from _by_hosts(state, job, withheld))
+
+
+def _ending(job: Job) -> str:
+    reason = job_reason(job)
+    if job.cancelled:
+        return f"Job {job.id} was {reason}."
+    ending = _ENDINGS.get(job.state(), "was cancelled")
+    return f"Job {job.id} {ending}: {reason}" if reason else f"Job {job.id} {ending}."
+
+
+def _under_same_limits(state: ClusterState, job: Job) -> Steps[tuple[int, ...]]:
+    """Returns the running jobs that use up a limit or a quota which holds this one back."""
+    limits = list(reached_limits(state, job))
+    tasks: Counter[int] = Counter()
+    for host in list(state.hosts.values()) if limits else ():
+        for job_id, count in host.by_job.items():
+            other = state.jobs[job_id]
+            if any(limit.holder in holders_of(other) and amount(other.request, limit.resource) for limit in limits):
+                tasks[job_id] += count
+        yield
+    return _largest(tasks)
+
+
+def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Steps[Verdict]:
+    scarce: Counter[str] = Counter()  #: what is lacking, in words, and on how many hosts
+    tasks: Counter[int] = Counter()
+    room, unusable, size = 0, "", job.request.gang or 1
+    for host in list(state.hosts.values()):
+        fitting = [request for request in job.request.variants if not misfit(request, host, host.slots)]
+        if not fitting and not unusable and (suits(job.request, host) or host.facts is None):
+            unusable = _why_unusable(job.request, host)
+        for request in fitting:
+            used = host.used - state.nested.lent_slots(state.jobs, host)
+            free = tasks_beside(request, host, host.slots, used, host.taken)
+            if free and host.name in withheld:
+                unusable = f"{host.name}: {withheld[host.name]}"
+                continue
+            room += free
+            if free < size and host.attempts:
+                name = _scarcest(request, host, free + 1)
+                scarce[in_words(name, size * amount(request, name))] += 1
+                for (other, _, _), attempt in host.attempts.items():
+                    if amount(state.jobs[other].request_of(attempt), name):
+                        tasks[other] += 1
+        if room >= size:
+            _, ahead = jobs_ahead(state, job, job, _NAMED + 1)
+            turn = f"waits for its turn behind {_jobs_text(state, job, ahead)}" if ahead else "can start now"
+            return Verdict(f"Job {job.id} {turn}.")
+        yield
+    if tasks:
+        in_the_way = _largest(tasks)
+        needed = max(scarce, key=scarce.__getitem__)
+        return Verdict(
+            f"Job {job.id} waits for {needed}, now held by {_jobs_text(state, job, in_the_way)}.", in_the_way
+        )
+    return Verdict(f"Job {job.id} waits for a host: {unusable or 'there is none yet'}.")
+
+
+def _why_unusable(request: ResourceRequest, host: Host) -> str:
+    if host.takes_work:
+        return f"{host.name}: {misfit(request, host, host.slots)}"
+    text = f"{host.name} is {_HOST_STATES.get(host.shown_state, host.shown_state)}"
+    return f"{text} ({public_reason(host)})" if public_reason(host) else text
+
+
+def _scarcest(request: ResourceRequest, host: Host, tasks: int) -> str:
+    """Returns what keeps so many tasks from a host. Fewer jobs hold GPUs or memory than CPUs, so those come first."""
+    for name, needed in request.needs:
+        if host.free(name, needed, host.taken) < tasks * needed:
+            return name
+    return SLOTS
+
+
+def _largest(tasks: Counter[int]) -> tuple[int, ...]:
+    return tuple(job for job, _ in tasks.most_common(_MOST_IN_THE_WAY))
+
+
+def _jobs_text(state: ClusterState, asking: Job, ids: Sequence[int]) -> str:
+    names = []
+    for job_id in ids[:_NAMED]:
+        user = state.jobs[job_id].spec.user if job_id in state.jobs else ""
+        if job_id == asking.id:
+            names.append(f"its own {counted(len(asking.running), 'running task')}")
+        else:
+            names.append(f"job {job_id} ({user})" if user else f"job {job_id}")
+    return ", ".join(names) + (" and others" if len(ids) > _NAMED else "")
