@@ -42,7 +42,9 @@ from depalma.state.queries.views import job_view
 #: A bulk action is one command for each so many job ids, a few ms each.
 IDS_AT_ONCE = 1_000
 _ROW_CHARACTERS = 300
-_FIELDS = frozenset({"q", "state", "user", "tag", "group", "host", "since", "until", "sort", "archive"})
+_FIELDS = frozenset(
+    {"q", "state", "user", "tag", "group", "host", "since", "until", "ended_since", "name", "sort", "archive"}
+)
 _BULK = BodyDecoder(BulkAction)
 _COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyCommand]] = {
     "cancel": CancelJobs, "hold": HoldJobs, "release": ReleaseJobs, "suspend": SuspendJobs, "resume": ResumeJobs,
@@ -75,6 +77,8 @@ def _search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
         host=text_of(query, "host"),
         since=number_of(query, "since", 0.0),
         until=number_of(query, "until", NOT_YET),
+        ended_since=number_of(query, "ended_since", 0.0),
+        name=text_of(query, "name"),
         sort=sort_of(query, SORTS, "-id")[0],
         commands_of=own if words and not caller.reads_all else None,
     )
@@ -89,7 +93,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
     if query_flag(request, "archive") and not wanted.host:
         with contextlib.suppress(ArchivePaused):  # the notes report it
             older = await caches.archived(api.state, archive, wanted)
-        notes = archive.lacks(wanted.since or None)
+        notes = archive.lacks(wanted.since or wanted.ended_since or None)
         if older.searched_to is not None:
             notes.append(f"archived jobs from before {moment(older.searched_to)} were not searched; give `until`")
     keys = [*(await caches.matches(api.state, wanted)).keys.items(), *older.keys.items()]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable
+from fnmatch import fnmatchcase
 from typing import Any
 
 from msgspec import Struct
@@ -41,6 +42,8 @@ class JobSearch(Struct, frozen=True, kw_only=True):
     host: str = ""  #: has tasks there now
     since: float = 0.0  #: submitted then or later
     until: float = NOT_YET
+    ended_since: float = 0.0  #: ended then or later, or has not ended
+    name: str = ""  #: exact, or a pattern with `*`, `?`, `[…]`
     sort: str = "id"
     commands_of: frozenset[str] | None = None  #: only the commands of these users may be searched; None = of all
 
@@ -50,11 +53,17 @@ class JobSearch(Struct, frozen=True, kw_only=True):
         text = f"{job} {name} {user} {' '.join(tags)} {readable}".lower()
         return all(word in text for word in self.words)
 
+    def has_name(self, name: str) -> bool:
+        """Returns whether a job's name matches."""
+        return self.name in ("", name) or fnmatchcase(name, self.name)
+
     def fits(self, state: ClusterState, job: Job) -> bool:
         """Returns whether a job of the state matches."""
         spec = job.spec
         return (
             self.since <= job.submitted_at < self.until
+            and (job.finished_at or NOT_YET) >= self.ended_since
+            and self.has_name(spec.name)
             and self.user in ("", spec.user)
             and self.group in ("", spec.group)
             and (not self.tag or self.tag in spec.tags)
