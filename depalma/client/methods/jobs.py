@@ -180,7 +180,9 @@ class JobHandleMethods:
         Returns the index of the first. Errors: Rejected (job_closed).
         """
         view = yield from self._latest_view()
-        return (yield from calls.add_tasks(self.id, specs.packed_items(view.kind, items)))
+        packed = specs.packed_items(view.kind, items)
+        self._core.check_futures(packed)
+        return (yield from calls.add_tasks(self.id, packed))
 
     @api_method
     def close(self) -> ApiCall[None]:
