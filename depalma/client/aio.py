@@ -23,6 +23,7 @@ from depalma.client import (
     display,
     exec,
     functions,
+    job_changes,
     lifetime,
     option_checks,
     result_download,
@@ -175,6 +176,10 @@ class AsyncClient(
         return self._core.stream.session or await _in_thread(self._core.stream.prepare)
 
     # ------------------------------------------------------------ jobs
+
+    async def submit_like(self, job: int | HasId, **options: Unpack[JobOptions]) -> AsyncJobHandle:
+        """Submits one of your jobs again as a new job; see `Client.submit_like`."""
+        return AsyncJobHandle(self, await self._run(job_changes.submit_like(ids_of([job])[0], options)))
 
     async def job(self, job_id: int) -> AsyncJobHandle:
         """Returns a job of the cluster. Errors: Rejected (unknown_job)."""

@@ -7,7 +7,18 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar, Unpack, overload
 
 from depalma.accounting import JobUse
-from depalma.client import api_call, calls, contexts, display, exec, functions, lifetime, option_checks, specs
+from depalma.client import (
+    api_call,
+    calls,
+    contexts,
+    display,
+    exec,
+    functions,
+    job_changes,
+    lifetime,
+    option_checks,
+    specs,
+)
 from depalma.client.api_call import ApiCall, Caller
 from depalma.client.core import DEADLINE_S, PATIENCE_S, ClientCore, CoreOwner, core_of
 from depalma.client.exec import ExecResult
@@ -161,6 +172,13 @@ class Client(
         return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)
 
     # ------------------------------------------------------------ jobs
+
+    def submit_like(self, job: int | HasId, **options: Unpack[JobOptions]) -> JobHandle:
+        """Submits one of your jobs again as a new job, with these options replaced and `env` added.
+
+        Its dependencies, start time and hold are not copied. Errors: Rejected (unknown_job, job_gone, not_authorised).
+        """
+        return JobHandle(self, self._run(job_changes.submit_like(ids_of([job])[0], options)))
 
     def job(self, job_id: int) -> JobHandle:
         """Returns a job of the cluster, whoever submitted it. Errors: Rejected (unknown_job)."""

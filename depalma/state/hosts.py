@@ -16,7 +16,15 @@ from depalma.model.identity import HostIdentity
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
 from depalma.state.queue.gpus import Taken, choose, may_have, usable
-from depalma.state.queue.resource_requests import GPUS, MEMORY, Needs, ResourceRequest, described, held, shown
+from depalma.state.queue.resource_requests import (
+    GPUS,
+    MEMORY,
+    Needs,
+    ResourceRequest,
+    described,
+    figure_of,
+    held,
+)
 
 #: Incarnations that are over, remembered so that a late message of one is not taken for a new agent.
 KEEP_OVER = 16
@@ -222,7 +230,7 @@ class Host:
         """Returns in words what there is too little of even when nothing runs; empty when there is enough."""
         for name, number in needs:
             if self.capacity(name) < number:
-                return f"has {described(name, self.capacity(name))}, a task needs {shown(name, number)}"
+                return f"has {described(name, self.capacity(name))}, a task needs {figure_of(name, number)}"
         return ""
 
     def has_room(self, needs: Needs, taken: Mapping[str | int, int]) -> bool:

@@ -55,10 +55,11 @@ _GANG = "FinishTasks, HostLost or HostUp: another one of its gang goes back to t
 _AGAIN_HELD = "as to queued, in a job that is held meanwhile"
 _RETRIED = "RetryJobs"
 _RETRIED_HELD = "RetryJobs, in a job that is held"
-_RETRIED_GANG = "RetryJobs, as another one of its gang failed"
+_RETRIED_GANG = "RetryJobs of a cancelled job, or as another one of its gang failed"
 _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
 _BROUGHT_BACK = "RetryWithDependents of what it waited for"
 _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
+_WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
 _SUSPENDED = "SuspendJobs"
 _RESUMED = "ResumeJobs"
 
@@ -104,6 +105,9 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("failed", "queued"): _RETRIED,
     ("timed_out", "queued"): _RETRIED,
     ("lost", "queued"): _RETRIED,
+    ("failed", "blocked"): _WAITS_AGAIN,
+    ("timed_out", "blocked"): _WAITS_AGAIN,
+    ("lost", "blocked"): _WAITS_AGAIN,
     ("failed", "held"): _RETRIED_HELD,
     ("timed_out", "held"): _RETRIED_HELD,
     ("lost", "held"): _RETRIED_HELD,

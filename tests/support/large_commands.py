@@ -45,7 +45,7 @@ def post_for(command: c.AnyCommand) -> Post | None:
         case c.SetJobs():
             return Post("/v1/jobs/set", {"jobs": command.jobs, "priority": command.priority})
         case c.RetryJobs():
-            return Post("/v1/jobs/retry", {"jobs": command.jobs})
+            return Post("/v1/jobs/retry", {"jobs": command.jobs, "cancelled": command.cancelled})
         case c.CancelJobs() | c.HoldJobs() | c.ReleaseJobs() | c.SuspendJobs() | c.ResumeJobs():
             return Post("/v1/jobs/" + type(command).__name__.removesuffix("Jobs").lower(), {"jobs": command.jobs})
     return None
@@ -154,6 +154,7 @@ def failed_array(scale: float) -> Commands:
     yield from run_tasks(jobs[0], count, "failed", "fail")
     yield "retry", c.RetryWithDependents("", jobs[:1], AT)
     yield "cancel", c.CancelJobs("", jobs[:1], AT)
+    yield "retry the cancelled", c.RetryJobs("", jobs[:1], AT, cancelled=True)
 
 
 def start_deadlines(scale: float) -> Commands:

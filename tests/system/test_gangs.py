@@ -70,7 +70,7 @@ def test_a_gang_loses_a_host_and_runs_again_whole(
     blocker = client.command(["sleep", "1000"], array=3)
     wait_until(lambda: blocker.view().tasks.running, lambda running: running == 3)
     ctl("submit", "--array", "0-3", "--gang", "--survive", "0", "--cwd", ".", "--", "sh", "-c", MEMBER)
-    missing = "a gang of 4 needs 4 slots at once: 3 are free on hosts that fit, room for 3 of its tasks"
+    missing = "a gang of 4 needs 4 CPUs at once: 3 are free on hosts that fit, room for 3 of its tasks"
     wait_until(lambda: ctl("explain", "2").stdout, lambda text: missing in text)
     small = client.command(["true"])  # is behind the gang, and would never end by a time limit
     assert "jobs with queued tasks before it: 1 (1 of the same user)" in ctl("explain", str(small.id)).stdout

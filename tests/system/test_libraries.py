@@ -65,7 +65,10 @@ def test_joblib_runs_at_most_n_jobs_at_once(joblib, client, wait_until):
         calls = joblib.Parallel(n_jobs=2, return_as="generator")([joblib.delayed(signal.pause)()] * 3)
 
     (job,) = wait_until(lambda: client.jobs(name="bounded"), lambda jobs: jobs and jobs[0].tasks.running == 2)
-    wait_until(lambda: str(client.job(job.id).explain()), lambda why: "2 of its tasks run, its own limit" in why)
+    wait_until(
+        lambda: str(client.job(job.id).explain()),
+        lambda why: "the limit of the job is 2 tasks at once, and 2 are running" in why,
+    )
     with pytest.warns(UserWarning, match="cancelled"):
         calls.close()
 

@@ -98,7 +98,7 @@ def test_two_tasks_share_a_gpu_and_a_third_waits(
     seen = wait_until(lambda: logs_of(ctl, 2), lambda lines: "" not in lines)
     assert seen == ["0 1\n", "1 4\n"]
     why = ctl("explain", "2.2").stdout
-    assert "h2: has 0 GPUs, a task needs 1; alternative 1: fits, but 4 of 4 slots are taken, a task needs 4" in why
+    assert "h2: has 0 GPUs, a task needs 1; alternative 1: fits, but 4 of 4 CPUs are taken, a task needs 4" in why
     assert [(task.host, task.alternative) for task in client.job(2).tasks()][:2] == [("h1", 0), ("h2", 1)]
     (tmp_path / "release").touch()
     client.job(2).wait()

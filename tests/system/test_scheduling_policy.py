@@ -42,16 +42,17 @@ def test_limits_hold_over_a_fail_over(cluster: LocalCluster, ctl: Ctl, wait_unti
     cluster.kill(cluster.leader())
     assert (tasks(1)["running"], tasks(2)["running"], tasks(3)["running"]) == (1, 0, 2)
     # The hosts have to find the next leader.
-    wait_until(lambda: ctl("explain", "2").stdout, lambda text: "limit of tag db: 1 at once, 1 are on hosts" in text)
-    assert "limit of each user (*): 3 at once, 3 are on hosts" in ctl("explain", "3").stdout
+    wait_until(
+        lambda: ctl("explain", "2").stdout,
+        lambda text: "the limit of tag db is 1 task at once, and 1 is running" in text,
+    )
+    assert "the limit of each user (*) is 3 tasks at once, and 3 are running" in ctl("explain", "3").stdout
     users = {row["user"]: row for row in json.loads(ctl("order", "users", "-o", "json").stdout)}
     assert (users["ann"]["weight"], users["ann"]["tasks"], users["bob"]["waiting"]) == (2.0, 3, 1)
     (quota,) = json.loads(ctl("order", "quotas", "-o", "json").stdout)
     assert (quota["name"], quota["most"], quota["used"]) == ("eve", {"memory_bytes": 1 << 30, "slots": 2}, {})
     wide = ctl("submit", "--dry-run", "--user", "eve", "--cpus", "2", "--memory", "2G", "--", "true").stdout
-    assert (
-        "quota of user eve: at most 1073741824 bytes of memory at once, 0 are in use, a task needs 2147483648" in wide
-    )
+    assert "the quota of user eve is 1 GiB of memory, with 0 bytes in use, and a task needs 2 GiB" in wide
     ctl("order", "quota", "user", "eve", "none")
     assert "usage halves every 21600 s" in ctl("order", "show").stdout
 
@@ -93,7 +94,7 @@ def test_a_job_that_preempts_is_made_room_for(
     )
     ctl("submit", "--priority", "5", "--", "true")
     why = ctl("explain", "2").stdout
-    assert "fits, but 2 of 2 slots are taken" in why
+    assert "fits, but 2 of 2 CPUs are taken" in why
     assert "nobody can say when it starts: no task of job 1 has ended yet, and there is no time limit" in why
     ctl("cancel", "2")
 

@@ -15,6 +15,7 @@ from depalma.model import MAX_TASKS, JobSpec
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import Applied, SubmitGraph
 from depalma.state.handlers.graphs import check_acyclic, graph_problem
+from depalma.state.queries.never_starts import never_warnings
 
 #: Each task takes memory on every master from its submission on, and the largest graph would take 100 GB.
 MAX_GRAPH_TASKS = 10 * MAX_TASKS
@@ -24,8 +25,9 @@ class GraphToSubmit(Struct, frozen=True, forbid_unknown_fields=True):
     jobs: tuple[JobSpec, ...]
 
 
-class GraphCreated(Struct, frozen=True):
+class GraphCreated(Struct, frozen=True, omit_defaults=True):
     ids: list[int]  #: in the order of the jobs
+    warnings: list[str] = []  #: about the first jobs that cannot start
 
 
 _GRAPH = BodyDecoder(GraphToSubmit, many_jobs=True)
@@ -47,7 +49,8 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     session = request.headers.get(SESSION_HEADER)
     streamed = session and all(api.streams.attach(session, job) for job in applied.value)
     headers = {"Depalma-Streamed": "true"} if streamed else None  # older masters ignore the session here
-    return api.reply(request, GraphCreated(list(applied.value)), status=201, version=applied.version, headers=headers)
+    created = GraphCreated(list(applied.value), await in_slices(never_warnings(api.state, applied.value)))
+    return api.reply(request, created, status=201, version=applied.version, headers=headers)
 
 
 async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:

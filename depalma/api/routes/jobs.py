@@ -15,6 +15,7 @@ from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import prepare_items, prepare_spec
+from depalma.api.views.job_details import with_details
 from depalma.leader.dry_run import trial_in_steps
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
@@ -27,6 +28,7 @@ from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import why as explain_waiting
+from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view
 from depalma.state.queue.dependencies import jobs_after_problem
@@ -57,10 +59,15 @@ def find_job(api: Api, text: str) -> Job:
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job."""
-    spec: JobSpec = await api.parsed(request, _SPEC)
+    return await submit_spec(api, request, await api.parsed(request, _SPEC))
+
+
+async def submit_spec(api: Api, request: web.Request, spec: JobSpec) -> web.StreamResponse:
+    """Answers a request to create this job."""
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
-    return api.reply(request, JobCreated(job_id), status=201, version=version, headers=headers)
+    warning = never_warning(api.state, api.state.jobs[job_id]) if job_id in api.state.jobs else ""
+    return api.reply(request, JobCreated(job_id, warning), status=201, version=version, headers=headers)
 
 
 async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:
@@ -75,7 +82,12 @@ async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tupl
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job would start, without submitting it."""
-    spec = permitted_spec(await api.parsed(request, _SPEC), api.caller, request)
+    return await try_spec(api, request, await api.parsed(request, _SPEC))
+
+
+async def try_spec(api: Api, request: web.Request, spec: JobSpec) -> web.StreamResponse:
+    """Answers a request for a dry run of this job."""
+    spec = permitted_spec(spec, api.caller, request)
     if wrong := spec_problem(spec):
         raise Problem(wrong.code, wrong.message)
     if not -1 <= spec.code_index <= api.state.code_index:
@@ -100,14 +112,17 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
             return job is None or job.is_final or (until == "started" and job.started_at is not None)
 
         await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
-    view, version = job_view(api.state, find_job(api, str(job_id))), api.state.version
+    job = find_job(api, str(job_id))
+    view, version = job_view(api.state, job), api.state.version
+    if not until:
+        view = await with_details(api, request, job, view)
     (view,) = await with_failures(api.state, api.services.blobs, [view])
     return api.reply(request, view, version=version)
 
 
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Shows a job that the state has forgotten."""
-    return api.reply(request, archived_view(api, job))
+    return api.reply(request, await with_details(api, request, job, archived_view(api, job)))
 
 
 async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:

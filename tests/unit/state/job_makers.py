@@ -6,6 +6,7 @@ import random
 from typing import Any
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.job_changes import JobChanges
 from depalma.model.manifests import Manifest
 from depalma.state import commands as c
 from depalma.state.task_states import TIMED_OUT
@@ -165,6 +166,8 @@ class JobMakers:
             [
                 {"priority": 7},
                 {"priority": -7},
+                {"changes": JobChanges(cpus=2.0, memory_bytes=1 << 20, timeout_s=60.0)},
+                {"changes": JobChanges(gpus=0, group="", max_running=1, start_at=0.0)},
                 {"priority": 10**9},
                 {"name": "n"},
                 {"tags": ("a",)},
@@ -196,7 +199,8 @@ class JobMakers:
         bad = [job for job in live if not job.cancelled and (job.counts().failed or job.counts().lost)]
         retry = rng.choice([c.RetryJobs, c.RetryWithDependents])
         if not bad or rng.random() < 0.2:
-            return retry(self.request(), tuple(self.job_id() for _ in range(2)), self.bench.now, "ann")
+            jobs, changes = (self.job_id(), self.job_id()), rng.choice([None, JobChanges(cpus=0.5)])
+            return retry(self.request(), jobs, self.bench.now, "ann", changes, cancelled=rng.random() < 0.7)
         late = [job for job in bad if job.tally[TIMED_OUT]]
         bad = late if late and rng.random() < 0.5 else bad
         job = rng.choice([job for job in bad if job.held or job.suspension] or bad)

@@ -177,6 +177,23 @@ def moves_after_lost_results(make_bench):
     return found
 
 
+def moves_of_a_cancelled_job(make_bench, word: str) -> set[tuple[str, str]]:
+    """Returns the moves of a task that has ended so, when its cancelled job is retried with the one it waited for."""
+    bench = make_bench()
+    bench.host("h1")
+    bench.submit()
+    bench.submit(2, after=(Dependency(1, "any"),), restartable=False)
+    bench.cancel(1)
+    bench.assign((2, 0, 1))
+    if word == "lost":
+        bench.lose()
+    else:
+        bench.finish((2, 0, 1), outcome=word)
+    bench.cancel(2)
+    bench.ok(c.RetryJobs("", (1, 2), bench.tick(), cancelled=True))
+    return bench.seen
+
+
 @pytest.mark.parametrize("word", REACHABLE)
 def test_moves(word, make_bench):
     """What happens from a state, over all commands and kinds of job, is exactly what the table says."""
@@ -184,7 +201,7 @@ def test_moves(word, make_bench):
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
     found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
     if word in ("failed", "timed_out", "lost"):
-        found |= moves_from(make_bench, word, suspended=True)
+        found |= moves_from(make_bench, word, suspended=True) | moves_of_a_cancelled_job(make_bench, word)
 
     assert {pair for pair in found if pair[0] == word and pair[1] != word} | in_gangs == legal
 

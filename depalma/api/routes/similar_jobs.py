@@ -1,0 +1,87 @@
+"""/v1/jobs/{job}/like: submit a job again, with changes.
+
+The master makes the copy, since no client is ever shown the environment of a job.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import asdict, replace
+
+from depalma.api.context import Api
+from depalma.api.permissions import refusal
+from depalma.api.problems import Problem
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Permission, Route
+from depalma.api.routes.archived_jobs import ForgottenJob
+from depalma.api.routes.jobs import find_job, submit_spec, try_spec
+from depalma.api.schemas import JobCreated
+from depalma.model import JobSpec
+from depalma.model.job_changes import changed_spec
+from depalma.model.names import with_normalised_names
+from depalma.model.nesting import PARENT
+from depalma.model.policy_views import TrialView
+from depalma.state.jobs import Job
+
+#: A JobSpec in which every field may be missing.
+SpecChanges: Any = msgspec.defstruct(
+    "SpecChanges",
+    [(field.name, field.type | msgspec.UnsetType, msgspec.UNSET) for field in msgspec.structs.fields(JobSpec)],
+    frozen=True,
+    forbid_unknown_fields=True,
+)
+
+
+class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    changes: SpecChanges = SpecChanges()
+
+
+_SIMILAR = BodyDecoder(SimilarJob)
+
+
+async def submit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Creates a job like another one."""
+    return await submit_spec(api, request, await _wanted_spec(api, request))
+
+
+async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
+    """Predicts where and when a job like another one would start."""
+    return await try_spec(api, request, await _wanted_spec(api, request))
+
+
+async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
+    wanted: SimilarJob = await api.parsed(request, _SIMILAR)
+    await api.state_at_rest()
+    try:
+        job = find_job(api, request.match_info["job"])
+    except ForgottenJob as forgotten:
+        raise ForgottenJob(forgotten.job, "the archive has neither its environment nor its files") from None
+    if not api.caller.owns(job):  # the copy could print the secrets in its environment
+        raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
+    changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
+    spec = with_normalised_names(_copy_of(job, changes))
+    if not api.caller.claims_names and "user" not in changes:
+        spec = replace(spec, user=api.caller.name)
+    return spec
+
+
+def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
+    """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
+    if job.total != job.spec.count and "arguments" not in changes:
+        raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
+    env = {name: value for name, value in job.spec.env.items() if name != PARENT}
+    spec = replace(job.spec, after=(), hold=False, start_at=0.0, open=False)
+    if "count" in changes:
+        spec = replace(spec, first_index=0, indices=())
+    return changed_spec(spec, changes | {"env": env | changes.get("env", {})})
+
+
+ROUTES = (
+    Route("POST", "/v1/jobs/{job}/like", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job again, with changes",
+          body=_SIMILAR, returns=JobCreated, status=201),
+    Route("POST", "/v1/jobs/{job}/like/trial", Permission.SUBMIT, dry_run, Mode.WRITE,
+          "Predict where and when such a job would start", body=_SIMILAR, returns=TrialView),
+)  # fmt: skip
