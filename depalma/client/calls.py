@@ -15,7 +15,7 @@ from msgspec import Struct
 from depalma.accounting import AccountingPage
 from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
-from depalma.client.display import Rows
+from depalma.client.display import Rows, log_warnings
 from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal, segment, with_query
 from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob, login_name
@@ -117,7 +117,9 @@ def submit(
     uploaded = yield from upload_attachments(prepared.pickles, confirmed)
     body = msgspec.msgpack.encode((yield from stored(prepared, uploaded, together)))
     answer = yield Request("POST", "/v1/jobs", body, MSGPACK, headers=headers)
-    submitted = Submitted(int(answer.json()["id"]), answer.master)
+    created = answer.json()
+    log_warnings(created)
+    submitted = Submitted(int(created["id"]), answer.master)
     deadlocks.note(submitted.id, prepared.spec)
     return submitted
 
@@ -137,6 +139,7 @@ def submit_many(
         specs.append((yield from stored(prepared, uploaded, together)))
     headers = ((SESSION_HEADER, session),) if session else ()
     answer = yield Request("POST", "/v1/graphs", msgspec.msgpack.encode({"jobs": specs}), MSGPACK, headers=headers)
+    log_warnings(answer.json())
     master = answer.master if "depalma-streamed" in answer.headers else ""
     return [Submitted(int(job), master) for job in answer.json()["ids"]]
 

@@ -206,7 +206,7 @@ class TestLimits:
         given = Counter(ref[0] for _, ref in bench.dispatch())
         assert given[1] + given[2] == 3
         assert given[3] == 5
-        assert "limit of tag db: 3 at once, 3 are on hosts" in explain(bench.state, bench.state.jobs[2])
+        assert "the limit of tag db is 3 tasks at once, and 3 are running" in explain(bench.state, bench.state.jobs[2])
 
     def test_a_job_brings_its_own(self, bench):
         """All that bring one, or have the tag, are counted; the lower limit holds for each."""
@@ -224,8 +224,12 @@ class TestLimits:
         for user in ("ann", "bob", "eve"):
             bench.submit(9, user=user)
         assert Counter(users_of(bench, bench.dispatch())) == {"ann": 2, "bob": 4, "eve": 2}
-        assert "limit of each user (*): 2 at once, 2 are on hosts" in explain(bench.state, bench.state.jobs[1])
-        assert "limit of user bob: 4 at once, 4 are on hosts" in explain(bench.state, bench.state.jobs[2])
+        assert "the limit of each user (*) is 2 tasks at once, and 2 are running" in explain(
+            bench.state, bench.state.jobs[1]
+        )
+        assert "the limit of user bob is 4 tasks at once, and 4 are running" in explain(
+            bench.state, bench.state.jobs[2]
+        )
 
     def test_of_a_group(self, bench):
         """What asks for it."""

@@ -78,9 +78,7 @@ def test_memory_is_shared_out(bench):
     job = bench.submit(5, memory_bytes=3 * GIB)
 
     assert len(bench.dispatch()) == 2
-    assert f"h1: fits, but {6 * GIB} of {8 * GIB} bytes of memory are taken, a task needs {3 * GIB}" in explain(
-        bench.state, job
-    )
+    assert "h1: fits, but 6 GiB of 8 GiB of memory are taken, a task needs 3 GiB" in explain(bench.state, job)
     bench.finish((1, 0, 1))
     assert len(bench.dispatch()) == 1
     assert bench.state.hosts["h1"].taken == {"memory_bytes": 6 * GIB}
@@ -187,7 +185,7 @@ def test_parts_of_a_cpu_share_a_slot(bench):
     bench.submit(1)
     bench.submit(9, cpus=0.1, priority=-1)
     assert len(bench.dispatch()) == 8
-    assert "h1: fits, but 2 of 2 slots are taken, a task needs 0.25" in explain(bench.state, bench.state.jobs[1])
+    assert "h1: fits, but 2 of 2 CPUs are taken, a task needs 0.25" in explain(bench.state, bench.state.jobs[1])
     bench.finish(*[(1, task, 1) for task in range(5)])
     bench.cancel(1)
     assert [ref[0] for _, ref in bench.dispatch()] == [2, 3, 3]

@@ -89,11 +89,11 @@ def test_explained_way_by_way(bench):
     job = bench.submit(3, gpus=1, alternatives=(Alternative(cpus=3),))
     bench.dispatch()
     full = "h1: fits, but 1 of 1 GPU are taken, a task needs 1"
-    assert f"{full}; alternative 1: fits, but 4 of 4 slots are taken, a task needs 3" in explain(bench.state, job)
-    assert needs_line(job) == "needs: (1 slot, 1 GPU) or (3 slots)"
-    assert "runs as its job says first: 1 slot, 1 GPU" in explain(bench.state, job, 0)
-    assert "runs as alternative 1: 3 slots" in explain(bench.state, job, 1)
-    assert "h1: has 4 slots, a task needs 9; alternative 1: has 0 tape, a task needs 1" in explain(
+    assert f"{full}; alternative 1: fits, but 4 of 4 CPUs are taken, a task needs 3" in explain(bench.state, job)
+    assert needs_line(job) == "needs: (1 CPU, 1 GPU) or (3 CPUs)"
+    assert "runs as its job says first: 1 CPU, 1 GPU" in explain(bench.state, job, 0)
+    assert "runs as alternative 1: 3 CPUs" in explain(bench.state, job, 1)
+    assert "h1: offers 4 CPUs, a task needs 9; alternative 1: has 0 tape, a task needs 1" in explain(
         bench.state, bench.submit(1, cpus=9, alternatives=(Alternative(resources={"tape": 1}),))
     )
 
@@ -106,7 +106,7 @@ def test_quotas_count_what_was_taken(bench):
     assert len(bench.dispatch()) == 4
     assert ways_of(job) == [0, 0, 1, 1]
     assert bench.state.quotas.used["tag", "t"] == {"gpus": 100, "slots": 6}
-    assert "quota of tag t: at most 7 slots at once, 6 are in use, a task needs 1" not in explain(bench.state, job)
+    assert "the quota of tag t is 7 CPUs, with 6 in use, and a task needs 1" not in explain(bench.state, job)
     bench.check_snapshot()
     bench.ok(SetJobs("", (job.id,), bench.tick(), tags=("u",)))
     assert bench.state.quotas.used == {("user", ""): {"gpus": 100, "slots": 6}, ("tag", "u"): {"gpus": 100, "slots": 6}}

@@ -251,19 +251,22 @@ def test_what_is_missing_is_explained(bench):
     bench.submit(1)
     bench.dispatch()
     job = bench.submit(6, gang=-1)
-    assert "a gang of 6 needs 6 slots at once: 5 are free on hosts that fit, room for 5 of its tasks" in explain(
+    assert "a gang of 6 needs 6 CPUs at once: 5 are free on hosts that fit, room for 5 of its tasks" in explain(
         bench.state, job
     )
     wide = bench.submit(3, gang=-1, cpus=3)
     never = "never, as it is now; the hosts that fit have room for 2 of its tasks when all are free"
-    assert f"a gang of 3 needs 9 slots at once: {never}" in explain(bench.state, wide)
+    assert f"a gang of 3 needs 9 CPUs at once: {never}" in explain(bench.state, wide)
     bench.ok(c.SetLimit("", "user", "*", 5, bench.tick()))
-    limit = "limit of each user (*): 5 at once, 1 are on hosts; a gang of 6 starts at once"
+    limit = "the limit of each user (*) is 5 tasks at once, and 1 is running; a gang of 6 starts at once"
     assert limit in explain(bench.state, job)
     bench.ok(c.SetLimit("", "user", "*", None, bench.tick()))
     bench.finish((1, 0, 1))
-    assert "a gang of 6 needs 6 slots at once: there is room for it" in explain(bench.state, job)
+    assert "a gang of 6 needs 6 CPUs at once: there is room for it" in explain(bench.state, job)
     limited = bench.submit(4, gang=2, max_running=3)
     bench.cancel(job.id, wide.id)
     bench.dispatch()
-    assert explain(bench.state, limited)[1] == "2 of its tasks run, its own limit is 3, and a gang of 2 starts at once"
+    assert (
+        explain(bench.state, limited)[1]
+        == "the limit of the job is 3 tasks at once, and 2 are running; a gang of 2 starts at once"
+    )

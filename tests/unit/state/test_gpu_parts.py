@@ -264,7 +264,7 @@ def test_a_quota_of_parts(bench):
     bench.host("h1", slots=99, gpus=9)
     job = bench.submit(9, gpus=0.1, user="ann")
     assert len(bench.dispatch()) == 3
-    assert "quota of user ann: at most 0.3 GPUs at once, 0.3 are in use, a task needs 0.1" in explain(bench.state, job)
+    assert "the quota of user ann is 0.3 GPUs, with 0.3 in use, and a task needs 0.1" in explain(bench.state, job)
     assert in_words("gpus", 250) == "2.5 GPUs"
 
 

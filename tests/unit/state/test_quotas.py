@@ -28,7 +28,7 @@ def test_slots_of_a_user(bench):
     wide, small = bench.submit(2, cpus=2, user="ann"), bench.submit(2, user="ann")
     bench.submit(3, user="bob")
     assert jobs_of(bench.dispatch()) == [1, 2, 3, 3, 3]
-    reason = "quota of user ann: at most 3 slots at once, 3 are in use, a task needs 2"
+    reason = "the quota of user ann is 3 CPUs, with 3 in use, and a task needs 2"
     assert reason in explain(bench.state, wide)
     bench.finish((small.id, 0, 1))
     assert jobs_of(bench.dispatch()) == [2]
@@ -80,7 +80,7 @@ def test_gangs_fit_whole(bench):
     quota(bench, "user", "*", {"slots": 5})
     gang = bench.submit(6, gang=3)
     assert len(bench.dispatch()) == 3
-    assert "3 are in use, a gang of 3 needs 3" in "; ".join(explain(bench.state, gang))
+    assert "with 3 in use, and a gang of 3 needs 3" in "; ".join(explain(bench.state, gang))
 
 
 def test_the_log_refuses_what_an_older_plan_says(bench):
