@@ -24,6 +24,7 @@ class WorkerTask(NamedTuple):
     gpus: str  #: as CUDA_VISIBLE_DEVICES names them
     variables: dict[str, str]
     job_key: int  #: of the `WorkerJob`
+    source_results: bytes = b""  #: see `shipping/source_results.py`
 
 
 class Outcome(NamedTuple):

@@ -55,6 +55,7 @@ from depalma.shipping import (
     results,
     script,
     script_classes,
+    source_results,
 )
 
 if TYPE_CHECKING:
@@ -298,6 +299,7 @@ class Worker:
     def _call(self, task: WorkerTask) -> Any:
         job, argument = self.jobs[task.job_key], task.argument
         self._enter_task(task, job)
+        source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
         own, args, kwargs = script.load(argument) if argument else (None, (), {})
