@@ -38,11 +38,14 @@ class WorkerKey(NamedTuple):
     person: str = ""  #: the user, if a personal token has authenticated the name
     user_code: tuple[str, ...] = ()  #: digests of the code that came with the call
     python: str = ""  #: the key of a project's environment, or the path of an interpreter; empty = the agent's
+    source: tuple[str, ...] = ()  #: the digest of a project's snapshot, and its directories on `sys.path`
 
     @property
     def of_fork_server(self) -> WorkerKey:
         """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
-        return self._replace(isolated=False, user_code=()) if self.isolated or self.user_code else self
+        if self.isolated or self.user_code or self.source:
+            return self._replace(isolated=False, user_code=(), source=())
+        return self
 
     @property
     def start_variables(self) -> dict[str, str]:
@@ -55,7 +58,9 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
     environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
     python = python_of(spec, authenticated=bool(user))
-    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), user, python=python)
+    project = spec.project
+    source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()
+    return WorkerKey(code_index, spec.user, environment, is_isolated(spec), user, python=python, source=source)
 
 
 @lru_cache(maxsize=8)

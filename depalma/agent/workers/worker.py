@@ -43,6 +43,7 @@ from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_snapshot import ObjectSnapshot
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
+from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.log_levels import LOG_LEVELS
@@ -117,6 +118,7 @@ class Worker:
         self.pid = os.getpid()
         self._code_dir = sys.path[0]
         self._entered: WorkerJob | None = None
+        self._project: ProjectCopy | None = None
         self._libraries = libraries
         self._baseline: Baseline | None = None
         self._usage = UsageMeter()
@@ -222,6 +224,8 @@ class Worker:
             loss = self._output.take_loss()
             if loss is not None:
                 outcome = _with_lost_output(outcome, loss)
+        if self._project is not None:
+            self._project.clean(time() - started_at)
         left_files = self._renew_scratch(task.keep_scratch)
         self._tell_modules()
         ref = task.job, task.task, task.attempt
@@ -272,6 +276,8 @@ class Worker:
     def _tell(self, found: list[tuple[str, str]]) -> None:
         tree = self._code_dir + "/"
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
+        if self._project is not None:  # A fork server outlasts edits of the project.
+            found = [(name, file) for name, file in found if not file.startswith(self._project.top)]
         libraries = [name for name, file in found[:_MODULES] if not file.startswith(tree)]
         own = [name for name, file in found[:_MODULES] if file.startswith(tree)]
         self._say("learnt", libraries, own)
@@ -309,10 +315,13 @@ class Worker:
 
     def _enter(self, job: WorkerJob) -> None:
         """Sets up what the tasks of a job share. Errors: OSError, ValueError."""
+        if SOURCE_TREE in job.environment:  # All jobs of a worker have the same snapshot.
+            self._project = self._project or ProjectCopy(self.scratch, job.environment)
+            job.environment.update(self._project.variables)
         self._environment.replace(self._task_variables, {})
         self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.
-            add_python_path(job.python_path, relative=False)
+            add_python_path(job.environment.get("PYTHONPATH", ""), relative=False)
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
         self._attempt_and_fence = None
@@ -341,10 +350,13 @@ class Worker:
         if variables != self._task_variables:
             environment.replace(self._task_variables, variables)
             self._task_variables = variables
+        directory = job.cwd or self.scratch
+        if self._project is not None and not job.cwd:
+            directory = self._project.start_in_scratch if task.inputs else self._project.start
         try:
-            os.chdir(job.cwd or self.scratch)
+            os.chdir(directory)
         except OSError as error:
-            raise RuntimeError(f"working directory {job.cwd or self.scratch}: {error.strerror}") from None
+            raise RuntimeError(f"working directory {directory}: {error.strerror}") from None
         if job.python_path:  # What a relative entry means depends on the task's working directory.
             add_python_path(job.python_path, relative=True)
 

@@ -17,6 +17,7 @@ from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.output_pipes import SUFFIXES
 from depalma.agent.workers.output_reader import OutputReader
 from depalma.model import AttemptRef, JobSpec, Payload, Report
+from depalma.model.nesting import TASK_ID
 from depalma.model.output_tail import OutputTail
 from depalma.model.working_directory import DirectoryReport
 
@@ -231,6 +232,9 @@ def task_variables(attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
         b"DEPALMA_FENCE": b"%d" % attempt.argument.fence,
         b"DEPALMA_SCRATCH": os.fsencode(scratch),
     }
+    if attempt.job.spec.indices:
+        variables[TASK_ID.encode()] = b"%d.%d" % attempt.ref[:2]
+        variables[b"DEPALMA_TASK_INDEX"] = b"%d" % attempt.job.spec.indices[attempt.ref[1]]
     if attempt.argument.gpus:
         variables[b"CUDA_VISIBLE_DEVICES"] = variables[b"DEPALMA_GPUS"] = gpus_of(attempt).encode()
         # So that the numbers mean the same GPUs as in nvidia-smi, which measures their load.
