@@ -17,16 +17,23 @@ from depalma.state.jobs import Job
 from depalma.state.task_states import CANCELLED, SUCCEEDED
 
 _MAY_RUN = re.compile(b"[^%c%c]" % (SUCCEEDED, CANCELLED))
+_NOT_SUCCEEDED = re.compile(b"[^%c]" % SUCCEEDED)
+_ANY = re.compile(b".", re.DOTALL)
 
 
 def payloads_of_job(job: Job) -> Iterator[Payload]:
     """Yields the function and the packed arguments whose attachments the job needs."""
-    if job.spec.kind != "function" or (job.is_final and (job.cancelled or not _MAY_RUN.search(job.states))):
+    may_run = _MAY_RUN
+    if not job.spec.durable:  # a result that is lost is computed again
+        may_run = _ANY
+    elif job.sources is not None:  # a retry of a source brings back the tasks that were cancelled because of it
+        may_run = _NOT_SUCCEEDED
+    if job.spec.kind != "function" or (job.is_final and (job.cancelled or not may_run.search(job.states))):
         return
     if job.spec.function_pickle is not None:
         yield job.spec.function_pickle
     for first, count, payload in job.chunks:
-        if job.spec.gang or _MAY_RUN.search(job.states, first, first + count):  # a gang runs again as a whole
+        if job.spec.gang or may_run.search(job.states, first, first + count):  # a gang runs again as a whole
             yield payload
 
 

@@ -13,11 +13,12 @@ from bisect import bisect_left
 
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
-from depalma.event_loop import sleep_aligned
+from depalma.event_loop import in_slices, sleep_aligned
 from depalma.jobarchive.record import parts
 from depalma.leader.context import LeaderContext
 from depalma.state.commands import ForgetJobs
 from depalma.state.jobs import Job
+from depalma.state.queue.sources import needed_jobs
 
 log = logging.getLogger(__name__)
 
@@ -92,6 +93,8 @@ class JobRetention:
         for start in range(0, len(jobs), _SLICE):
             finished += [job for job in jobs[start : start + _SLICE] if job.is_final]
             await asyncio.sleep(0)
+        needed = await in_slices(needed_jobs(self._context.state))
+        finished = [job for job in finished if job.id not in needed]
         # A job may have been retried or forgotten during these pauses.
         return sorted((job for job in finished if job.is_final and job.id in known), key=_ended_at)
 
