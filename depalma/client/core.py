@@ -16,8 +16,10 @@ from depalma.client.contexts import ConnectionSettings
 from depalma.client.futures import PendingFutures
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request, Response
+from depalma.client.project.client_projects import ClientProjects
 from depalma.client.result_download import Downloaded
 from depalma.client.single_calls import SingleCalls
+from depalma.client.specs import PreparedJob
 from depalma.client.stream import ResultStream
 from depalma.errors import DepalmaError
 from depalma.model import Payload
@@ -46,11 +48,13 @@ class ClientCore:
         deadline_s: float = DEADLINE_S,
         patience_s: float = PATIENCE_S,
         echo: bool | None = None,
+        project_options: dict[str, object] | None = None,
     ) -> None:
         self._settings = settings
         self.endpoints = Endpoints(settings.masters)
         self.connections = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
         self.stream = ResultStream(self.connections, patience_s=patience_s, echo=echo)
+        self.projects = ClientProjects(" ".join(settings.masters), project_options or {})
         self.executors: lifetime.WeakList[Executor] = lifetime.WeakList()
         self.closed = False
         self.given_up = False  #: the end of the program does not wait for it
@@ -93,6 +97,10 @@ class ClientCore:
     def run(self, call: ApiCall[T]) -> T:
         """Returns the result of a call of the API."""
         return api_call.run(call, self.request)
+
+    def with_project(self, prepared: PreparedJob, *, in_loop: bool = False) -> PreparedJob:
+        """Returns a job with its project, if it has one, once the cluster has that."""
+        return self.projects.attach(prepared, self.run, in_loop=in_loop)
 
     def flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
         """Returns whether all submitted calls were sent in time."""

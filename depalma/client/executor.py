@@ -246,7 +246,7 @@ class Executor(StandardExecutor):
         """Returns the job without tasks. If the first call is of a plain function, that becomes the job's own."""
         with self._lock:
             if self._prepared is None:
-                prepared = specs.function_job(fn, [], is_open=True, options=self._options)
+                prepared = self._core.with_project(specs.function_job(fn, [], is_open=True, options=self._options))
                 if self._initializer is not None:
                     spec = replace(prepared.spec, env=prepared.spec.env | self._initializer.env)
                     prepared = replace(prepared, spec=spec, function=b"")

@@ -78,7 +78,7 @@ class Graph(JobGraph):
 
         Errors: GraphError for a name that is not there; Rejected, which names the cycle if there is one.
         """
-        prepared_jobs = resolved(self._jobs)
+        prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs))
         core_of(self._client).check_futures(one for job in prepared_jobs.values() for one in job.pickles)
         ids = core_of(self._client).run(calls.submit_graph(list(prepared_jobs.values())))
         expect_notices(core_of(self._client), prepared_jobs.values(), ids)
@@ -86,6 +86,11 @@ class Graph(JobGraph):
             name: JobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
+
+
+def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str, PreparedJob]:
+    """Returns the jobs of a graph with their projects. They share the snapshot that is taken for the first."""
+    return {name: core.with_project(jobs[name], in_loop=position > 0) for position, name in enumerate(jobs)}
 
 
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:

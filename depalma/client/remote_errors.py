@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import pickle
 import re
-import shlex
 import sys
 from functools import partial
 
+from depalma.model import missing_modules
 from depalma.shipping import exception_parts, installed, results
 from depalma.shipping.exception_parts import add_note, set_field
 
@@ -23,7 +24,7 @@ def remote_exception(data: bytes, host: str, traceback: str) -> BaseException | 
         # One that has a note of ours comes from a task that this task submitted, and is about another host.
         is_new = not any(str(note).startswith("On ") for note in getattr(error, "__notes__", ()))
         if isinstance(error, ModuleNotFoundError) and error.name and is_new:
-            text = f"{error.msg} on {host}. {_advice(error.name, python, details['installer'])}"
+            text = f"{error.msg} on {host}. {_advice(error.name, python, details.get('project', ''))}"
             set_field(error, "msg", text)
             set_field(error, "args", (text,))
         if is_new and (name := _missing_global(error, traceback)):
@@ -62,13 +63,12 @@ def _of_older_worker(data: bytes, traceback: str) -> BaseException | None:
     return value if isinstance(value, BaseException) else None
 
 
-def _advice(module: str, python: str, installer: list[str]) -> str:
+def _advice(module: str, python: str, project: str) -> str:
     top = module.partition(".")[0]
     if top in sys.stdlib_module_names:
         return f"Its Python {python} lacks this part of the standard library; this program runs on {results.PYTHON}."
     requirement = installed.requirement_for(module)
-    command = shlex.join([*installer, requirement or top])
-    how = f"install it there with `{command}`, or on all hosts with `depalmactl code run -- {command}`"
+    how = missing_modules.advice(requirement or top, json.loads(project) if project else None, in_python=True)
     if requirement:
         return f"It belongs to the package {requirement}: {how}."
-    return f"If it is a package, {how}. If it is your own, name it in an import statement or use `depalmactl code add`."
+    return f"If it is a package, {how}. If it is your own, name it in an import statement."

@@ -15,6 +15,7 @@ from importlib.machinery import PathFinder
 from typing import Any
 
 from depalma.errors import RemoteError
+from depalma.model.nesting import JOB_PROJECT
 from depalma.shipping import bundle, loading
 
 Dumps = Callable[[object], bytes]
@@ -46,7 +47,8 @@ def take_apart(error: BaseException, dumps: Dumps) -> dict[str, Any]:
     if not any(isinstance(one, ModuleNotFoundError) for one in found):
         return {"exceptions": records}
     pip, uv = [sys.executable, "-m", "pip", "install"], ["uv", "pip", "install", "--python", sys.executable]
-    return {"exceptions": records, "installer": pip if PathFinder.find_spec("pip") else uv}
+    installer = pip if PathFinder.find_spec("pip") else uv  # for clients before 0.4
+    return {"exceptions": records, "installer": installer, "project": os.environ.get(JOB_PROJECT, "")}
 
 
 def contents_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:

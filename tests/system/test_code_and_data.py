@@ -137,7 +137,7 @@ with depalma.Client() as client, client.executor() as executor:
 
 def test_a_script_with_modules_and_an_editable_package(run: Run) -> None:
     missing, not_sent = run(SCRIPT, PROJECT).splitlines()
-    assert re.match(r"No module named 'only_here' on h1\. .* pip install .*rare==1\.5`", missing)
+    assert re.match(r"No module named 'only_here' on h1\. .* packages=..rare==1\.5", missing)
     assert not_sent.startswith("lab/tls.key was not sent with your code: it is hidden, looks like a secret")
 
 

@@ -98,6 +98,8 @@ def jobs_after_problem(state: ClusterState, spec: JobSpec) -> CommandRejected | 
 
 def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> CommandRejected | None:
     """Refuses to wait for single members of gangs: one that has succeeded may run again."""
+    if any(one.each and named(one.job).indices != spec.indices for one in spec.after):
+        return bad_field("after.each", True, "for an array with gaps, only if both jobs have the same indices")
     gang = next((one.job for one in spec.after if one.each and named(one.job).gang), None)
     return bad_field("after.each", True, f"false for job {gang}, whose tasks are in gangs") if gang else None
 

@@ -128,8 +128,8 @@ def test_a_missing_module_names_package_host_and_command() -> None:
     here = arrived(ModuleNotFoundError("No module named 'yaml'", name="yaml"))
     assert (type(here), here.name) == (ModuleNotFoundError, "yaml")
     assert str(here).startswith("No module named 'yaml' on h1. ")
-    assert "pip install " in str(here)
-    assert f"pyyaml=={metadata.version('pyyaml')}`" in str(here).lower()
+    assert 'Client(project=".")' in str(here)
+    assert f'packages=["pyyaml=={metadata.version("pyyaml")}"]' in str(here).lower()
 
 
 def test_what_another_python_made_names_both_versions(of_the_host: Any, monkeypatch: pytest.MonkeyPatch) -> None:
