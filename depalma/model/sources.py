@@ -47,4 +47,5 @@ def source_jobs(groups: Iterable[SourceGroup]) -> set[int]:
 
 def jobs_read_by(spec: JobSpec) -> set[int]:
     """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
-    return source_jobs(spec.sources)
+    with_files = {dependency.job for dependency in spec.after if dependency.files and dependency.job > 0}
+    return source_jobs(spec.sources) | with_files

@@ -15,6 +15,10 @@ LEAST_BYTES = 1 << 20
 
 def data_of(spec: JobSpec) -> tuple[str, ...]:
     """Returns the digests of what a host has to fetch before it runs tasks of the job, if that is much."""
+    data_sets = [data.tree for data in spec.data if data.tree is not None]
+    if data_sets:
+        # The largest alone decides. Inputs are new with most jobs, so no host would have everything.
+        return (max(data_sets, key=lambda tree: tree.size_bytes).digest,)
     files: tuple[str, ...] = ()
     for payload in (spec.inputs, spec.function_pickle):
         if payload is not None and payload.digest and payload.size_bytes >= LEAST_BYTES:
