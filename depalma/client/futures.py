@@ -343,7 +343,7 @@ class LoneFuture(TaskFuture[R]):
 
     def __init__(self, fetcher: Fetcher, cancel_remotely: Callable[[int], None]) -> None:
         super().__init__(lambda job, _: cancel_remotely(job))
-        self._fetcher: Fetcher = getattr(fetcher, "__self__", fetcher)  # the clients still pass its `with_data`
+        self._fetcher = fetcher
         self._answered: threading.Event | None = None  #: of a call that is sent in the background
 
     def _await_job(self) -> None:

@@ -1,5 +1,7 @@
 """Places the first tasks of a submission before it is applied, so that one log entry holds both. [pure]
 
+The same is done for the next task of a chain, in the entry with the result that it waits for.
+
 Only where no question of order arises: the queue is empty, and no task lends its slot. The result is then what
 `dispatcher.plan` would decide one commit later. Everything else is left to that.
 """
@@ -9,13 +11,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from heapq import heappop, heapreplace
 
-from depalma.model import JobSpec
+from depalma.model import JobSpec, Report
 from depalma.model.environments import environment_key
 from depalma.model.nesting import PARENT
-from depalma.scheduler.data_locality import data_of
+from depalma.model.sources import SourceGroup
+from depalma.scheduler.data_locality import LEAST_BYTES, data_of
+from depalma.scheduler.near_results import large_results
 from depalma.scheduler.placement import HostOffer, HostPool, choice
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, AssignTasks, SubmitJob
+from depalma.state.commands import AddTasks, AssignTasks, FinishTasks, SubmitJob
+from depalma.state.jobs import Job
 from depalma.state.queue.ready_jobs import JobClass
 from depalma.state.queue.resource_requests import ResourceRequest, request_of
 
@@ -69,6 +74,28 @@ class FirstTasks:
         self._place(pool, request, job_id, range(first, first + count))
         return pool.commands(command.at, term)
 
+    def plan_next(
+        self, state: ClusterState, hosts: Mapping[str, HostOffer], command: FinishTasks, term: int
+    ) -> list[AssignTasks]:
+        """Does the same for a single success that releases a single task, and nothing else."""
+        if len(command.reports) != 1 or state.ready or state.nested.waiting(state.jobs, state.hosts):
+            return []
+        (report,) = command.reports
+        released = _released_by(state, report)
+        if released is None or command.host not in state.hosts:
+            return []
+        job, group = released
+        attempt = state.hosts[command.host].attempts.get((report.job, report.task, report.attempt))
+        is_large = report.result is not None and report.result.size_bytes >= LEAST_BYTES
+        # The pool can be told of slots that are about to be free, but not of memory and GPUs.
+        if attempt is None or job.request.needs or is_large or large_results(state, group.sources):
+            return []
+        freed = {command.host: state.jobs[report.job].request_of(attempt).slots}
+        pool = HostPool(state, hosts, freed, ahead=False)
+        task = job.first + group.first
+        self._place(pool, job.request, job.id, range(task, task + 1))
+        return pool.commands(command.at, term)
+
     def _place(self, pool: HostPool, request: ResourceRequest, job: int, tasks: range) -> None:
         """Gives each task to the best host that has room for it, until no host has."""
         if self._job_class is None or self._job_class.request != request:
@@ -86,6 +113,24 @@ class FirstTasks:
             best.refs(request).append((job, task, 1))
             heapreplace(choices, choice(best, request))
             task += 1
+
+
+def _released_by(state: ClusterState, report: Report) -> tuple[Job, SourceGroup] | None:
+    """Returns the job and the group of the one task that a report lets start, if no other task could come first."""
+    dependents = state.dependents
+    waiters = dependents.results.by_job.get(report.job, {}).get(report.task, ())
+    if report.outcome != "succeeded" or len(waiters) != 1:
+        return None
+    if report.job in dependents.whole or report.job in dependents.each:
+        return None
+    (waiter,) = waiters
+    source, job = state.jobs[report.job], state.jobs[waiter.job]
+    assert job.sources is not None
+    group = job.sources.groups[waiter.group]
+    if source.queued > source.blocked or job.queued > job.blocked:  # These wait for their job's `max_running`.
+        return None
+    is_released = group.count == 1 and len(job.sources.missing[waiter.group]) == 1
+    return (job, group) if is_released and _is_plain(job.spec) else None
 
 
 def _is_plain(spec: JobSpec) -> bool:

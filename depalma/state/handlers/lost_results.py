@@ -6,20 +6,15 @@ misses its own arguments, the same happens to these, and so on back to results t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from depalma.model import Report
 from depalma.model.sources import BLOB_IS_LOST, Source, SourceGroup
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CommandRejected
+from depalma.state.commands import Applied, CommandRejected, RecomputeResult
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job
 from depalma.state.queue import sources
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import LOST
-
-if TYPE_CHECKING:
-    from depalma.state.commands import RecomputeResult
 
 #: Unless `lost_retries` says otherwise. Without a limit, results that push each other off a small disk never end.
 MOST_LOSSES = 10
