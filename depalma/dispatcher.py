@@ -26,16 +26,19 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from copy import copy
+from functools import partial
 from heapq import heapify, heappop, heapreplace
 from itertools import chain, filterfalse
 from math import inf
 
 from depalma.model import AttemptRef
 from depalma.scheduler.backfill import reserve
+from depalma.scheduler.call_series import series_of
 from depalma.scheduler.data_locality import data_of
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
 from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
+from depalma.scheduler.near_results import large_results, nearest
 from depalma.scheduler.pauses import JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
@@ -82,6 +85,9 @@ def plan_in_steps(
     waiting = waiting_tasks(state, hosts)
     if waiting:  # parents are not queued ahead: all of them would start, each in the slot of the one before
         parents = {task.job.id for task in waiting}
+        series = {series_of(task.job.spec) for task in waiting} - {None}
+        if series:
+            parents.update(job for job in mean_s if job in state.jobs and series_of(state.jobs[job].spec) in series)
         mean_s = {job: mean for job, mean in mean_s.items() if job not in parents or mean > AHEAD_S}
     last_short = _last_short(state, mean_s)
     pool = HostPool(state, hosts, slots_by_host(waiting), ahead=last_short is not None)
@@ -431,16 +437,20 @@ class _Round:
         job_id, first, histories = job.id, job.first, job.histories
         choices = self._choices(alternative)
         near = self._near(job, request, choices) if mean_s is None else []
-        is_near = False
         placed = 0
         position, positions = cursor.position, cursor.positions
         while placed < most and position >= 0:
             if near:
                 candidate, is_near = self._choose_near(choices, near, request)
             else:
-                candidate = self._choose(choices, request, mean_s)
+                candidate, is_near = self._choose(choices, request, mean_s), False
             if candidate is None:
                 break
+            results = large_results(self.state, job.sources.of_task(position)) if job.sources else None
+            if results:
+                best, fitting = candidate, self.state.host_index.of(alternative, self.state.hosts)
+                candidate = nearest(pool, request, fitting, best, results, partial(self._has_room, request, mean_s))
+                is_near = candidate is not best
             history = histories.get(position) if histories else None
             ref = (job_id, first + position, history.last + 1 if history else 1)
             candidate.used += slots
@@ -497,23 +507,23 @@ class _Round:
 
         Hosts only ever get fuller in a round, so an entry that is out of date stands too early, never too late.
         """
-        slots = request.slots
         while choices:
             entry = choices[0]
             candidate = entry[5]
-            room = candidate.limit if mean_s is None else candidate.limit + self._ahead(candidate, mean_s)
-            used = candidate.used
-            # A wide task may have a host that has nothing else of ours, however busy it is.
-            if (used and used + slots > room) or not self._may_take(candidate, request):
+            if not self._has_room(request, mean_s, candidate):
                 heappop(choices)
-            elif used / candidate.limit != abs(entry[2]):
+            elif candidate.used / candidate.limit != abs(entry[2]):
                 heapreplace(choices, choice(candidate, request))
             else:
                 return candidate
         return None
 
-    def _may_take(self, candidate: HostCandidate, request: ResourceRequest) -> bool:
-        """Returns whether all but slots allows the task there."""
+    def _has_room(self, request: ResourceRequest, mean_s: float | None, candidate: HostCandidate) -> bool:
+        """Returns whether a host can take one more task; `mean_s` None: in a free slot."""
+        room = candidate.limit if mean_s is None else candidate.limit + self._ahead(candidate, mean_s)
+        # A wide task may have a host that has nothing else of ours, however busy it is.
+        if candidate.used and candidate.used + request.slots > room:
+            return False
         if request.needs and not candidate.host.has_room(request.needs, candidate.taken):
             return False
         return candidate.reserved is None or candidate.reserved.admits(request, candidate, self.now)

@@ -257,6 +257,10 @@ class Master:
             self.rates.note_submitted(command.spec.count)
         elif isinstance(command, SubmitGraph):
             self.rates.note_submitted(sum(spec.count for spec in command.specs))
+            assert isinstance(outcome.value, tuple | list)
+            for job in filter(None, map(self.state.jobs.get, outcome.value)):
+                if not job.is_final:
+                    self.rates.series.add(job.id, job.spec)
         elif isinstance(command, AddTasks):
             self.rates.note_submitted(command.count)
         return outcome

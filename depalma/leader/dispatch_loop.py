@@ -22,7 +22,7 @@ from depalma.model import AttemptRef
 from depalma.scheduler.first_tasks import FirstTasks
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
-from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, SubmitJob
+from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, FinishTasks, SubmitJob
 from depalma.state.steps import Steps
 
 log = logging.getLogger(__name__)
@@ -65,6 +65,13 @@ class DispatchLoop:
         ):
             return []
         return self._first_tasks.plan(context.state, self._host_capacity.now(), command, context.term, authenticated)
+
+    def next_assignments(self, command: FinishTasks) -> list[AssignTasks]:
+        """Returns the assignment of the task that waits for a result."""
+        context = self._context
+        if not context.state.dependents.results.by_job or self._sessions.review.pauses.by_job:
+            return []
+        return self._first_tasks.plan_next(context.state, self._host_capacity.now(), command, context.term)
 
     def send_first_assignment(self, command: AssignTasks, outcome: object) -> None:
         """Sends the agent those tasks of an applied first assignment that the state has accepted."""

@@ -35,6 +35,7 @@ from depalma.state.commands import (
     AnyCommand,
     AssignTasks,
     CloseJob,
+    FinishTasks,
     HostLost,
     HostSuspect,
     LagCode,
@@ -112,6 +113,8 @@ class LeaderServices:
 
     def first_assignments(self, command: AnyCommand, *, authenticated: bool = False) -> list[AssignTasks]:
         """Returns what to propose right after a command that will be the next one to be applied."""
+        if self._tasks and isinstance(command, FinishTasks):
+            return self._dispatch_loop.next_assignments(command)
         if not (self._tasks and isinstance(command, SubmitJob | AddTasks)):
             return []
         return self._dispatch_loop.first_assignments(command, authenticated)

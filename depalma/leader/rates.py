@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 
 from depalma.model import Report
+from depalma.scheduler.call_series import CallSeries
 
 #: Weight of a new batch in the moving average: run times change slowly, and outliers should not dominate.
 _WEIGHT = 0.2
@@ -43,6 +44,7 @@ class Rates:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.mean_s: dict[int, float] = {}  #: job → mean run time of its tasks
+        self.series = CallSeries(self.mean_s)
         self.finished_total = 0
         self.submitted_total = 0
         self._finished = _Window(clock)
@@ -52,6 +54,7 @@ class Rates:
         """Starts a new leadership without old run times: those of jobs that have ended meanwhile would never be
         dropped."""
         self.mean_s.clear()
+        self.series = CallSeries(self.mean_s)
 
     def note_reports(self, reports: Iterable[Report]) -> None:
         """Counts reports and their run times."""
@@ -66,6 +69,7 @@ class Rates:
             mean = total / count
             known = self.mean_s.get(job)
             self.mean_s[job] = mean if known is None else known + _WEIGHT * (mean - known)
+            self.series.note_run_time(job, mean)
         self.finished_total += number
         self._finished.add(number)
 
@@ -77,6 +81,7 @@ class Rates:
     def forget_job(self, job: int) -> None:
         """Forgets a job that has ended."""
         self.mean_s.pop(job, None)
+        self.series.forget(job)
 
     def finished_per_s(self) -> float:
         """Returns tasks finished a second, over the last ten seconds."""
