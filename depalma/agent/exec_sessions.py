@@ -21,12 +21,12 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.worker_key import is_isolated
 from depalma.agent.files.agent_directory import UNTRUSTED
+from depalma.agent.files.project_source import start_directory
 from depalma.agent.host import owner_activity
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, ProcessExit
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
-from depalma.agent.workers.worker_handle import task_variables
 from depalma.model import AttemptRef
 from depalma.model import exec_protocol as talk
 from depalma.model.exec_protocol import (
@@ -303,11 +303,11 @@ class ExecSessions:
         if process is None:
             raise ProtocolViolation(f"{name} does not run any more, or not yet")
         task_key, directory, marker = process
-        variables = task_variables(attempt, directory)
+        variables = self._runner.task_variables(attempt, directory)
         if frame.tty:
             variables[b"TERM"] = (frame.terminal or "xterm").encode()
         words = [os.fsencode(word) for word in frame.argv or self._shell(attempt, tty=frame.tty)]
-        cwd = attempt.job.spec.cwd or directory
+        cwd = start_directory(attempt.job.spec, directory) or directory
         isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
         self._runner.tell_environment(attempt.job, attempt.job.template.person)
         session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, tty=frame.tty)

@@ -30,6 +30,7 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.worker_key import WorkerKey, environment_of
+from depalma.agent.files import project_source
 from depalma.agent.files.agent_directory import OutputFiles, cut, empty_directory
 from depalma.agent.files.scratch_meter import Folders, ScratchMeter
 from depalma.agent.files.staging import name_of as name_of_attempt
@@ -47,6 +48,7 @@ from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirect
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
+from depalma.agent.workers.project_copy import COPY_SUFFIX
 from depalma.agent.workers.worker_handle import (
     ARGUMENT_LIMIT_BYTES,
     BadWorkerMessage,
@@ -180,7 +182,7 @@ class Runner:
 
         They replace those of the job: whoever submits from within a task may pass on all of that task's environment.
         """
-        return {
+        variables = {
             "PYTHONUNBUFFERED": "1",  # or what it prints comes at its end, and never if it is killed
             **environment_of(job.spec),
             **self.project_runtime.variables(job.spec, job.template.person),
@@ -191,6 +193,14 @@ class Runner:
             "DEPALMA_CODE_INDEX": str(job.code_index),
             "DEPALMA_CODE_DIR": self.code_dir(job.code_index),
         }
+        return project_source.with_project(variables, job.spec, self.root, job.template.person)
+
+    def task_variables(self, attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
+        """Returns the variables of a command, or of what a user runs in a task, that differ from task to task."""
+        variables, spec = task_variables(attempt, scratch), attempt.job.spec
+        if spec.project is not None and spec.project.import_paths:
+            variables |= project_source.command_paths(spec, scratch, self._command_environment(attempt.job))
+        return variables
 
     # ------------------------------------------------------------ commands
 
@@ -214,7 +224,8 @@ class Runner:
             job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
             self.commands[attempt.ref] = RunningCommand(key, attempt, slot, job_slot)
             files = (self._target(job.spec.stdout, attempt, ".out"), self._target(job.spec.stderr, attempt, ".err"))
-            extra = task_variables(attempt, f"{directory.path}/scratch/{slot}")
+            scratch = f"{directory.path}/scratch/{slot}"
+            extra, cwd = self.task_variables(attempt, scratch), project_source.start_directory(job.spec, scratch)
             if job.spec.checkpoint:
                 extra[CHECKPOINT_VARIABLE.encode()] = os.fsencode(_checkpoint_path(job, directory, str(slot)))
             if job_slot:
@@ -222,7 +233,7 @@ class Runner:
             limits = encode(limits_of(job.spec))
             inputs, keep_scratch = self.staging_paths(attempt, directory)
             request = SpawnRequest(
-                key, argv, job.key, extra, job.spec.cwd, files, slot, limits, inputs, keep_scratch, stdin, person=user
+                key, argv, job.key, extra, cwd, files, slot, limits, inputs, keep_scratch, stdin, person=user
             )
             self.link.send(("spawn", *request))
 
@@ -559,6 +570,9 @@ class Runner:
             directory = self.scratch_meter.report(ref, left_files=True)
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
+        if handle.worker_key.source:
+            self.directories.of(handle.worker_key.person).collect_slot(f"w{handle.number}{COPY_SUFFIX}")
+            self.output.clear_scratch(f"w{handle.number}{COPY_SUFFIX}", Path(f"{trash}{COPY_SUFFIX}"))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         self.emit(
             WorkerEnded(

@@ -38,7 +38,7 @@ from depalma.client.exec import ExecResult
 from depalma.client.executor import Executor
 from depalma.client.functions import Function
 from depalma.client.futures import LoneFuture
-from depalma.client.graphs import JobGraph, expect_notices, resolved
+from depalma.client.graphs import JobGraph, expect_notices, resolved, with_projects
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
 from depalma.client.job_results import JobResults
@@ -87,6 +87,9 @@ class AsyncClient(
         deadline_s: float = DEADLINE_S,
         patience_s: float = PATIENCE_S,
         echo: bool | None = None,
+        project: str | os.PathLike[str] | bool | None = None,
+        packages: Sequence[str] | None = None,
+        python: str | os.PathLike[str] | None = None,
     ) -> None:
         self._sync = Client(
             masters,
@@ -97,6 +100,9 @@ class AsyncClient(
             deadline_s=deadline_s,
             patience_s=patience_s,
             echo=echo,
+            project=project,
+            packages=packages,
+            python=python,
         )
         self._core = core_of(self._sync)
         self._deadline_s = deadline_s
@@ -118,7 +124,7 @@ class AsyncClient(
         await self._await_sources(prepared.pickles)
         if self._core.single_calls.await_sources(prepared, future):
             session = await self._prepared()
-            submitted = await self._run(calls.submit(prepared, session))
+            submitted = await self._run(calls.submit(await self._with_project(prepared, in_loop=True), session))
             self._core.single_calls.watch(future, submitted, session)
         return AsyncTaskFuture(future)
 
@@ -155,10 +161,17 @@ class AsyncClient(
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""
         return AsyncGraph(self)
 
+    async def _with_project(self, prepared: specs.PreparedJob, *, in_loop: bool = False) -> specs.PreparedJob:
+        if not self._core.projects.has_project(prepared):
+            return prepared
+        return await asyncio.to_thread(
+            self._core.with_project, prepared, in_loop=in_loop
+        )  # It reads files and runs uv.
+
     async def _start(self, prepared: specs.PreparedJob) -> AsyncJobHandle:
         await self._await_sources(prepared.pickles)
         session = await self._prepared()
-        submitted = await self._run(calls.submit(prepared, session))
+        submitted = await self._run(calls.submit(await self._with_project(prepared), session))
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":
             self._core.stream.notices.expect(submitted.id, prepared.echo)
@@ -349,7 +362,7 @@ class AsyncGraph(JobGraph):
 
     async def submit(self) -> dict[str, AsyncJobHandle]:
         """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
-        prepared_jobs = resolved(self._jobs)
+        prepared_jobs = await asyncio.to_thread(with_projects, self._client._core, resolved(self._jobs))
         await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
         ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
         expect_notices(self._client._core, prepared_jobs.values(), ids)

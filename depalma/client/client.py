@@ -64,6 +64,9 @@ class Client(
 
     `echo` says whether what functions print, warn and log is shown here; by default it is in a terminal or a notebook.
 
+    With `project="."`, jobs run in a snapshot of that directory, with its Python and packages. `project`, `packages`
+    and `python` are as in `JobOptions`, and their defaults come from `[tool.depalma]` in `pyproject.toml`.
+
     Errors of every method: NoLeader after the deadline, Rejected (refused; nothing was changed), ConfigError.
     """
 
@@ -78,9 +81,15 @@ class Client(
         deadline_s: float = DEADLINE_S,
         patience_s: float = PATIENCE_S,
         echo: bool | None = None,
+        project: str | os.PathLike[str] | bool | None = None,
+        packages: Sequence[str] | None = None,
+        python: str | os.PathLike[str] | None = None,
     ) -> None:
         chosen = contexts.resolve(masters, token, token_file, context, ca=ca)
-        super().__init__(ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo))
+        options: dict[str, object] = {"project": project, "packages": packages, "python": python}
+        super().__init__(
+            ClientCore(chosen, deadline_s=deadline_s, patience_s=patience_s, echo=echo, project_options=options)
+        )
         self.origin = chosen.origin
         self.endpoints = self._core.endpoints
         _clients.add(self)
@@ -103,7 +112,7 @@ class Client(
         background, and `future.job_id` or `flush` waits for that.
         """
         option_checks.of_call(fn, kwargs)
-        prepared = specs.function_job(fn, [(args, kwargs)], options={})
+        prepared = self._core.with_project(specs.function_job(fn, [(args, kwargs)], options={}), in_loop=True)
         future = LoneFuture(self._core, self._core.cancel_soon)
         self._core.single_calls.submit(prepared, future, at_once=lifetime.ending or self._core.closed)
         return future
@@ -163,7 +172,7 @@ class Client(
     def _start(self, prepared: specs.PreparedJob, *, watch: bool) -> JobHandle:
         self._core.check_futures(prepared.pickles)
         session = self._core.stream.prepare() if watch else ""
-        submitted = self._run(calls.submit(prepared, session))
+        submitted = self._run(calls.submit(self._core.with_project(prepared), session))
         results = None
         if watch:
             results = JobResults(submitted.id)

@@ -23,6 +23,16 @@ class JobOptions(TypedDict, total=False):
     code_index: int
     """The version of the code log that tasks import from. Default: the newest at submission."""
 
+    # Source and packages
+    project: str | os.PathLike[str] | bool
+    """A directory, such as `"."`: tasks run in a snapshot of it, with its Python and packages. `"installed"` takes the
+    packages that this program has, and False gives the job no project. Default: the client's project."""
+    packages: Sequence[str]
+    """Further packages to install, such as `["scipy>=1.14"]`. Default: none."""
+    python: str | os.PathLike[str]
+    """The path of a Python that the hosts share, with which nothing is installed; or a version such as `"3.12"`.
+    Default: the project's version, or else the agent's Python."""
+
     # Resources of each task
     cpus: float
     """CPUs for each task. Default: 1."""

@@ -89,6 +89,8 @@ class FailureReader:
 
     async def argument(self, job: Job, index: int, limit_bytes: int) -> bytes | None:
         """Returns the start of a task's argument; None if it has none, or that cannot be read."""
+        if job.spec.indices and not job.chunks:  # In an array with gaps, a task's number does not tell its index.
+            return b"index %d" % job.spec.indices[index]
         payload, position = job.argument_of(index)
         if payload is None:
             return None

@@ -1,4 +1,4 @@
-"""The parser of lists of ids, and of the indices of an array (docs/values.md). [pure]"""
+"""The parser of lists of ids (docs/values.md). [pure]"""
 
 from __future__ import annotations
 
@@ -27,9 +27,3 @@ def parse_ids(text: str) -> list[str]:
     if not found:
         raise ValueError(f"{text!r} names no job")
     return found
-
-
-def array_bounds(text: str) -> tuple[int, int, int | None] | None:
-    """Returns first index, last index and limit of `A-B` or `A-B%N`; None for any other text."""
-    match = re.fullmatch(_RANGE + r"(?:%([0-9]{1,18}))?", text.strip())
-    return (int(match[1]), int(match[2]), int(match[3]) if match[3] else None) if match else None

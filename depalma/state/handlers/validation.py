@@ -200,8 +200,8 @@ def _indices_problem(spec: JobSpec) -> CommandRejected | None:
     if not spec.indices:
         return None
     given = f"{len(spec.indices)} indices"
-    if spec.kind != "command" or spec.open or spec.arguments is not None or spec.first_index:
-        return bad_field("indices", given, "only in a closed command job without arguments and first_index")
+    if spec.kind != "command" or spec.open or spec.first_index:
+        return bad_field("indices", given, "only in a closed command job without first_index")
     if len(spec.indices) != spec.count or spec.count > MAX_LISTED_INDICES or min(spec.indices) < 0:
         return bad_field("indices", given, f"one index from 0 on for each task, at most {MAX_LISTED_INDICES}")
     return None
