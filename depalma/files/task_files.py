@@ -7,26 +7,27 @@ only if they stay inside the tree, so that nothing from outside it is sent by mi
 from __future__ import annotations
 
 import fnmatch
-import gzip
 import hashlib
 import os
 import re
 import stat
 import tarfile
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import IO, Any, NamedTuple
 
 from depalma import archive
 from depalma.archive import ArchiveError, Limits
 from depalma.files import links
+from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
 from depalma.model.names import normalised
 
-#: What the files of one task may be, unpacked. Data compresses better than code: only the size is limited.
-LIMITS = Limits(size_bytes=4 * 1024**3, members=100_000, ratio=2000, plain=False)
+#: Only the disks limit the files of a task. The ratio is beyond what gzip can reach.
+LIMITS = Limits(size_bytes=1 << 60, members=1 << 40, ratio=2000, plain=False)
 #: Packed inputs of a job: whoever submits holds them in memory.
 INPUT_BYTES = 1024**3
+_UNSUSPICIOUS_BYTES = 4 * 1024**3
 _WILDCARDS = frozenset("*?[")
 
 
@@ -71,43 +72,48 @@ class _Hashed:
 def pack(
     members: Iterable[Member], target: IO[bytes], limit_bytes: int, within: str = "", *, as_checkpoint: bool = False
 ) -> tuple[str, int]:
-    """Writes an archive of files and directories; returns its SHA-256 and size. Equal members give equal bytes.
-
-    `within`: the real path of a directory that no member may leave by a link that is put on its way meanwhile.
-    `as_checkpoint`: times of change are kept, since programs resume from their newest file; and nothing is compressed,
-    since a task waits, and weights hardly shrink.
-    Errors: ArchiveError that names the file; OSError.
-    """
+    """Does the same as `write_archive`; returns its SHA-256 and size."""
     out = _Hashed(target, limit_bytes)
-    total = 0
-    with (
-        gzip.GzipFile(fileobj=out, mode="wb", compresslevel=0 if as_checkpoint else 1, mtime=0, filename="") as packed,
-        tarfile.open(fileobj=packed, mode="w|", format=tarfile.PAX_FORMAT) as tar,
-    ):
-        for number, (name, source) in enumerate(sorted(members)):
-            if number >= LIMITS.members:
-                raise ArchiveError(f"more than {LIMITS.members} files")
-            problem = archive.name_problem(name, LIMITS.depth)
-            if problem:
-                raise ArchiveError(f"{name[:200]!r}: {problem}")
-            total += _add(tar, name, source, within, with_time=as_checkpoint)
-            if total > LIMITS.size_bytes:
-                raise ArchiveError(f"the files have more than {LIMITS.size_bytes} bytes")
+    write_archive(members, out, within, as_checkpoint=as_checkpoint)  # type: ignore[arg-type]
     return out.sha.hexdigest(), out.size_bytes
 
 
-def _add(tar: tarfile.TarFile, name: str, source: Source, within: str, *, with_time: bool) -> int:
-    """Adds a member, and returns its size."""
+def write_archive(
+    members: Iterable[Member],
+    target: IO[bytes],
+    within: str = "",
+    *,
+    as_checkpoint: bool = False,
+    progress: Callable[[int], object] | None = None,
+) -> None:
+    """Writes an archive of files and directories. Equal members give equal bytes.
+
+    `within`: the real path of a directory that no member may leave by a link that is put on its way meanwhile.
+    `as_checkpoint`: times of change are kept, since programs resume from their newest file; and nothing is compressed,
+    since a task waits. `progress` is told how many bytes were read.
+    Errors: ArchiveError that names the file; OSError.
+    """
+    packed = GzipBlocks(target, progress, compress=not as_checkpoint)
+    for name, source in sorted(members):
+        problem = archive.name_problem(name, LIMITS.depth)
+        if problem:
+            raise ArchiveError(f"{name[:200]!r}: {problem}")
+        _add(packed, name, source, within, with_time=as_checkpoint)
+    packed.write(bytes(2 * tarfile.BLOCKSIZE))  # the end of a tar archive
+    packed.finish()
+
+
+def _add(packed: GzipBlocks, name: str, source: Source, within: str, *, with_time: bool) -> None:
     info = tarfile.TarInfo(name)
     if isinstance(source, Aliased):
         info.pax_headers = {archive.ALIAS_HEADER: source.alias}
         source = source.path
     if isinstance(source, Link):
         info.type, info.linkname = tarfile.SYMTYPE, links.text_for(name, source.target)
-        tar.addfile(info)
+        packed.write(info.tobuf(tarfile.PAX_FORMAT))
     elif os.name == "nt" and source.is_dir():  # which cannot be opened there
         info.type, info.mode = tarfile.DIRTYPE, 0o755
-        tar.addfile(info)
+        packed.write(info.tobuf(tarfile.PAX_FORMAT))
     else:
         # Not blocking: a pipe that nobody writes must not hold up whoever packs. Windows has only the last of these.
         flags = sum(getattr(os, flag, 0) for flag in ("O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
@@ -117,29 +123,35 @@ def _add(tar: tarfile.TarFile, name: str, source: Source, within: str, *, with_t
                 raise ArchiveError(f"{name!r}: it is not in the scratch directory")
             if with_time:
                 info.mtime = os.fstat(fd).st_mtime
-            _add_opened(tar, info, fd)
+            _add_opened(packed, info, fd)
         finally:
             os.close(fd)
-    return info.size
 
 
-def _add_opened(tar: tarfile.TarFile, info: tarfile.TarInfo, fd: int) -> None:
+def _add_opened(packed: GzipBlocks, info: tarfile.TarInfo, fd: int) -> None:
     status = os.fstat(fd)
     info.mode = status.st_mode & (0o755 if os.name == "nt" else 0o777)  # Windows calls files writable by all
     if stat.S_ISDIR(status.st_mode):
         info.type = tarfile.DIRTYPE
-        tar.addfile(info)
+        packed.write(info.tobuf(tarfile.PAX_FORMAT))
         return
     if not stat.S_ISREG(status.st_mode):
         raise ArchiveError(f"{info.name!r}: neither a file nor a directory")
-    if status.st_size > LIMITS.size_bytes:
-        raise ArchiveError(f"{info.name!r}: the files have more than {LIMITS.size_bytes} bytes")
-    info.size = status.st_size
-    try:
-        with open(fd, "rb", closefd=False) as file:
-            tar.addfile(info, file)
-    except OSError as error:
-        raise ArchiveError(f"{info.name!r}: {error} (did it change while it was read?)") from error
+    if status.st_size > _UNSUSPICIOUS_BYTES and hasattr(os, "fstatvfs"):
+        disk = os.fstatvfs(fd)
+        if 0 < disk.f_blocks * disk.f_frsize < status.st_size:  # reading its holes could take days
+            raise ArchiveError(f"{info.name!r}: it is a sparse file of more bytes than its whole disk has")
+    info.size = left_bytes = status.st_size
+    packed.write(info.tobuf(tarfile.PAX_FORMAT))
+    if info.size >= BLOCK_BYTES:
+        packed.end_block()  # so that the file has the same blocks wherever it is in an archive
+    while left_bytes:
+        data = os.read(fd, min(left_bytes, BLOCK_BYTES))
+        if not data:
+            raise ArchiveError(f"{info.name!r}: it ends too early (did it change while it was read?)")
+        packed.write(data)
+        left_bytes -= len(data)
+    packed.write(bytes(-info.size % tarfile.BLOCKSIZE))
 
 
 # ---------------------------------------------------------------- inputs
@@ -264,8 +276,6 @@ class _Outputs:
                 continue
             if name.count("/") >= LIMITS.depth:
                 raise ArchiveError(f"{name[:200]!r}: deeper than {LIMITS.depth} directories")
-            if len(self.found) >= LIMITS.members:
-                raise ArchiveError(f"more than {LIMITS.members} files")
             path = self._directory / name
             mode = path.lstat().st_mode
             if stat.S_ISLNK(mode):

@@ -33,7 +33,7 @@ from depalma.files.trees import (
     Tree,
     fingerprint_of,
 )
-from depalma.model.manifests import Chunk, Manifest, chunk_hash
+from depalma.model.manifests import Bytes, Chunk, Manifest, chunk_hash
 
 _AVERAGE_LISTING = 128
 #: So many small files fit into one chunk, and so do as many of the longest names and links.
@@ -122,14 +122,14 @@ class TreePacker:
         self._listings: dict[bytes, list[Entry]] = {}  #: by their own hashes, and by those of their packs
         self._contents = b""
 
-    def add(self, found: Found) -> None:
-        """Adds a file, a directory or a link, in any order."""
+    def add(self, found: Found, progress: Callable[[int], object] = lambda _: None) -> None:
+        """Adds a file, a directory or a link, in any order. `progress` is told the bytes of all files so far."""
         name, status = found.name, found.status
         stamp = hash((status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino, status.st_mode))
         hashed = self._known.pop(name, None)
         if hashed is None or hashed.stamp != stamp:
             is_settled = max(status.st_mtime_ns, status.st_ctime_ns) < self._settled_before_ns
-            hashed = _hash(found, stamp if is_settled else 0)
+            hashed = _hash(found, stamp if is_settled else 0, lambda done: progress(self.size_bytes + done))
         self._hashed[hashed.entry.name] = hashed
         if found.path != f"{self._root}/{name}":
             self._elsewhere[name] = found.path
@@ -240,7 +240,7 @@ class TreePacker:
         return ArchiveError(f"{entry.name!r} changed while it was read; try again when nothing writes to it")
 
 
-def _hash(found: Found, stamp: int) -> _Hashed:
+def _hash(found: Found, stamp: int, progress: Callable[[int], object]) -> _Hashed:
     problem = name_problem(found.name, MAX_DEPTH) or ("" if found.link.isprintable() else "a link to an odd name")
     if problem:
         raise ArchiveError(f"{found.name[:200]!r}: {problem}; rename it or leave it out")
@@ -248,11 +248,15 @@ def _hash(found: Found, stamp: int) -> _Hashed:
         return _Hashed(Entry(found.name, Kind.LINK, link=found.link))
     if stat.S_ISDIR(found.status.st_mode):
         return _Hashed(Entry(found.name, Kind.DIRECTORY))
-    size_bytes = found.status.st_size
+    expected_bytes = found.status.st_size
+    chunks, size_bytes = [], 0  # counted here, since a log file may have grown
     with open(found.path, "rb") as file:
-        parts = [file.read(size_bytes)] if size_bytes <= _UNCUT_BYTES else chunking.cut(file, size_bytes)
-        chunks = [(chunk_hash(part), len(part)) for part in parts]
-    size_bytes = sum(size for _, size in chunks)  # a log file may have grown
+        parts: Iterable[Bytes]
+        parts = [file.read(expected_bytes)] if expected_bytes <= _UNCUT_BYTES else chunking.cut(file, expected_bytes)
+        for part in parts:
+            chunks.append((chunk_hash(part), len(part)))
+            size_bytes += len(part)
+            progress(size_bytes)
     kind = Kind.PROGRAM if found.status.st_mode & stat.S_IXUSR else Kind.FILE
     entry = Entry(found.name, kind, size_bytes, fingerprint_of(name for name, _ in chunks))
     if size_bytes < LARGE_BYTES:

@@ -26,3 +26,14 @@ class DataSetView(DataSet, frozen=True, kw_only=True):
     """A data set, and where it is."""
 
     hosts: tuple[str, ...] = ()  #: those that have this version, as far as the leader knows
+
+
+class DataSetAdded(Struct, frozen=True, kw_only=True):
+    """What adding a directory has done."""
+
+    name: str
+    version: int
+    files: int
+    size_bytes: int  #: of its files together
+    sent_bytes: int  #: what had to be uploaded
+    changed: bool  #: False: the files are those of the newest version, so no new one was made

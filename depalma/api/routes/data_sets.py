@@ -10,7 +10,7 @@ from depalma.api.context import Api, now
 from depalma.api.job_data import check_reader, find_data_set
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_payload
@@ -18,6 +18,7 @@ from depalma.model import Payload
 from depalma.model.data_sets import DataSet, DataSetView
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.data_sets import data_set_problem
+from depalma.state.handlers.validation import name_problem
 
 
 class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
@@ -27,7 +28,7 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     size_bytes: int = 0
 
 
-class DataSetAdded(Struct, frozen=True):
+class VersionAdded(Struct, frozen=True):
     version: int
 
 
@@ -50,7 +51,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     tree = await prepare_payload(wanted.tree, "tree", api.services.blobs)
     applied = await api.execute(replace(command, tree=tree, at=now()))
     assert isinstance(applied.value, int)
-    return api.reply(request, DataSetAdded(applied.value), status=201, version=applied.version)
+    return api.reply(request, VersionAdded(applied.value), status=201, version=applied.version)
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -62,8 +63,15 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a data set to somebody who may read it."""
-    data_set = find_data_set(api.state, request.match_info["name"])
+    """Shows a data set to somebody who may read it. With `intent=add`, refuses what adding it would refuse."""
+    name = request.match_info["name"]
+    if query_choice(request, "intent", ("add",)):
+        wrong = name_problem("name", name)
+        if wrong is not None:
+            raise Problem(wrong.code, wrong.message)
+        await api.features.require(AddDataSet.since)
+        await _owner_to_change(api, name)
+    data_set = find_data_set(api.state, name)
     check_reader(api.caller, data_set)
     return api.reply(request, _view(api, data_set))
 
@@ -100,11 +108,11 @@ def _view(api: Api, data_set: DataSet) -> DataSetView:
 
 ROUTES = (
     Route("POST", "/v1/data", Permission.SUBMIT, add, Mode.WRITE, "Add a data set, or a version of your own",
-          body=_ADD, returns=DataSetAdded, status=201),
+          body=_ADD, returns=VersionAdded, status=201),
     Route("GET", "/v1/data", Permission.VIEW, listing, Mode.READ, "List data sets", query=READ_QUERY,
           returns=DataSetList),
     Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
-          query=READ_QUERY, returns=DataSetView),
+          query=READ_QUERY | {"intent"}, returns=DataSetView),
     Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
           returns=Empty),
 )  # fmt: skip

@@ -29,7 +29,7 @@ _COLUMNS = (
     ),
 )
 def checkpoint() -> None:
-    """Inside a task: commit its checkpoint directory, and return when a majority of masters has it on disk.
+    """Inside a task: commit its checkpoint directory, and return when it is stored durably.
 
     The job needs --checkpoint DIR. If the commit fails, the exit code is 1 and the former version still holds.
     """
@@ -43,7 +43,8 @@ def checkpoint() -> None:
 def fetch_checkpoints(session: CliSession, job: int, index: int | None, directory: Path) -> None:
     """Unpacks the newest checkpoint of each task, and prints where it is. Errors: Failure."""
     from depalma.archive import ArchiveError
-    from depalma.files import task_files
+    from depalma.client.task_archives import fetch_archive
+    from depalma.model import Payload
 
     view = session.get(f"/v1/jobs/{job}")
     is_single = index is not None or view["tasks"]["total"] == 1
@@ -54,7 +55,8 @@ def fetch_checkpoints(session: CliSession, job: int, index: int | None, director
             continue
         target = directory if is_single else directory / str(task["index"])
         try:
-            task_files.unpack(session.ask(f"/v1/blobs/{newest['digest']}").body, target)
+            archive = Payload(digest=newest["digest"], size_bytes=newest["size_bytes"])
+            session.run(fetch_archive(archive, target, False if session.quiet else None))
         except (ArchiveError, OSError) as error:
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         rows.append({"task": task["id"], "directory": str(target), **newest})

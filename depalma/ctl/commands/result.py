@@ -36,7 +36,7 @@ from depalma.errors import Rejected
     ),
 )
 @click.option("--raw", is_flag=True, help="Write the result's bytes (a pickle) as they are; one task only.")
-@click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this new directory.")
+@click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this directory.")
 @click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
@@ -54,7 +54,7 @@ def result(
     """Print what a function returned, one line a task (its repr; for programs, JSON where it can be JSON).
 
     With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch
-    directories: those of one task into DIR, those of several into DIR/INDEX. Nothing is unpickled then.
+    directories: those of one task into DIR, those of several into DIR/INDEX. Nothing is overwritten or unpickled.
 
     Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
     in the current directory too.
@@ -98,7 +98,6 @@ def _get_files(
 ) -> None:
     """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
     from depalma.archive import ArchiveError
-    from depalma.files import task_files
 
     view = session.get(f"/v1/jobs/{job}")
     if view.get("archived"):
@@ -114,10 +113,8 @@ def _get_files(
             continue
         target = directory if alone else directory / str(task["index"])
         try:
-            if outputs:
-                task_files.unpack(session.ask(f"/v1/blobs/{outputs['digest']}").body, target)
-            if wants_left:
-                leftover_files.fetch(session, task["id"], attempt or task["attempt"], target)
+            left_by = (attempt or task["attempt"]) if wants_left else None
+            _add_files(session, task["id"], outputs, left_by, target)
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         except Rejected as error:
@@ -137,6 +134,38 @@ def _get_files(
     show_rows(session, rows, columns, key="task")
     if not is_complete:
         sys.exit(failures.FAILED)
+
+
+def _add_files(
+    session: CliSession, task: str, outputs: dict[str, Any] | None, left_by: int | None, target: Path
+) -> None:
+    """Adds a task's outputs, and the files that an attempt has left, to a directory: all of them or none.
+
+    Errors: FileExistsError if another file of the same name is there; ArchiveError, OSError, Rejected.
+    """
+    import shutil
+
+    from depalma.client.task_archives import fetch_archive
+    from depalma.files import merging
+    from depalma.model import Payload
+
+    target = target.resolve()
+    fetched = merging.hidden_place_for(target, task)
+    shutil.rmtree(fetched, ignore_errors=True)  # of a command that was killed
+    try:
+        if outputs:
+            session.run(fetch_archive(Payload(**outputs), fetched, False if session.quiet else None))
+        if left_by is not None:
+            fetched.mkdir(parents=True, exist_ok=True)
+            leftover_files.fetch(session, task, left_by, fetched)
+        in_the_way = next(merging.conflicts(fetched, target), None)
+        if in_the_way is not None:
+            raise FileExistsError(
+                f"{in_the_way} exists and differs from the task's; remove it, or name a new directory"
+            )
+        merging.merge(fetched, target)
+    finally:
+        shutil.rmtree(fetched, ignore_errors=True)
 
 
 def _only_task(session: CliSession, job: int, index: int | None) -> str:

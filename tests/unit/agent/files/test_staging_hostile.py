@@ -55,20 +55,10 @@ def test_a_file_of_holes_is_refused_before_it_is_read(done: Path) -> None:
         os.ftruncate(file.fileno(), 1 << 42)
     begin_s = time.thread_time()
 
-    with pytest.raises(ArchiveError, match=r"'holes': .* more than 4294967296 bytes"):
+    with pytest.raises(ArchiveError, match=r"'holes': .* more bytes than its whole disk"):
         collect(done, "holes")
 
     assert time.thread_time() - begin_s < 2.0
-
-
-def test_more_files_than_are_kept_are_not_even_looked_at(done: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(task_files, "LIMITS", task_files.Limits(members=10))
-    (done / "many").mkdir()
-    for number in range(11):
-        (done / "many" / str(number)).touch()
-
-    with pytest.raises(ArchiveError, match="more than 10 files"):
-        task_files.output_members(done, ["many"])
 
 
 def test_a_pattern_that_can_match_in_many_ways_is_no_work(done: Path) -> None:

@@ -1,0 +1,59 @@
+"""Adds and fetches data sets, for the command line and for both clients. These calls read and write files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from depalma.archive import ArchiveError
+from depalma.client.api_call import ApiCall
+from depalma.client.calls import send, typed
+from depalma.client.http.transport import segment
+from depalma.client.transfer_bar import TransferBar
+from depalma.client.trees import download_tree, upload_packed
+from depalma.errors import Rejected
+from depalma.files import links
+from depalma.files.tree_packing import TreePacker, scan
+from depalma.model.data_sets import DataSetAdded, DataSetView
+
+
+def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
+    """Stores a directory as the next version of a data set. Errors: ArchiveError, OSError, Rejected."""
+    former = yield from _version_to_replace(name)
+    packer = TreePacker(directory)
+    with TransferBar("reading", progress) as bar:
+        for found in scan(directory):
+            if found.link and links.target_of(found.name, found.link) is None:
+                raise ArchiveError(
+                    f"{found.path}: the link leads to {found.link}, which is neither a file nor part of the data set"
+                )
+            packer.add(found, bar)
+    with TransferBar(f"sending {name}", progress) as bar:
+        tree, sent_bytes = yield from upload_packed(packer, former.tree.digest if former else "", bar)
+    body = {"name": name, "tree": {"digest": tree.digest}, "files": packer.files, "size_bytes": packer.size_bytes}
+    answer = yield from send("POST", "/v1/data", body)
+    return DataSetAdded(
+        name=name,
+        version=answer["version"],
+        files=packer.files,
+        size_bytes=packer.size_bytes,
+        sent_bytes=sent_bytes,
+        changed=former is None or former.tree != tree,
+    )
+
+
+def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
+    """Returns the newest version, if there is one. A bad or foreign name is refused here, before a long upload."""
+    try:
+        return (yield from typed(f"/v1/data/{segment(name)}?intent=add", DataSetView))
+    except Rejected as error:
+        if error.code == "unknown_data":
+            return None
+        raise
+
+
+def get(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetView]:
+    """Writes the newest version into a new or empty directory. Errors: ArchiveError, OSError, Rejected."""
+    data_set = yield from typed(f"/v1/data/{segment(name)}", DataSetView)
+    with TransferBar(f"fetching {name}", progress) as bar:
+        yield from download_tree(data_set.tree, directory, bar)
+    return data_set

@@ -1,0 +1,105 @@
+"""Sends the input files of jobs, and fetches output files and checkpoints. Large archives pass through files."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from typing import IO
+
+from depalma.archive import ArchiveError
+from depalma.client import blobs
+from depalma.client.api_call import ApiCall
+from depalma.client.calls import typed
+from depalma.client.http.transport import segment
+from depalma.client.transfer_bar import TransferBar
+from depalma.errors import Rejected
+from depalma.files import task_files
+from depalma.model import Payload, TaskView
+from depalma.model.manifests import chunk_hash, is_chunked
+
+_IN_MEMORY_BYTES = 16 * 1024 * 1024
+
+
+class _Spool(tempfile.SpooledTemporaryFile[bytes]):
+    """Is closed with the job that holds it, which may be submitted twice or never."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
+def pack_inputs(entries: Sequence[str | os.PathLike[str]], progress: bool | None = None) -> IO[bytes]:
+    """Returns the archive of input files. `progress`: see `TransferBar`. Errors: ArchiveError, OSError."""
+    members, packed = task_files.input_members(entries), _Spool(_IN_MEMORY_BYTES)
+    try:
+        with TransferBar("packing inputs", progress) as bar:
+            task_files.write_archive(members, packed, progress=bar)
+    except OSError as error:
+        if error.filename:  # an input cannot be read
+            raise
+        advice = "set TMPDIR, or use a data set"
+        raise ArchiveError(f"cannot pack them in {tempfile.gettempdir()}: {error.strerror}; {advice}") from error
+    return packed
+
+
+def upload_inputs(packed: IO[bytes], progress: bool | None = None) -> ApiCall[Payload]:
+    """Stores that archive. Errors: Rejected."""
+    with TransferBar("sending inputs", progress) as bar:
+        return (yield from blobs.upload(packed, bar))
+
+
+def fetch_outputs(task: str, directory: str | os.PathLike[str] | None) -> ApiCall[Path]:
+    """Fetches the output files of a task. Errors: those of `fetch_archive`; Rejected (unknown_task, no_outputs)."""
+    view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
+    if view.outputs is None:
+        hint = f"; for those that it left on its host: depalmactl result {task} --output DIR" if view.left_files else ""
+        raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
+    return (yield from fetch_archive(view.outputs, directory))
+
+
+def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None) -> ApiCall[Path]:
+    """Fetches the newest checkpoint of a task. Errors: those of `fetch_archive`; Rejected (no_checkpoint)."""
+    view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
+    if view.checkpoint is None:
+        raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
+    archive = Payload(digest=view.checkpoint.digest, size_bytes=view.checkpoint.size_bytes)
+    return (yield from fetch_archive(archive, directory))
+
+
+def fetch_archive(
+    archive: Payload, directory: str | os.PathLike[str] | None, progress: bool | None = None
+) -> ApiCall[Path]:
+    """Unpacks a stored archive into a new or empty directory, by default a temporary one, and returns that.
+
+    Errors: ArchiveError, FileExistsError, Rejected.
+    """
+    target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
+    if target.exists() and (not target.is_dir() or any(target.iterdir())):
+        raise FileExistsError(f"{target}: it is there, and not empty; name a new directory")
+    if not is_chunked(archive.digest):
+        data = bytearray()
+        yield from blobs.download(archive, data.extend)
+        task_files.unpack(bytes(data), target)
+        return target
+    target.parent.mkdir(parents=True, exist_ok=True)
+    partial = target.parent / f".{target.name[:60]}.partial"
+    with TransferBar("fetching files", progress) as bar:
+        yield from _download_rest(archive.digest, partial, bar)
+    task_files.unpack(partial, target)
+    partial.unlink()
+    return target
+
+
+def _download_rest(digest: str, partial: Path, progress: blobs.Progress) -> ApiCall[None]:
+    """Completes a file, keeping as much of it as an interrupted download has got right."""
+    manifest = yield from blobs.manifest(digest)
+    partial.touch(0o600)
+    with partial.open("r+b") as file:
+        for number, chunk in enumerate(manifest):
+            if chunk_hash(file.read(chunk.size_bytes)) != chunk.hash:
+                file.seek(chunk.offset)
+                rest = range(number, len(manifest))
+                yield from blobs.download_chunks(manifest, rest, lambda _, data: file.write(data), progress)
+                break
+        file.truncate()

@@ -1,0 +1,104 @@
+"""`data`: adds, lists, fetches and removes data sets."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+import msgspec
+
+from depalma.ctl.command import SubGroup
+from depalma.ctl.render.output import Column, Row, show_rows, show_value
+from depalma.ctl.render.text_format import ago, clean, count, listed, size
+from depalma.ctl.session import CliSession
+
+_COLUMNS = (
+    Column("NAME", lambda row: row["name"]),
+    Column("VERSION", lambda row: row["version"], right=True),
+    Column("FILES", lambda row: row["files"], right=True),
+    Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
+    Column("USER", lambda row: row["user"]),
+    Column("ADDED", lambda row: ago(row["added_at"]), right=True),
+    Column("HOSTS", lambda row: listed(row["hosts"]), cut=True),
+    Column("DIGEST", lambda row: row["tree"].get("digest", "")[:12], wide=True),
+)
+
+
+@click.group(
+    "data",
+    cls=SubGroup,
+    examples=(
+        "depalmactl data add images ~/datasets/images",
+        "depalmactl run --data images -- ls images/",
+        "depalmactl data ls",
+    ),
+)
+def data() -> None:
+    """Manage data sets: directories that are stored in the cluster, and that tasks read with --data NAME."""
+
+
+@data.command("add", examples=("depalmactl data add images ~/datasets/images", "depalmactl data add images . -o json"))
+@click.argument("name", metavar="NAME")
+@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.pass_obj
+def data_add(session: CliSession, name: str, directory: Path) -> None:
+    """Store a directory as a data set, or as its next version.
+
+    Only what has changed is sent. After an interruption, run the same command again to resume. Jobs that are already
+    submitted keep their version.
+    """
+    from depalma.client import data_sets
+
+    added = session.run(data_sets.add(name, directory, False if session.quiet else None))
+    contents = f"version {added.version}, {count(added.files, 'file')}, {size(added.size_bytes)}"
+    outcome = f"sent {size(added.sent_bytes)}" if added.changed else "nothing has changed"
+    _tell(session, msgspec.to_builtins(added), f"data set {name}: {contents}; {outcome}")
+
+
+@data.command("ls", examples=("depalmactl data ls", "depalmactl data ls -o json"))
+@click.pass_obj
+def data_ls(session: CliSession) -> None:
+    """List the data sets, and the hosts that have them."""
+    rows = session.get("/v1/data")["data_sets"]
+    show_rows(session, rows, _COLUMNS, key="name")
+    if not rows and not session.structured:
+        session.narrate("there are no data sets; add one with: depalmactl data add NAME DIR")
+
+
+@data.command("get", examples=("depalmactl data get images", "depalmactl data get images /scratch/images"))
+@click.argument("name", metavar="NAME")
+@click.argument("directory", metavar="[DIR]", required=False, type=click.Path(file_okay=False, path_type=Path))
+@click.pass_obj
+def data_get(session: CliSession, name: str, directory: Path | None) -> None:
+    """Download a data set into a new or empty directory (default: NAME).
+
+    After an interruption, run the same command again to resume.
+    """
+    from depalma.client import data_sets
+
+    target = directory or Path(name)
+    found = session.run(data_sets.get(name, target, False if session.quiet else None))
+    line = f"version {found.version} of {name} is in {target}: {count(found.files, 'file')}, {size(found.size_bytes)}"
+    _tell(session, msgspec.to_builtins(found) | {"directory": str(target)}, line)
+
+
+@data.command("rm", examples=("depalmactl data rm images", "depalmactl data rm images -o json"))
+@click.argument("name", metavar="NAME")
+@click.pass_obj
+def data_rm(session: CliSession, name: str) -> None:
+    """Remove a data set.
+
+    Jobs and schedules keep their versions. The disk space is freed when they are gone too.
+    """
+    from depalma.client.http.transport import segment
+
+    session.send("DELETE", f"/v1/data/{segment(name)}")
+    _tell(session, {"name": name}, f"removed data set {name}")
+
+
+def _tell(session: CliSession, value: Row, line: str) -> None:
+    """Prints a value for programs, or a line for people."""
+    if session.structured or session.output == "name":
+        show_value(session, value, [], key="name")
+    else:
+        session.narrate(clean(line))

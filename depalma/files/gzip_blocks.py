@@ -1,0 +1,60 @@
+"""Writes gzip in a way that suits large files and the store.
+
+Each block is compressed by itself, so equal blocks give equal bytes, and the store finds them among the chunks that it
+has. Blocks that would hardly shrink, such as weights and images, are only copied, which is twenty times as fast. The
+result is one ordinary gzip member (RFC 1952), as all releases expect.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Callable
+from typing import IO
+
+BLOCK_BYTES = 1024 * 1024
+_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"  #: deflate, with no name and no time
+_RAW_DEFLATE = -zlib.MAX_WBITS
+_SAMPLE_BYTES = 8192
+_WORTHWHILE_RATIO = 0.8
+
+
+class GzipBlocks:
+    """Writes to `target`, and tells `progress` how many bytes it has taken. Errors: OSError."""
+
+    def __init__(self, target: IO[bytes], progress: Callable[[int], object] | None, *, compress: bool) -> None:
+        self._progress = progress
+        self._target = target
+        self._compress = compress
+        self._block = bytearray()
+        self._size_bytes = 0
+        self._checksum = 0
+        target.write(_HEADER)
+
+    def write(self, data: bytes) -> None:
+        """Adds bytes."""
+        self._block += data
+        self._size_bytes += len(data)
+        if len(self._block) >= BLOCK_BYTES:
+            self.end_block()
+
+    def end_block(self, flush: int = zlib.Z_SYNC_FLUSH) -> None:
+        """Makes what follows independent of what was written so far."""
+        block, self._block = self._block, bytearray()
+        self._checksum = zlib.crc32(block, self._checksum)
+        deflate = zlib.compressobj(1 if self._compress and _shrinks(block) else 0, wbits=_RAW_DEFLATE)
+        self._target.write(deflate.compress(block))
+        self._target.write(deflate.flush(flush))
+        if self._progress is not None:
+            self._progress(self._size_bytes)
+
+    def finish(self) -> None:
+        """Ends the gzip member."""
+        self.end_block(zlib.Z_FINISH)
+        self._target.write(struct.pack("<II", self._checksum, self._size_bytes % 2**32))
+
+
+def _shrinks(block: bytearray) -> bool:
+    middle = len(block) // 2
+    sample = block[middle : middle + _SAMPLE_BYTES]
+    return len(zlib.compress(sample, 1)) < _WORTHWHILE_RATIO * len(sample)
