@@ -41,6 +41,11 @@ _SHARED_FOR_S = 60.0
 _PACK_S = 900.0
 _REACH_S = 5.0
 _MAX_ERROR = 8000
+_PUBLIC_REASONS = {
+    "lock": "its packages cannot be installed there",
+    "network": "its packages or its Python cannot be downloaded there",
+    "host": "its environment could not be installed there (the agent's log says why)",
+}
 
 
 class _SharedFiles(NamedTuple):
@@ -198,6 +203,7 @@ class EnvironmentService:
         session, job = self._sessions.get(host), self._context.state.jobs[queue.head]
         if session is None or session not in self._agents:
             return  # It has disconnected during a pause of the planning.
+        self._environments[job.request.environment].failures.pop(host, None)
         self._agents[session].ordered.add(job.request.environment)
         brought = job.spec.project.wheels if job.spec.project is not None else None
         self._spawn(self._send_order(session, job.request.environment, brought.digest if brought else ""))
@@ -241,6 +247,11 @@ class EnvironmentService:
             return None
 
     # ------------------------------------------------------------ for clients
+
+    def failed_hosts(self, key: str) -> dict[str, str]:
+        """Returns the hosts that could not install an environment, each with a reason that anybody may read."""
+        failures = self._environments[key].failures.values() if key in self._environments else ()
+        return {failure.host: _PUBLIC_REASONS[failure.kind] for failure in failures}
 
     async def needs(self, check: EnvironmentCheck) -> tuple[PlatformNeeds, ...]:
         """Returns for each platform of the connected hosts what none of them can get."""

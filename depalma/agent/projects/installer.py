@@ -28,6 +28,7 @@ import msgspec
 
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.agent.projects.directory import BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
+from depalma.agent.projects.pythons import directories_with
 from depalma.files import package_files
 from depalma.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program
 from depalma.model.environments import FailureKind
@@ -110,7 +111,8 @@ class Installation:
 
     def _find_python(self) -> str:
         unpacked = map(str, self._own.glob("pythons/given-*/bin"))
-        variables = {"PATH": os.pathsep.join([*unpacked, os.environ["PATH"]])}
+        likely = directories_with(self._wanted.python, os.environ["PATH"])  # uv starts each Python until one fits.
+        variables = {"PATH": os.pathsep.join([*unpacked, *likely, os.environ["PATH"]])}
         words = ["python", "find", "--system", "--no-project", "--", self._wanted.python]
         return run_tool(uv_program(), *words, variables=variables)
 
@@ -177,7 +179,8 @@ class Installation:
         """Returns where a file is. The path is always the same, so uv unpacks it only once for all environments."""
         directory = self._directory_of(file)
         path = directory / file.name
-        if not path.exists() and not self._given.copy(file, directory):
+        is_here = path.exists() and package_files.has_right_hash(file, path)
+        if not is_here and not self._given.copy(file, directory):
             package_files.download_file(file, path, {})
         return path
 
@@ -226,9 +229,13 @@ def prune(own: Path, kept: list[str]) -> None:
         remove_tree(directory)
 
 
+def _disk_error(error: Exception) -> str:
+    return next((words for words in _DISK_ERRORS if words in str(error)), "")
+
+
 def kind_of(error: Exception) -> FailureKind:
     """Returns whose fault a failure is."""
-    if isinstance(error, OSError) or any(words in str(error) for words in _DISK_ERRORS):
+    if isinstance(error, OSError) or _disk_error(error):
         return "host"
     return "network" if isinstance(error, Unreachable) else "lock"
 
@@ -251,6 +258,8 @@ def main(command: str, *arguments: str) -> int:
     except (PackageProblem, OSError, ValueError, msgspec.MsgspecError) as error:
         # The agent reads only the end of a long output, so the headline comes last.
         headline, _, details = str(error).partition("\n")
+        if _disk_error(error):
+            headline, details = f"the disk cannot take it: {_disk_error(error)}", str(error)
         sys.stderr.write(f"{details}\n{headline}\n")
         return EXIT_CODES[kind_of(error)]
     return 0

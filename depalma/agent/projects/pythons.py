@@ -5,7 +5,6 @@ from __future__ import annotations
 import glob
 import os
 import re
-import shutil
 import sys
 
 
@@ -21,12 +20,18 @@ def search_path() -> str:
     for directory in os.get_exec_path():
         if os.path.basename(directory) == "shims":  # pyenv's shims run only the version that is selected.
             directories += sorted(glob.glob(f"{os.path.dirname(directory)}/versions/3*/bin"), reverse=True)
-        directories.append(directory)
+        else:
+            directories.append(directory)
     directories += [f"{sys.base_prefix}/bin", *sorted(glob.glob(f"{uv_pythons()}/cpython-*/bin"), reverse=True)]
     return os.pathsep.join(directories)
 
 
+def directories_with(version: str, path: str) -> list[str]:
+    """Returns the directories of a PATH that have a program for this minor version, such as `python3.12`."""
+    name = "python" + re.sub(r"^(\d+\.\d+)(\.\d+)?([abrc]+\d+)?", r"\1", version)
+    return [each for each in path.split(os.pathsep) if "/" not in name and os.access(f"{each}/{name}", os.X_OK)]
+
+
 def has_python(version: str) -> bool:
-    """Returns whether there is a program for this minor version, such as `python3.12`."""
-    name = "python" + re.sub(r"^(\d+\.\d+)\.\d+", r"\1", version)
-    return "/" not in name and shutil.which(name, path=search_path()) is not None
+    """Returns whether this host has that minor version."""
+    return bool(directories_with(version, search_path()))
