@@ -42,6 +42,8 @@ def archived_matches(wanted: JobSearch, live: Container[int], database: Database
             continue  # replaced when it is listed or shown
         if job.id in live or wanted.group not in ("", head.group):
             continue
+        if job.finished_at < wanted.ended_since or not wanted.has_name(job.name):
+            continue
         if not wanted.words or wanted.has_words(job.id, job.name, job.user, head.tags, head.command):
             found.keys.setdefault(job.state, []).append((value_of(job, head), job.id))
     for keys in found.keys.values():
