@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable, Iterator
 
 from aiohttp import web
 
@@ -11,7 +12,7 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_INTEGER, query_choice, query_flag, query_integer
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
-from depalma.api.routes.logs import MAX_LOG_BYTES, OutputReader
+from depalma.api.routes.logs import MAX_LOG_BYTES, STREAMS, OutputReader
 from depalma.api.routes.tasks import find_task, no_logs
 from depalma.api.views.parameters import PAGE_QUERY, text_of
 from depalma.model import output_lines
@@ -23,9 +24,10 @@ SEARCH_S = 1.0
 
 def _reader(api: Api, request: web.Request) -> OutputReader:
     job, index = find_task(api, request.match_info["task"])
-    stream = query_choice(request, "stream", ("stdout", "stderr"), "stdout")
+    stream = query_choice(request, "stream", STREAMS, "stdout")
     # Fixed now: all reads of one request must be of the same attempt.
-    return OutputReader(api, job.id, index, query_integer(request, "attempt", 0) or job.last_attempt(index), stream)
+    attempt = query_integer(request, "attempt", 0) or job.last_attempt(index)
+    return OutputReader(api, job.id, index, attempt, stream, count_lines=True)
 
 
 async def window(api: Api, request: web.Request) -> web.StreamResponse:
@@ -38,12 +40,20 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
     whole = await reader.read(0, 0, 0.0)
     end = min(before, whole.size_bytes)
     start = max(whole.offset, min(offset, end) if offset >= 0 else end - limit)
-    piece = await reader.read(start, min(limit, end - start), 0.0) if start < end else whole._replace(offset=start)
+    if start < end:
+        piece = await reader.read(start, min(limit, end - start), 0.0)
+    else:
+        piece = whole._replace(offset=start, lines_before=None)
     if offset >= 0:
         data, start = output_lines.first_lines(piece.data, cut=start + limit < end), piece.offset
     else:
         data = output_lines.last_lines(piece.data, cut=start > whole.offset)
         start = piece.offset + len(piece.data) - len(data)
+    skipped = start - piece.offset
+    if request.query.get("stream") == "both":
+        lines, from_stderr = output_lines.numbered_by_stream(data, start, _runs_within(piece.runs, skipped, len(data)))
+    else:
+        lines, from_stderr = output_lines.numbered(data, start), []
     answer = OutputWindow(
         attempt=reader.attempt,
         offset=start,
@@ -52,9 +62,21 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
         first=whole.offset,
         ended=whole.complete,
         note=whole.note,
-        lines=output_lines.numbered(data, start),
+        lines=lines,
+        line=None if piece.lines_before is None else piece.lines_before + piece.data.count(b"\n", 0, skipped) + 1,
+        stderr=from_stderr,
     )
     return api.reply(request, answer)
+
+
+def _runs_within(runs: Iterable[int], skipped: int, size_bytes: int) -> Iterator[int]:
+    """Yields what is left of each stretch in the `size_bytes` that follow the `skipped` ones."""
+    start = -skipped
+    for length in runs:
+        if start >= size_bytes:
+            return
+        yield max(0, min(start + length, size_bytes) - max(start, 0))
+        start += length
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
