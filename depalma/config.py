@@ -79,7 +79,10 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     archive_bytes: int = 2 * 1024 * 1024 * 1024  #: size limit of the archive
     open_job_idle_s: float = 86_400.0  #: an open job (an executor's) without work for this long is closed
     max_body_bytes: int = 8 * 1024 * 1024  #: of an API request; blobs are streamed and have their own limit
-    max_blob_bytes: int = 2 * 1024 * 1024 * 1024
+    max_blob_bytes: int = 2 * 1024 * 1024 * 1024  #: the largest blob that masters keep; larger ones go to hosts
+    master_data_bytes: int = 0  #: what large blobs may take on a master; 0 = a quarter of its disk
+    host_data_bytes: int = 0  #: what blobs, data sets and environments may take on a host; 0 = a quarter of its disk
+    copies: int = 2  #: how many hosts keep a blob that is too much for the masters
     others: str = "read"  #: change, read or list: what users may do with other users' jobs
     on_cut_off: str = "rejoin"  #: exit or rejoin: what an agent does after it lost contact and killed its tasks
     snapshot_every_entries: int = 20_000
@@ -303,6 +306,9 @@ LIMITS: dict[str, tuple[float, float]] = {
     "open_job_idle_s": (60, 1e9),
     "max_body_bytes": (4096, 1 << 30),
     "max_blob_bytes": (4096, 1 << 50),
+    "master_data_bytes": (0, 1 << 50),
+    "host_data_bytes": (0, 1 << 50),
+    "copies": (1, 100),
     "snapshot_every_entries": (1, 10**9),
     "output_limit_bytes": (0, 1 << 50),
     "output_keep_bytes": (1 << 20, 1 << 50),

@@ -1,1 +1,1 @@
-"""Large values beside the log, named by the SHA-256 of their bytes."""
+"""Large values beside the log, named by a hash of their content; see DESIGN.md."""

@@ -12,6 +12,7 @@ from typing import IO
 
 from depalma.model import Payload
 from depalma.model.attachments import Table, digests_in, table_of
+from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.task_states import CANCELLED, SUCCEEDED
@@ -41,6 +42,16 @@ def payloads_of_schedules(state: ClusterState) -> list[Payload]:
     """Returns the same of jobs to come."""
     specs = [schedule.spec for schedule in state.schedules.values() if schedule.spec.kind == "function"]
     return [payload for spec in specs for payload in (spec.function_pickle, spec.arguments) if payload is not None]
+
+
+def transient_results(job: Job) -> Iterator[str]:
+    """Yields the digests of a job's results that stay on their hosts and may be lost; empty ones among them."""
+    if job.spec.durable:
+        return
+    for index, task_state in enumerate(bytes(job.states)):
+        outcome = job.outcome(index) if task_state == SUCCEEDED else None
+        digest = outcome.result.digest if outcome is not None and outcome.result is not None else ""
+        yield digest if is_chunked(digest) else ""
 
 
 def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -> set[str]:

@@ -1,13 +1,14 @@
-"""Large values beside the log: files named by the SHA-256 of their bytes, on a majority of masters.
+"""Large values beside the log: files named by a hash, on a majority of masters or on enough hosts.
 
 A command that references a digest is proposed only after `BlobService.put` or `BlobService.ensure_majority` returned,
-so every majority of masters has all blobs that the log references. Blobs never change. Unreferenced ones are deleted
+so every blob that the log references outlives any one machine. Blobs never change. Unreferenced ones are deleted
 after a grace period (blobs/upkeep.py), which is renewed on all masters that a new reference relies on.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import mmap
 import time
@@ -16,17 +17,34 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, C
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import aiohttp
+import msgspec
 
 from depalma import items
+from depalma.blobs.chunked_files import budget_of
+from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.host_copies import HostCopies
+from depalma.blobs.host_links import HostLinks
+from depalma.blobs.pulling import HttpBlobs, Source, pull
+from depalma.blobs.readers import Readers
+from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
-from depalma.blobs.store import BadBlob, BlobStore, is_digest
+from depalma.blobs.shared_tasks import SharedTasks
+from depalma.blobs.store import BlobStore
+from depalma.blobs.uploads import Uploads
 from depalma.config import ClusterConfig, Secrets
+from depalma.leader.data_locations import DataLocations
 from depalma.model import Payload
-from depalma.model.attachments import Table, table_of
+from depalma.model.attachments import MOST_DIGESTS, Table, table_of
+from depalma.model.blob_protocol import UploadState
+from depalma.model.digests import is_chunked, is_digest
+from depalma.model.manifests import Manifest
 from depalma.security.tokens import master_token
 from depalma.security.trust import Trust, verifying
+from depalma.state.cluster_state import ClusterState
+from depalma.state.snapshot.new_cluster import blobs_of_data_sets
 
 __all__ = ["BadBlob", "BlobService", "BlobStore", "NoMajority", "UnknownBlob", "is_digest", "master_token"]
 
@@ -47,18 +65,9 @@ TAKES_ATTACHMENTS = "Depalma-Attachments"
 _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
 _TABLES = 4096
-
-
-class UnknownBlob(Exception):
-    """No reachable master has the blob."""
-
-    def __init__(self, digest: str) -> None:
-        super().__init__(f"no reachable master has blob {digest}; upload it first: PUT /v1/blobs/{digest}")
-        self.digest = digest
-
-
-class NoMajority(Exception):
-    """Too few masters could store the blob; those that did keep it, so trying again is cheap."""
+#: Where a master says which of some blobs it has.
+HELD_PATH = "/internal/held-blobs"
+T = TypeVar("T")
 
 
 class BlobService:
@@ -76,8 +85,22 @@ class BlobService:
         *,
         limit_bytes: int = 2**31,
         trust: Trust | None = None,
+        master_id: str = "",
+        budget_bytes: int = 0,
+        copies: int = 2,
+        state: Callable[[], ClusterState] = ClusterState,
     ) -> None:
         self.store = store
+        self.state = state
+        self._master_id = master_id
+        self.budget_bytes = budget_of(store.directory, budget_bytes)  #: for all chunked blobs
+        self.referenced = ReferencedBlobs(state, self)
+        self.readers = Readers(self)
+        self.uploads = Uploads(self)
+        self.leads = False
+        self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
+        self.copies = HostCopies(self.hosts, copies)
+        self._full_peers: set[str] = set()  #: those that had no room for the last blob
         self._trust = trust
         self.limit_bytes = limit_bytes
         self._holders: OrderedDict[str, dict[str, float]] = OrderedDict()  #: digest → peer → when it had the blob
@@ -86,7 +109,7 @@ class BlobService:
         self._session: aiohttp.ClientSession | None = None
         self.used_s: dict[str, float] = {}  #: when a blob here was last stored, read or relied on
         self.held_until_s = 0.0  #: nothing is deleted before, as a backup is being made
-        self._fetching: dict[str, asyncio.Task[Path]] = {}
+        self.tasks = SharedTasks()
         self._background: set[asyncio.Task[bool]] = set()
         self._cache: OrderedDict[str, bytes] = OrderedDict()
         self._cache_bytes = 0
@@ -95,12 +118,34 @@ class BlobService:
 
     @classmethod
     def for_master(
-        cls, config: ClusterConfig, secrets: Secrets, master_id: str, store: BlobStore, trust: Trust | None = None
+        cls,
+        config: ClusterConfig,
+        secrets: Secrets,
+        master_id: str,
+        store: BlobStore,
+        trust: Trust | None = None,
+        state: Callable[[], ClusterState] = ClusterState,
     ) -> BlobService:
         """Returns the blob service of one master of a cluster."""
         peers = {master.id: config.url(master) for master in config.masters if master.id != master_id}
-        limit_bytes = config.settings.max_blob_bytes
-        return cls(store, peers, master_token(secrets.raft_secret), limit_bytes=limit_bytes, trust=trust)
+        return cls(
+            store,
+            peers,
+            master_token(secrets.raft_secret),
+            limit_bytes=config.settings.max_blob_bytes,
+            trust=trust,
+            master_id=master_id,
+            budget_bytes=config.settings.master_data_bytes,
+            copies=config.settings.copies,
+            state=state,
+        )
+
+    def set_leadership(self, leads: bool, locations: DataLocations) -> None:
+        """Forgets everything about hosts: their agents connect to each new leader."""
+        self.leads = leads
+        self.hosts.close()
+        self.hosts = HostLinks(self.state, locations)
+        self.copies = HostCopies(self.hosts, self.copies.wanted)
 
     def set_token(self, token: str) -> None:
         """Uses another `master_token` from now on."""
@@ -130,7 +175,10 @@ class BlobService:
         """Deletes a blob that is neither referenced nor in use."""
         self._forget(digest)
         self._holders.pop(digest, None)
-        self.path(digest).unlink(missing_ok=True)
+        if is_chunked(digest):
+            self.store.chunked.remove(digest)
+        else:
+            self.path(digest).unlink(missing_ok=True)
 
     def hold(self, for_s: float) -> None:
         """Keeps all blobs of this master for at least `for_s` seconds."""
@@ -138,7 +186,9 @@ class BlobService:
 
     async def close(self) -> None:
         """Cancels running copies and closes the connections to the peers."""
-        tasks: list[asyncio.Task[bool] | asyncio.Task[Path]] = [*self._background, *self._fetching.values()]
+        await self.tasks.close()
+        await self.store.chunked.close()
+        tasks = list(self._background)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -192,16 +242,59 @@ class BlobService:
         await self.put(_once(data), digest)
         return digest
 
-    async def ensure_majority(self, digest: str) -> None:
-        """Returns when a majority of masters has the blob on disk. Errors: UnknownBlob, NoMajority."""
+    async def ensure_majority(self, digest: str) -> int:
+        """Returns the blob's size once it is on the disks of a majority of masters, or else of enough hosts.
+
+        Errors: UnknownBlob, NoMajority, BadBlob.
+        """
         if not is_digest(digest):
             raise BadBlob(f"{digest!r} is not a SHA-256 (64 lower-case hexadecimal digits)")
+        if is_chunked(digest):
+            return await self._ensure_chunked(digest)
         await self._ensure(digest, ask_first=True)
+        return self.store.size(digest) or 0
+
+    async def _ensure_chunked(self, digest: str) -> int:
+        if not self.copies.keepers(digest):
+            try:
+                await self._ensure(digest, ask_first=True)
+                return self.store.size(digest) or 0
+            except UnknownBlob:
+                await self.hosts.find(digest)
+            except NoMajority:
+                if self._count(digest) + len(self._full_peers) < self._majority:
+                    raise
+        holders = self.hosts.holders(digest)
+        size_bytes = holders[0].blobs[digest].size_bytes if holders else self.store.size(digest) or 0
+        # Another job with a data set does not have to wait while a lost copy of it is made again.
+        is_referenced = digest in blobs_of_data_sets(self.state()) or self.referenced.jobs(digest)
+        if not (is_referenced and digest in self.copies.required and holders):
+            await self.copies.ensure(digest, size_bytes)
+        return size_bytes
+
+    def copy_while_it_arrives(self, digest: str) -> None:
+        """Has the other masters fetch a chunked blob whose upload to this one has begun."""
+        for peer in self._peers:
+            self.tasks.start(("send", peer, digest), partial(self._ask_to_fetch, peer, digest))
+
+    async def _ask_to_fetch(self, peer: str, digest: str) -> bool:
+        try:
+            while peer in self._peers:
+                answer = await self._peer_blobs(peer).request("POST", f"{digest}/fetch?source={self._master_id}")
+                if not msgspec.json.decode(answer, type=UploadState).pending:
+                    self._full_peers.discard(peer)
+                    return True
+        except (UnknownBlob, BadBlob) as error:
+            log.info("blob %s could not be copied to master %s: %s", digest, peer, error)
+            if isinstance(error, NoRoom):
+                self._full_peers.add(peer)
+        return False
 
     async def _ensure(self, digest: str, *, ask_first: bool) -> None:
         if self.use(digest) and self._count(digest) >= self._majority:
             return
-        if ask_first:  # not after an upload of a new blob, which no other master can have
+        # Not after an upload of a new blob, which no other master can have. Sending a chunked one begins by asking.
+        if ask_first and not (is_chunked(digest) and self.has(digest)):
             await self._until_majority(digest, self._ask_head, self._peers.keys() - self._fresh(digest))
         if not self.has(digest):
             if not self._fresh(digest):
@@ -291,6 +384,8 @@ class BlobService:
         return None
 
     async def _send(self, peer: str, digest: str) -> bool:
+        if is_chunked(digest):
+            return await self._ask_to_fetch(peer, digest)
         return await self._send_chunks(peer, digest, self.store.size(digest) or 0, self.store.chunks(digest))
 
     async def _send_chunks(self, peer: str, digest: str, size: int, chunks: AsyncIterator[bytes]) -> bool:
@@ -312,17 +407,88 @@ class BlobService:
 
     # ------------------------------------------------------------ reading
 
-    async def fetch(self, digest: str) -> Path:
-        """Returns the path of the blob's file, after copying it from a peer if it is not here. Errors: UnknownBlob."""
+    async def fetch(self, digest: str, source: str = "") -> Path:
+        """Returns the path of the blob's file, after copying it from another machine if it is not here.
+
+        `source`: the master to which it is being uploaded. Errors: UnknownBlob, BadBlob, OSError.
+        """
         if not is_digest(digest):
             raise UnknownBlob(digest)
+        if is_chunked(digest):
+            if not await self.store.chunked.is_sound(digest):
+                await self.tasks.run(digest, lambda: self._fetch_chunked(digest, source))
+        elif not self.has(digest):
+            await self.tasks.run(digest, lambda: self._fetch(digest))
+        return self.path(digest)
+
+    async def _fetch_chunked(self, digest: str, source: str) -> None:
+        sources = {source: self._peer_blobs(source)} if source in self._peers else await self.sources(digest)
+
+        async def begin(manifest: Manifest) -> list[int]:
+            if manifest.size_bytes > self.limit_bytes and self.copies.keepers(digest):
+                raise NoRoom(f"its {manifest.size_bytes:,} bytes are too much for a master to open (max_blob_bytes)")
+            return await self.store.chunked.begin(manifest)
+
+        errors = await pull(self.store.chunked, digest, sources, begin)
+        if not self.use(digest):
+            raise UnknownBlob(digest, f"blob {digest} cannot be fetched: {'; '.join(map(str, errors.values()))}")
+
+    async def sources(self, digest: str) -> Mapping[str, Source]:
+        """Returns other machines that have a chunked blob, at least one. Errors: UnknownBlob, Unreachable."""
+        if not self.hosts.holders(digest):
+            if not self._fresh(digest):
+                await self.on_no_master({digest})
+            if self._fresh(digest):
+                return {peer: self._peer_blobs(peer) for peer in self._fresh(digest)}
+            if not self.leads:
+                raise UnknownBlob(digest)
+        return {link.host: link for link in await self.hosts.find(digest)}
+
+    async def read_chunked(self, digest: str, read: Callable[[Source], Awaitable[T]]) -> T:
+        """Reads from this master's copy, or relays from another machine. Errors: UnknownBlob, BadBlob."""
         if self.has(digest):
-            return self.path(digest)
-        task = self._fetching.get(digest)
-        if task is None:
-            task = self._fetching[digest] = asyncio.create_task(self._fetch(digest))
-            task.add_done_callback(lambda _: self._fetching.pop(digest, None))
-        return await asyncio.shield(task)
+            with contextlib.suppress(UnknownBlob):  # damaged
+                return await read(self.store.chunked)
+        problems = []
+        for source in (await self.sources(digest)).values():
+            try:
+                return await read(source)
+            except (UnknownBlob, Unreachable) as error:
+                problems.append(str(error))
+        self._holders.pop(digest, None)
+        raise Unreachable(f"blob {digest[:12]} cannot be read: {'; '.join(problems)}")
+
+    async def on_no_master(self, digests: set[str]) -> set[str]:
+        """Returns those of the blobs that no master has, and notes who has the others.
+
+        Errors: Unreachable if too few masters answer to be sure.
+        """
+        lacking = {digest for digest in digests if not self.has(digest)}
+        asked, silent = sorted(lacking), set[str]()
+
+        async def ask(peer: str, some: list[str]) -> None:
+            answer = None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_HEAD_TIMEOUT.total):
+                    answer = await self.ask_peer(peer, HELD_PATH, msgspec.msgpack.encode({"digests": some}))
+            if answer is None:
+                silent.add(peer)
+                return
+            for digest in msgspec.msgpack.decode(answer, type=list[str]):
+                self._note_holder(digest, peer)
+                lacking.discard(digest)
+
+        for first in range(0, len(asked), MOST_DIGESTS):
+            await asyncio.gather(*(ask(peer, asked[first : first + MOST_DIGESTS]) for peer in self._peers))
+        if lacking and len(silent) >= self._majority:
+            raise Unreachable(f"the masters {', '.join(sorted(silent))} do not answer")
+        return lacking
+
+    async def follower_with(self, digest: str) -> str:
+        """Returns the base URL of another master that has a blob of this one; empty if there is none."""
+        if self.has(digest):
+            await self._until_majority(digest, self._ask_head, self._peers)
+        return next((self._peers[peer] for peer in self._fresh(digest)), "")
 
     async def _fetch(self, digest: str) -> Path:
         known = self._holders.get(digest, {})
@@ -361,7 +527,9 @@ class BlobService:
     async def check(self, digest: str) -> None:
         """Verifies the blob on disk; fetches a damaged one from another master. Errors: UnknownBlob."""
         try:
-            if self.has(digest):
+            if is_chunked(digest):
+                await self.store.chunked.is_sound(digest, read_again=True)
+            elif self.has(digest):
                 await self.store.check(digest)
         except BadBlob as error:
             log.error("%s; fetching it from another master", error)
@@ -418,8 +586,14 @@ class BlobService:
 
     def _http(self) -> aiohttp.ClientSession:
         if self._session is None:
-            self._session = aiohttp.ClientSession(headers=self._headers, timeout=_TIMEOUT, auto_decompress=False)
+            connector = aiohttp.TCPConnector(limit=0)  # requests that wait for a frozen master must not block others
+            self._session = aiohttp.ClientSession(
+                connector=connector, headers=self._headers, timeout=_TIMEOUT, auto_decompress=False
+            )
         return self._session
+
+    def _peer_blobs(self, peer: str) -> HttpBlobs:
+        return HttpBlobs(self._http(), f"{self._peers[peer]}/internal/blobs", verifying(self._trust))
 
     def _url(self, peer: str, digest: str) -> str:
         return f"{self._peers[peer]}/internal/blobs/{digest}"

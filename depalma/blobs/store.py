@@ -1,4 +1,4 @@
-"""One master's blob files: `DIR/aa/rest` for the blob whose SHA-256 is `aarest`.
+"""One master's blob files: `DIR/aa/rest` for the blob whose SHA-256 is `aarest`, and chunked ones in `DIR/chunked`.
 
 A file gets its final name only when all its bytes are on disk and match the digest, so every blob that is there after a
 power failure is complete. Disk access and hashing run on a small pool of threads, never on the event loop.
@@ -9,38 +9,30 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-import re
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
+from depalma.blobs.chunked_files import ChunkedFiles
 from depalma.files.durable import sync_to_disk
+from depalma.model.digests import BadBlob, is_chunked, is_digest
+
+__all__ = ["BadBlob", "BlobStore", "blob_path", "is_digest"]
 
 CHUNK_BYTES = 1024 * 1024
 #: The disk is seldom further behind than this.
 _UNWRITTEN_BYTES = 16 * CHUNK_BYTES
-_DIGEST = re.compile(r"[0-9a-f]{64}")
+_CHUNKED = "chunked"
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-class BadBlob(ValueError):
-    """The bytes do not match the digest, or are too many. `code` is the API's error code."""
-
-    def __init__(self, message: str, *, code: str = "bad_digest") -> None:
-        super().__init__(message)
-        self.code = code
-
-
-def is_digest(text: str) -> bool:
-    """Returns whether `text` is a SHA-256 in lower-case hexadecimal (and so safe as a file name)."""
-    return _DIGEST.fullmatch(text) is not None
-
-
 def blob_path(directory: Path, digest: str) -> Path:
     """Returns where a store in this directory has a blob."""
+    if is_chunked(digest):
+        return directory / _CHUNKED / digest
     return directory / digest[:2] / digest[2:]
 
 
@@ -48,11 +40,12 @@ class BlobStore:
     """The blob files of one master. Disk errors raise OSError; incomplete files are never visible."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
         self._temporary = directory / "tmp"
         self._finishing: set[str] = set()  #: digests whose file is being renamed, and may not be durable yet
         self._directories: set[Path] = set()  #: those that durably exist
         self._number = 0
+        self.chunked = ChunkedFiles(directory / _CHUNKED, synced=True)
         self._prepare()
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 
@@ -61,22 +54,22 @@ class BlobStore:
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         for leftover in self._temporary.iterdir():
             leftover.unlink()
-        self._directories.update(self._directory.glob("[0-9a-f][0-9a-f]"))
+        self._directories.update(self.directory.glob("[0-9a-f][0-9a-f]"))
         for directory in self._directories:
             if any(directory.iterdir()):
                 sync_to_disk(directory)
-        sync_to_disk(self._directory)
-        sync_to_disk(self._directory.parent)
+        sync_to_disk(self.directory)
+        sync_to_disk(self.directory.parent)
 
     def path(self, digest: str) -> Path:
         """Returns the path of a blob's file, whether it exists or not. Errors: ValueError if this is no digest."""
         if not is_digest(digest):
             raise ValueError(f"{digest!r} is not a SHA-256")
-        return blob_path(self._directory, digest)
+        return blob_path(self.directory, digest)
 
     def size(self, digest: str) -> int | None:
         """Returns the blob's length in bytes; None if it is not here, complete and durable."""
-        if digest in self._finishing:
+        if digest in self._finishing or (is_chunked(digest) and digest not in self.chunked.sizes):
             return None
         try:
             return self.path(digest).stat().st_size
@@ -88,9 +81,9 @@ class BlobStore:
         return await self._run(self._list)
 
     def _list(self) -> list[str]:
-        directories = (directory for directory in self._directory.iterdir() if len(directory.name) == 2)
+        directories = (directory for directory in self.directory.iterdir() if len(directory.name) == 2)
         names = (directory.name + file.name for directory in directories for file in directory.iterdir())
-        return [name for name in names if is_digest(name)]
+        return [name for name in (*names, *os.listdir(self.directory / _CHUNKED)) if is_digest(name)]
 
     def close(self) -> None:
         """Waits for running disk operations."""
@@ -101,6 +94,8 @@ class BlobStore:
 
         `spare`: a copy that is seldom read, and should not fill the page cache.
         """
+        if is_chunked(digest):
+            raise BadBlob(f"{digest} is the digest of a chunked blob, whose upload begins with its manifest")
         target = self.path(digest)
         self._number += 1
         writer = _Writer(self._temporary / f"{digest}.{self._number}", spare)
@@ -127,7 +122,7 @@ class BlobStore:
     def _finish(self, writer: _Writer, chunks: list[bytes], digest: str, target: Path) -> None:
         if target.parent not in self._directories:
             target.parent.mkdir(exist_ok=True, mode=0o700)
-            sync_to_disk(self._directory)
+            sync_to_disk(self.directory)
             self._directories.add(target.parent)
         writer.finish(chunks, digest, target)
 
@@ -156,7 +151,8 @@ class BlobStore:
 
     def _read(self, digest: str) -> bytes:
         data = self.path(digest).read_bytes()
-        if hashlib.sha256(data).hexdigest() != digest:
+        # A chunked blob is verified by `BlobService.fetch`.
+        if not is_chunked(digest) and hashlib.sha256(data).hexdigest() != digest:
             self._move_aside(digest)
         return data
 

@@ -59,17 +59,21 @@ def upload(source: Bytes | IO[bytes], progress: Progress | None = None) -> ApiCa
     return Payload(digest=digest, size_bytes=len(data))
 
 
-def upload_chunks(manifest: Manifest, read: Callable[[Chunk], Bytes], progress: Progress | None = None) -> ApiCall[int]:
+def upload_chunks(
+    manifest: Manifest, read: Callable[[Chunk], Bytes], progress: Progress | None = None, base: str = ""
+) -> ApiCall[int]:
     """Stores a chunked blob durably, and returns how many bytes of chunks had to be sent.
 
     `read` is called for the missing chunks in order; after a change of the leader it may start over.
+    `base`: the digest of an earlier version; without it, blobs of similar size are searched for chunks.
     Errors: Rejected (no_room, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
     """
     path = f"/v1/blobs/{manifest.digest}"
+    begin = Request("PUT", f"{path}/manifest?base={base}", manifest.encoded, BYTES, wait_s=POLL_S)
     sent_bytes = interruptions = furthest_bytes = 0
     while True:
         try:
-            missing = yield from _until_done(Request("PUT", f"{path}/manifest", manifest.encoded, BYTES, wait_s=POLL_S))
+            missing = yield from _until_done(begin)
             done_bytes = manifest.size_bytes - manifest.size_of(missing)
             for numbers in manifest.batches(missing):
                 if progress is not None:

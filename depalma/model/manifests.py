@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from array import array
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from typing import NamedTuple
@@ -97,6 +98,10 @@ class Manifest:
     def size_of(self, numbers: Iterable[int]) -> int:
         """Returns how many bytes these chunks have together."""
         return sum(self._offsets[number + 1] - self._offsets[number] for number in numbers)
+
+    def covering(self, begin: int, end: int) -> range:
+        """Returns the chunks that hold the bytes from `begin` up to, but without, `end`."""
+        return range(bisect_right(self._offsets, begin) - 1, bisect_left(self._offsets, end))
 
     def batches(self, numbers: Iterable[int]) -> Iterator[list[int]]:
         """Divides chunks into groups that each fit into one request."""

@@ -224,6 +224,15 @@ def host_request(host: str) -> tuple[bytes, bytes]:
     return _key_pem(key), asked.public_bytes(Encoding.PEM)
 
 
+def peer_identity(name: str) -> tuple[bytes, bytes]:
+    """Returns a new key and a self-signed certificate, as PEM, by which other hosts recognise one agent process."""
+    key = _new_key()
+    # The leader says for how long it counts, so the clocks of the hosts need not agree.
+    builder = _begin(key.public_key(), name, "", datetime(2000, 1, 1, tzinfo=UTC))
+    builder = builder.issuer_name(_name(name, "")).not_valid_after(datetime(9999, 1, 1, tzinfo=UTC))
+    return _key_pem(key), certificate_pem(_sign(builder, key, key.public_key()))
+
+
 def load_certificates(file: Path) -> list[x509.Certificate]:
     """Returns the certificates in a PEM file, at least one; ignores keys. Errors: ConfigError."""
     from cryptography import x509

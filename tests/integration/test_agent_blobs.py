@@ -104,17 +104,20 @@ async def test_it_gives_up_in_time_and_says_why(http: aiohttp.ClientSession, tmp
 async def test_the_longest_unused_go_first_but_not_those_in_use(
     leader: FakeLeader, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
-    store = blobs(tmp_path, http, leader.url)
     digests = [leader.put(bytes([number]) * 4000) for number in range(5)]
-    for age_s, digest in enumerate(reversed(digests)):
-        path = await store.have(digest, 5.0)
-        os.utime(path, (1_000_000 - age_s, 1_000_000 - age_s))
+    evicted: list[str] = []
+    store = BlobTransfer(
+        tmp_path, http, lambda: [leader.url], 10_000, in_use=digests[0].__eq__, on_evicted=evicted.append
+    )
+    for digest in digests:
+        await store.have(digest, 5.0)
 
-    assert store.evict(lambda digest: digest == digests[0]) == digests[1:4]
-    assert store.evict(lambda digest: False) == []
+    store.cache.evict()
+
+    assert evicted == digests[1:4]
 
 
-async def test_an_upload_waits_for_a_master_and_is_done_once(
+async def test_an_upload_waits_for_a_master_and_stays_in_the_cache(
     leader: FakeLeader, http: aiohttp.ClientSession, tmp_path: Path
 ) -> None:
     masters = [DEAD]
@@ -122,7 +125,8 @@ async def test_an_upload_waits_for_a_master_and_is_done_once(
     store = BlobTransfer(tmp_path, http, lambda: list(masters), 10_000)
     data = os.urandom(600_000)
     digest = hashlib.sha256(data).hexdigest()
-    (tmp_path / "blobs/out" / digest).write_bytes(data)
+    (tmp_path / "blobs/out/result").write_bytes(data)
+    await store.adopt(tmp_path / "blobs/out/result")
     both = [asyncio.create_task(store.upload(digest)) for _ in range(2)]
     await asyncio.wait(both, timeout=0.1)
     masters.append(leader.url)
@@ -131,7 +135,7 @@ async def test_an_upload_waits_for_a_master_and_is_done_once(
 
     assert leader.blobs == {digest: data}
     assert list((tmp_path / "blobs/out").iterdir()) == []
-    await store.upload(digest)  # an equal result that was written before the file was removed
+    assert (tmp_path / "blobs/cache" / digest).read_bytes() == data
     with pytest.raises(BlobUnavailable, match="not on this disk"):
         await store.upload("0" * 64)
 
@@ -139,8 +143,8 @@ async def test_an_upload_waits_for_a_master_and_is_done_once(
 async def test_an_upload_follows_to_the_leader(leader: FakeLeader, http: aiohttp.ClientSession, tmp_path: Path) -> None:
     digest = hashlib.sha256(b"x").hexdigest()
     store = blobs(tmp_path, http, leader.url)
-    (tmp_path / "blobs/out" / digest).write_bytes(b"x")
+    (tmp_path / "blobs/out/result").write_bytes(b"x")
 
-    await store.upload(digest)
+    await store.add(tmp_path / "blobs/out/result")
 
     await wait_until(lambda: leader.blobs == {digest: b"x"}, "blob")

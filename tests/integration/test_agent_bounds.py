@@ -6,10 +6,8 @@ import os
 import sys
 from pathlib import Path
 
-import aiohttp
-
 from depalma.agent.code.log_replay import TREES_KEPT
-from depalma.agent.files.blob_transfer import MOST_CACHED, BlobTransfer
+from depalma.agent.files.blob_cache import MOST_CACHED, BlobCache
 from depalma.archive import pack
 from depalma.model import JobSpec
 from depalma.model.code_tree import CodeEntry
@@ -44,9 +42,14 @@ async def test_old_code_goes_unless_it_is_used_and_comes_back_when_needed(
 
 
 async def test_small_blobs_are_limited_by_number(tmp_path: Path) -> None:
-    async with aiohttp.ClientSession() as http:
-        blobs = BlobTransfer(tmp_path, http, list, 1 << 30, None)
-        for number in range(MOST_CACHED + 2):
-            (path := tmp_path / "blobs/cache" / str(number)).touch()
-            os.utime(path, (number, number))
-        assert blobs.evict(lambda digest: digest == "0") == ["1", "2"]
+    digests = [f"{number:064}" for number in range(MOST_CACHED + 2)]
+    evicted: list[str] = []
+    cache = BlobCache(tmp_path, 1 << 30, digests[0].__eq__, evicted.append)
+    for number, digest in enumerate(digests):
+        (cache.directory / digest).touch()
+        os.utime(cache.directory / digest, (number, number))
+        cache.note_file(digest)
+
+    cache.evict()
+
+    assert evicted == digests[1:3]

@@ -1,290 +1,305 @@
-"""Transfers blobs between this host and the masters: fetches arguments, functions and code, uploads large results."""
+"""How the rest of the agent gets and stores blobs of both kinds; see blobs/DESIGN.md."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import hashlib
+import io
 import logging
 import os
-from collections.abc import AsyncIterator, Callable
+import shutil
+import time
+from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import aiohttp
+import msgspec
 
-from depalma.agent.files.disk_space import DISK_ERRORS
-from depalma.agent.host.incarnations import boot_id
-from depalma.errors import DepalmaError
+from depalma.agent.files.blob_cache import BlobCache, Cost, Derived
+from depalma.agent.files.peers import Peers
+from depalma.agent.files.plain_blobs import BlobUnavailable, PlainBlobs
+from depalma.blobs.chunked_files import Reuse, read_manifest
+from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.pulling import REQUESTS_AT_ONCE, HttpBlobs, pull
+from depalma.blobs.shared_tasks import SharedTasks
+from depalma.files.chunking import manifest_of
+from depalma.model import Payload
+from depalma.model.blob_protocol import Sources, UploadState
+from depalma.model.digests import is_chunked, is_digest
+from depalma.model.manifests import CHUNKED_FROM_BYTES, Manifest, chunk_hash, format_numbers
 from depalma.security.trust import Trust, verifying
+
+__all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable"]
 
 log = logging.getLogger(__name__)
 
-_CHUNK_BYTES = 256 * 1024
-_FIRST_PAUSE_S = 0.05
-_LONGEST_PAUSE_S = 1.0
-_STALL_S = 10.0
-#: The time to connect is short at first, to get past a dead master, and then long enough for a slow link.
-_CONNECT_S, _SLOW_CONNECT_S = 2.0, 10.0
-_OFFER_S = 5.0
-_REMEMBERED = 10_000
-#: Small blobs would never reach the limit of bytes, and every fetch looks at all of them.
-MOST_CACHED = 1_000
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 1.0
+#: A host that could not be reached is not tried again for this long; the masters relay instead.
+_AVOID_S = 300.0
+#: Each transfer holds some batches in memory.
+_UPLOADS_AT_ONCE, _FETCHES_AT_ONCE = 4, 8
 
 
-class BlobUnavailable(DepalmaError):
-    """No master has the blob, or none could be reached in time."""
+class BlobLost(BlobUnavailable):
+    """No master and no live host has the blob."""
 
 
 class BlobTransfer:
-    """Fetches blobs into a bounded directory and uploads files. `masters` gives the base URLs, the leader first."""
+    """Fetches blobs into the cache and uploads files. `masters` gives the base URLs, the leader first."""
 
     def __init__(
         self,
         root: Path,
         session: aiohttp.ClientSession,
         masters: Callable[[], list[str]],
-        limit_bytes: int,
+        budget_bytes: int,
         trust: Trust | None = None,
+        *,
+        in_use: Callable[[str], bool] = lambda _: False,
+        on_evicted: Callable[[str], None] = lambda _: None,
+        has_sandboxes: Callable[[], bool] = bool,
     ) -> None:
-        self._cache = root / "blobs" / "cache"
-        self._out = root / "blobs" / "out"
+        self.cache = BlobCache(root, budget_bytes, in_use, on_evicted)
+        self.peers = Peers(self.cache.chunked)
+        self.cluster_takes_chunks = False  #: set by the `BlobLink`, like the next
+        self.is_linked = asyncio.Event()
+        self._files = self.cache.chunked
+        self._plain = PlainBlobs(session, masters, trust)
         self._session = session
-        self._trust = trust
         self._masters = masters
-        self._limit_bytes = limit_bytes
-        self._fetching: dict[Path, asyncio.Future[str | None]] = {}  #: the problem; empty = it was fetched
-        self._uploading: dict[str, asyncio.Lock] = {}
-        self._uploaded: dict[str, None] = {}
-        self._doubted: dict[tuple[str, str], None] = {}  #: (master, digest) that had another SHA-256
-        self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _drop_doubtful(self._cache, root / "blobs" / "boot")
+        self._trust = trust
+        self._has_sandboxes = has_sandboxes
+        self._tasks = SharedTasks()
+        self._upload_turn = asyncio.Semaphore(_UPLOADS_AT_ONCE)
+        self._fetch_turn = asyncio.Semaphore(_FETCHES_AT_ONCE)
+        self._avoid_until: dict[str, float] = {}
+        self.offer = self._plain.offer
+        self.offer_file = self._plain.offer_file
 
-    async def have(self, digest: str, for_s: float) -> Path:
-        """Returns the file of a blob, fetched if need be and verified. Errors: BlobUnavailable after `for_s`."""
-        if len(digest) != 64 or not set(digest) <= set("0123456789abcdef"):
+    async def close(self) -> None:
+        """Ends all transfers."""
+        await self._tasks.close()
+        await self._files.close()
+        await self.peers.close()
+
+    def manifest(self, digest: str) -> Manifest:
+        """Returns the manifest of a chunked blob that is here. Errors: BadBlob, OSError."""
+        return read_manifest(self._files.path(digest))
+
+    def spare(self, digest: str) -> None:
+        """Notes that a blob has been unpacked, and can be evicted before all others."""
+        self.cache.note_use(digest, Cost.NOTHING)
+
+    def count_in_budget(self, entries: Callable[[], Iterable[Derived]]) -> None:
+        """Lets directories share the host's budget. `entries` is called often, and should not touch the disk."""
+        self.cache.derived.append(entries)
+
+    def evict(self, in_use: Callable[[str], bool], is_short: Callable[[], bool] = bool) -> list[str]:
+        """Evicts; the cache reports what."""
+        self.cache.evict(is_short)
+        return []
+
+    # ------------------------------------------------------------ fetching
+
+    async def have(self, digest: str, for_s: float, reuse: Reuse | None = None) -> Path:
+        """Returns the verified file of a blob, after fetching it if necessary.
+
+        Errors: BlobLost; BlobUnavailable after `for_s` seconds without progress, or if the disk is full.
+        """
+        if not is_digest(digest):
             raise BlobUnavailable(f"{digest[:80]!r} is not a SHA-256")
-        path = self._cache / digest
-        if path.exists():
-            os.utime(path)
-            return path
-        await self.fetch(digest, path, for_s)
+        path = self.cache.directory / digest
+        with self.cache.pinned(digest):
+            if is_chunked(digest):
+                if not await self._files.is_sound(digest):
+                    await self._tasks.run(digest, lambda: self._fetch_chunked(digest, for_s, reuse))
+            elif not path.exists():
+                await self._plain.fetch(digest, path, for_s)
+                self.cache.note_file(digest)
+        self.cache.note_use(digest)
         return path
 
     async def fetch(self, digest: str, target: Path, for_s: float) -> None:
-        """Fetches a blob to `target` and verifies it. Errors: BlobUnavailable after `for_s` seconds."""
-        while (under_way := self._fetching.get(target)) is not None:
-            # Two transfers into one file would damage it, although each verifies what it has received.
-            await asyncio.wait([under_way])
-            if under_way.result() is not None:
-                return self._check_fetched(under_way.result())
-        mine = self._fetching[target] = asyncio.get_running_loop().create_future()
-        problem: str | None = None  # if this is cancelled it stays None, and the next one that waits tries
-        try:
-            problem = await self._fetch(digest, target, for_s)
-        finally:
-            del self._fetching[target]
-            mine.set_result(problem)
-        return self._check_fetched(problem)
+        """Puts a verified blob at `target`. Errors: as `have`; OSError."""
+        if not is_chunked(digest):
+            await self._plain.fetch(digest, target, for_s)
+            return
+        with self.cache.pinned(digest):
+            cached = await self.have(digest, for_s)
+            await self._tasks.run(target, lambda: asyncio.to_thread(_copy, cached, target))
+        self.spare(digest)
 
-    @staticmethod
-    def _check_fetched(problem: str | None) -> None:
-        if problem:
-            raise BlobUnavailable(problem)
+    async def _fetch_chunked(self, digest: str, for_s: float, reuse: Reuse | None) -> None:
+        async with self._fetch_turn:
+            with self._files.expecting(digest):
+                await self._keep_trying(digest, for_s, reuse)
 
-    async def _fetch(self, digest: str, target: Path, for_s: float) -> str:
-        """Returns the problem after trying for so long; empty = it was fetched."""
-        end = asyncio.get_running_loop().time() + for_s
-        pause_s, problem = _FIRST_PAUSE_S, "no master is known"
-        connect_s, most_bytes = _CONNECT_S, 0
+    async def _keep_trying(self, digest: str, for_s: float, reuse: Reuse | None) -> None:
+        failed = {host for host, until_s in self._avoid_until.items() if until_s > time.monotonic()}
+        deadline_s, pause_s, missing = time.monotonic() + for_s, _FIRST_PAUSE_S, self._files.missing_count(digest)
         while True:
-            for url in self._masters():
-                try:
-                    await self._fetch_from(url, digest, target, connect_s)
-                    return ""
-                except (aiohttp.ClientError, OSError, TimeoutError, BlobUnavailable) as error:
-                    if isinstance(error, OSError) and error.errno in DISK_ERRORS:  # no other master helps
-                        with contextlib.suppress(OSError):
-                            os.unlink(f"{target}.part")
-                        return f"blob {digest[:12]} cannot be stored: {error.strerror}"
-                    problem = f"{url}: {error or type(error).__name__}"
-            connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
-            if (have_bytes := _fetched_bytes(target)) > most_bytes:  # it may take longer as long as it gets on
-                most_bytes = have_bytes
-                end = asyncio.get_running_loop().time() + for_s
-            if asyncio.get_running_loop().time() + pause_s > end:
-                return f"blob {digest[:12]} cannot be fetched: {problem}"
+            failed_before = len(failed)
+            try:
+                problem = await self._fetch_once(digest, reuse, failed)
+            except UnknownBlob as error:
+                raise BlobLost(str(error)) from None
+            except NoRoom as error:
+                raise BlobUnavailable(f"blob {digest[:12]} cannot be stored: {error}") from None
+            except (BadBlob, OSError) as error:
+                problem = str(error)
+            if digest in self._files.sizes:
+                return
+            if self._files.missing_count(digest) != missing or len(failed) > failed_before:
+                deadline_s, missing = time.monotonic() + for_s, self._files.missing_count(digest)
+            if time.monotonic() + pause_s > deadline_s:
+                raise BlobUnavailable(f"blob {digest[:12]} cannot be fetched: {problem}")
             await asyncio.sleep(pause_s)
             pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
 
-    async def _fetch_from(self, url: str, digest: str, target: Path, connect_s: float) -> None:
-        part = _part_of(target)
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=_STALL_S)
-        seen, have_bytes = await asyncio.to_thread(_begun, part)
-        headers = {"Range": f"bytes={have_bytes}-"} if have_bytes else {}
-        # A master that sent wrong bytes is asked to check its own copy first.
-        doubt = "?check=1" if (url, digest) in self._doubted else ""
-        async with self._session.get(
-            f"{url}/v1/blobs/{digest}{doubt}", timeout=timeout, headers=headers, ssl=verifying(self._trust)
-        ) as answer:
-            if answer.status == 416:
-                part.unlink(missing_ok=True)
-            if answer.status not in (200, 206):
-                raise BlobUnavailable(f"HTTP {answer.status}")
-            if answer.status == 200:
-                seen, have_bytes = hashlib.sha256(), 0
-            with open(part, "ab" if have_bytes else "wb") as file:  # noqa: ASYNC230 - page cache, in small pieces
-                async for chunk in answer.content.iter_chunked(_CHUNK_BYTES):
-                    seen.update(chunk)
-                    file.write(chunk)
-        if seen.hexdigest() != digest:
-            part.unlink()
-            self._doubted[url, digest] = None
-            raise BlobUnavailable("what came has another SHA-256")
-        os.rename(part, target)
-        self._doubted.pop((url, digest), None)
-        while len(self._doubted) > _REMEMBERED:
-            del self._doubted[next(iter(self._doubted))]
+    async def _fetch_once(self, digest: str, reuse: Reuse | None, failed: set[str]) -> str:
+        """Fetches from where the leader says, and adds to `failed` the sources that fail. Returns their problems."""
+        if not self.is_linked.is_set():
+            with contextlib.suppress(TimeoutError):  # without the link, the leader cannot name other hosts
+                await asyncio.wait_for(self.is_linked.wait(), _LONGEST_PAUSE_S)
+        leader = self._leader()
+        asked = self._blobs_at(f"{leader}/v1/agent/blobs")
+        answer = await asked.request("POST", f"{digest}/sources", json={"avoid": sorted(failed)})
+        sources = msgspec.json.decode(answer, type=Sources)
+        begin = partial(self.cache.begin, reuse=reuse)
+        if sources.peers:
+            async with self.peers.connect(sources.peers) as used:
+                errors = await pull(self._files, digest, used, begin)
+        else:
+            is_follower_usable = sources.follower in self._masters() and sources.follower not in failed
+            url = sources.follower if is_follower_usable else leader
+            used = {url: self._blobs_at(f"{url}/v1/blobs", ticket=sources.ticket)}
+            errors = await pull(self._files, digest, used, begin)
+        for name, error in errors.items():
+            log.info("blob %s cannot be fetched from %s: %s", digest[:12], name, error)
+            failed.add(name)
+            if isinstance(error, Unreachable) and sources.peers:
+                self._avoid_until[name] = time.monotonic() + _AVOID_S
+        if self._files.sizes.get(digest, 0) >= CHUNKED_FROM_BYTES:
+            log.info("blob %s was fetched from %s", digest[:12], ", ".join(sorted(used.keys() - errors)))
+        return "; ".join(map(str, errors.values()))
 
-    def evict(self, in_use: Callable[[str], bool], is_short: Callable[[], bool] = bool) -> list[str]:
-        """Removes the least recently used blobs until the directory is within its limit, and while the disk `is_short`.
-        Returns their digests."""
-        entries = []
-        for path in self._cache.iterdir():
-            with contextlib.suppress(FileNotFoundError):
-                status = path.stat()
-                entries.append((status.st_mtime, status.st_size, path))
-        total = sum(size for _, size, _ in entries)
-        evicted: list[str] = []
-        for _, size, path in sorted(entries):
-            if total <= self._limit_bytes and len(entries) - len(evicted) <= MOST_CACHED and not is_short():
-                break
-            if path.suffix != ".part" and not in_use(path.name):
-                with contextlib.suppress(OSError):  # a read-only disk
-                    path.unlink(missing_ok=True)
-                    evicted.append(path.name)
-                    total -= size
-        return evicted
+    def _leader(self) -> str:
+        return self._masters()[0]
+
+    def _blobs_at(self, url: str, **query: str) -> HttpBlobs:
+        return HttpBlobs(self._session, url, verifying(self._trust), query)
+
+    # ------------------------------------------------------------ storing
+
+    async def add(self, file: Path, durable: bool = True) -> Payload:
+        """Moves a finished file into the cache and, if `durable`, uploads it. Errors: as `upload`; OSError."""
+        payload = await self.adopt(file, durable)
+        if durable or not is_chunked(payload.digest):
+            await self.upload(payload.digest)
+        self.cache.evict()
+        return payload
+
+    async def adopt(self, file: Path, durable: bool = True) -> Payload:
+        """Names a finished file by its content, and moves it into the cache. Errors: OSError."""
+        if self._has_sandboxes():
+            # Its task may still have it open, and could change what another user's task then gets under this digest.
+            await asyncio.to_thread(_copy, file, file)
+        size_bytes = os.path.getsize(file)
+        if self.cluster_takes_chunks and (size_bytes >= CHUNKED_FROM_BYTES or not durable):
+            manifest = await asyncio.to_thread(_manifest_of_file, file, by_content=durable)
+            await self._files.adopt(file, manifest)
+            payload = manifest.payload
+        else:
+            payload = Payload(digest=await asyncio.to_thread(_sha256_of_file, file), size_bytes=size_bytes)
+            os.rename(file, self.cache.directory / payload.digest)
+            self.cache.note_file(payload.digest)
+        self.cache.note_use(payload.digest, Cost.COMPUTE)
+        return payload
 
     async def upload(self, digest: str) -> None:
-        """Uploads the file `blobs/out/DIGEST` to a majority of masters, however long it takes, then removes it.
+        """Makes a cached blob durable, however long that takes.
 
-        Errors: BlobUnavailable if the file is gone.
+        Errors: BlobUnavailable if it is gone or damaged, or if the cluster has no room for it.
         """
-        path = self._out / digest
-        pause_s, connect_s = _FIRST_PAUSE_S, _CONNECT_S
-        async with self._uploading.setdefault(digest, asyncio.Lock()):
-            # Equal results of several tasks are one file: the first one uploads it for all.
-            while path.exists() and not await self._upload_once(path, digest, connect_s):
-                connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
+        packed = self.cache.directory.with_name("out") / digest
+        if packed.exists():
+            packed.rename(self.cache.directory / digest)
+            self.cache.note_file(digest)
+        pause_s = _FIRST_PAUSE_S
+        with self.cache.pinned(digest):
+            while await self.try_upload(digest, patient=pause_s > _FIRST_PAUSE_S):
                 await asyncio.sleep(pause_s)
                 pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
-            if path.exists():
-                with contextlib.suppress(OSError):  # a read-only disk
-                    path.unlink()
-                self._uploaded[digest] = None
-        if digest not in self._uploaded:
-            raise BlobUnavailable(f"result {digest[:12]} is not on this disk any more")
-        self._uploading.pop(digest, None)
-        while len(self._uploaded) > _REMEMBERED:
-            del self._uploaded[next(iter(self._uploaded))]
 
-    async def offer(self, data: bytes, digest: str, for_s: float) -> str:
-        """Uploads bytes to a majority of masters. Returns the problem, after trying for so long; empty when they have
-        them.
-
-        Every master is asked at least once.
-        """
-        end = asyncio.get_running_loop().time() + for_s
-        timeout = aiohttp.ClientTimeout(total=_OFFER_S, sock_connect=1)
-        pause_s = _FIRST_PAUSE_S
-        while problem := await self._put(digest, len(data), lambda: data, timeout):
-            if asyncio.get_running_loop().time() + pause_s >= end:
-                break
-            await asyncio.sleep(pause_s)
-            pause_s = min(_LONGEST_PAUSE_S, pause_s * 1.5)
+    async def try_upload(self, digest: str, *, patient: bool = True) -> str:
+        """Tries `upload` once. Returns the problem, which is empty after a success. Errors: as `upload`."""
+        path = self.cache.directory / digest
+        with self.cache.pinned(digest):
+            if not path.exists():
+                raise BlobUnavailable(f"blob {digest[:12]} is not on this disk any more")
+            if is_chunked(digest):
+                problem = await self._try_upload_chunked(digest)
+            else:
+                problem = await self._plain.offer_file(path, digest, path.stat().st_size, patient=patient)
+        if not problem:
+            self.cache.note_use(digest, Cost.FETCH)
         return problem
 
-    async def offer_file(self, path: Path, digest: str, size_bytes: int, connect_s: float = _SLOW_CONNECT_S) -> str:
-        """Asks each master once to store a file on a majority. Returns the problem; empty when they have it."""
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_s, sock_read=15 * connect_s)
-        return await self._put(digest, size_bytes, lambda: _chunks(path), timeout)
-
-    async def _upload_once(self, path: Path, digest: str, connect_s: float) -> bool:
+    async def _try_upload_chunked(self, digest: str) -> str:
+        leader = self._blobs_at(f"{self._leader()}/v1/blobs")
         try:
-            size_bytes = path.stat().st_size
-        except FileNotFoundError:
-            return True  # another task has just uploaded the same
-        return not await self.offer_file(path, digest, size_bytes, connect_s)
+            manifest = await self._files.manifest(digest)
+            async with self._upload_turn:
+                missing = await _until_done(leader, "PUT", f"{digest}/manifest", manifest.encoded)
+                await self._send_chunks(leader, manifest, missing)
+            await _until_done(leader, "POST", f"{digest}/commit", b"")
+        except (NoRoom, UnknownBlob) as error:
+            raise BlobUnavailable(str(error)) from None
+        except BadBlob as error:
+            log.info("blob %s: %s", digest[:12], error)
+            return str(error)
+        return ""
 
-    async def _put(
-        self,
-        digest: str,
-        size_bytes: int,
-        body: Callable[[], bytes | AsyncIterator[bytes]],
-        timeout: aiohttp.ClientTimeout,
-    ) -> str:
-        """Offers a blob to one master after the other. Returns the last problem; empty = it was uploaded."""
-        urls = self._masters()
-        problem = "no master is known"
-        headers = {"Content-Length": str(size_bytes), "Content-Type": "application/octet-stream"}
-        for url in urls:
-            try:
-                put = self._session.put(
-                    f"{url}/v1/blobs/{digest}",
-                    data=body(),
-                    timeout=timeout,
-                    headers=headers,
-                    ssl=verifying(self._trust),
-                )
-                async with put as answer:
-                    if 200 <= answer.status < 300:
-                        return ""
-                    leader = answer.headers.get("Depalma-Leader", "").rstrip("/")
-                    problem = f"{url} answers HTTP {answer.status} ({answer.reason})"
-                    if answer.status == 421 and leader and leader not in urls:
-                        urls.append(leader)
-            except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                problem = f"{url}: {error or type(error).__name__}"
-            log.info("blob %s: %s", digest[:12], problem)
-        return problem
+    async def _send_chunks(self, leader: HttpBlobs, manifest: Manifest, missing: list[int]) -> None:
+        batches = manifest.batches(missing)
+
+        async def send_batches() -> None:
+            for numbers in batches:
+                data = io.BytesIO(await self._files.read(manifest.digest, numbers))
+                await leader.request("PUT", f"{manifest.digest}/chunks?numbers={format_numbers(numbers)}", data=data)
+
+        for error in await asyncio.gather(*(send_batches() for _ in range(REQUESTS_AT_ONCE)), return_exceptions=True):
+            if error is not None:
+                raise error
 
 
-def _drop_doubtful(cache: Path, marker: Path) -> None:
-    """Removes incomplete blobs, and those from before the last start of the machine: without fsync they may be zeros.
-
-    `marker`: the file with the boot in which they were fetched.
-    """
-    boot = boot_id()
-    known = marker.exists() and marker.read_text().strip() == boot
-    for left in cache.glob("*.part" if known else "*"):
-        left.unlink()
-    if not known:
-        marker.write_text(boot)
+async def _until_done(leader: HttpBlobs, method: str, path: str, body: bytes) -> list[int]:
+    while True:
+        state = msgspec.json.decode(await leader.request(method, path, data=io.BytesIO(body)), type=UploadState)
+        if not state.pending:
+            return state.missing
 
 
-def _part_of(target: Path) -> Path:
-    return target.with_name(target.name + ".part")
+def _manifest_of_file(path: Path, *, by_content: bool) -> Manifest:
+    """Cutting by content doubles the work, and pays only for what is uploaded."""
+    with path.open("rb") as file:
+        if by_content:
+            return manifest_of(file)
+        chunks = iter(partial(file.read, CHUNKED_FROM_BYTES), b"")
+        return Manifest.of((chunk_hash(chunk), len(chunk)) for chunk in chunks)
 
 
-def _fetched_bytes(target: Path) -> int:
+def _sha256_of_file(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _copy(source: Path, target: Path) -> None:
+    part = target.with_name(f"{target.name}.part")
     try:
-        return _part_of(target).stat().st_size
-    except OSError:
-        return 0
-
-
-def _begun(part: Path) -> tuple[hashlib._Hash, int]:
-    """Returns the hash and the length of what an earlier try has fetched."""
-    seen = hashlib.sha256()
-    length_bytes = 0
-    with contextlib.suppress(FileNotFoundError), part.open("rb") as file:
-        while chunk := file.read(_CHUNK_BYTES):
-            seen.update(chunk)
-            length_bytes += len(chunk)
-    return seen, length_bytes
-
-
-async def _chunks(path: Path) -> AsyncIterator[bytes]:
-    with open(path, "rb") as file:  # noqa: ASYNC230
-        while chunk := file.read(_CHUNK_BYTES):
-            yield chunk
+        shutil.copyfile(source, part)
+        part.rename(target)
+    finally:
+        part.unlink(missing_ok=True)

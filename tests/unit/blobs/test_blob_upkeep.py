@@ -39,7 +39,7 @@ class Keeping:
 
     def __init__(self, directory: Path) -> None:
         self.machine = ClusterStateMachine()
-        self.blobs = BlobService(BlobStore(directory), {}, "m" * 64)
+        self.blobs = BlobService(BlobStore(directory), {}, "m" * 64, state=lambda: self.machine.state)
         self.newest: int | None = 0
         self.upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest, GRACE_S)
 
@@ -190,7 +190,7 @@ async def test_a_scan_covers_changed_jobs_only_and_does_not_block_the_event_loop
         seen.append(job.id)
         return new_cluster.blobs_of_job(job)
 
-    monkeypatch.setattr(upkeep, "blobs_of_job", blobs_of_job)
+    monkeypatch.setattr("depalma.blobs.references.blobs_of_job", blobs_of_job)
     referenced = keeping.upkeep.referenced
 
     async def look() -> tuple[set[str], list[int]]:

@@ -1,0 +1,268 @@
+"""The blobs on this host, in `blobs/cache`, and the disk budget that they share with what is made from them.
+
+Most are a cache. Those with a file `DIGEST.kept` are among the `copies` that the cluster relies on, and are never
+evicted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from depalma.agent.host.incarnations import boot_id
+from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
+from depalma.blobs.errors import NoRoom, UnknownBlob
+from depalma.files.durable import sync_to_disk
+from depalma.model.blob_protocol import Holding
+from depalma.model.digests import is_chunked, is_digest
+from depalma.model.manifests import Manifest
+
+#: Of plain blobs, which are so small that they would never reach the budget.
+MOST_CACHED = 1_000
+#: The only copy of a result may exceed the budget for this long, or it would be gone before anybody could fetch it.
+_FRESH_S = 60.0
+
+
+class Derived(NamedTuple):
+    """A directory that was made from a blob, such as an unpacked data set."""
+
+    digest: str
+    size_bytes: int
+    used_at: float  #: seconds since the epoch
+    remove: Callable[[], bool]  #: must be quick; returns False if the directory is in use
+
+
+class Cost(enum.IntEnum):
+    """What it takes to get something again. The cheapest is evicted first."""
+
+    NOTHING = 0  #: it has been unpacked
+    FETCH = 1
+    FETCH_AND_UNPACK = 2
+    COMPUTE = 3
+
+
+@dataclass(slots=True)
+class _Entry:
+    size_bytes: int
+    used_at: float
+    cost: Cost = Cost.FETCH
+
+
+class BlobCache:
+    """Knows what is here, and evicts. `in_use` tells whether an attempt may still read a blob."""
+
+    def __init__(
+        self,
+        root: Path,
+        budget_bytes: int,
+        in_use: Callable[[str], bool] = lambda _: False,
+        on_evicted: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        self.directory = root / "blobs" / "cache"
+        self.chunked = ChunkedFiles(self.directory, synced=False, on_change=self.note_file)
+        self.derived: list[Callable[[], Iterable[Derived]]] = []
+        self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
+        self.kept = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
+        self._budget_bytes = budget_of(self.directory, budget_bytes)
+        self._in_use = in_use
+        self._on_evicted = on_evicted
+        self._entries: dict[str, _Entry] = {}
+        self._total_bytes = 0
+        self._pinned: Counter[str] = Counter()
+        self._changed: set[str] = set()
+        self._reported_derived: set[str] = set()
+        _drop_doubtful(self.directory, root / "blobs" / "boot")
+        for digest in filter(is_digest, os.listdir(self.directory)):
+            self.note_file(digest)
+
+    def note_file(self, digest: str) -> None:
+        """Takes note that a blob's file has appeared or disappeared."""
+        if digest in self._entries:
+            self._total_bytes -= self._entries.pop(digest).size_bytes
+        with contextlib.suppress(OSError):
+            if not is_chunked(digest) or digest in self.chunked.sizes:
+                status = (self.directory / digest).stat()
+                self._entries[digest] = _Entry(status.st_size, status.st_mtime)
+                self._total_bytes += status.st_size
+        if digest not in self._entries:
+            self.release(digest)
+            self._on_evicted(digest)
+        self._changed.add(digest)
+        if is_chunked(digest):
+            self.has_news.set()
+
+    def note_use(self, digest: str, cost: Cost | None = None) -> None:
+        """Records that a blob was used now, and perhaps what it would cost to get it again."""
+        entry = self._entries.get(digest)
+        if entry is not None:
+            entry.used_at = time.time()
+            if cost is not None:
+                entry.cost = cost
+
+    @contextlib.contextmanager
+    def pinned(self, digest: str) -> Iterator[None]:
+        """Protects a blob from being removed."""
+        self._pinned[digest] += 1
+        try:
+            yield
+        finally:
+            self._pinned -= Counter([digest])
+
+    def changes(self, *, everything: bool = False) -> dict[str, Holding | None]:
+        """Returns what the leader has to be told since the last call."""
+        derived = {each.digest: each.size_bytes for each in self._derived() if is_chunked(each.digest)}
+        digests = (
+            {*self._entries, *derived} if everything else self._changed | (derived.keys() ^ self._reported_derived)
+        )
+        self._changed, self._reported_derived = set(), set(derived)
+        self.has_news.clear()
+
+        def holding(digest: str) -> Holding | None:
+            if digest in self._entries:
+                return Holding(self._entries[digest].size_bytes, is_kept=digest in self.kept)
+            return Holding(derived[digest], is_readable=False) if digest in derived else None
+
+        return {digest: holding(digest) for digest in digests}
+
+    def _derived(self) -> list[Derived]:
+        return [each for entries in self.derived for each in entries()]
+
+    # ------------------------------------------------------------ receiving and keeping
+
+    async def begin(
+        self, manifest: Manifest, reusable: Collection[str] | None = None, reuse: Reuse | None = None
+    ) -> list[int]:
+        """Makes room on the disk, and calls `ChunkedFiles.begin`. Errors: NoRoom.
+
+        The budget is enforced only after the transfer, since what is evicted may have most of the chunks.
+        """
+        lacking_bytes = manifest.size_bytes - self.chunked.spare_bytes()
+        if lacking_bytes > 0 and not self.chunked.has_any_of(manifest.digest):
+            self.chunked.remove_parts(RESUMABLE_IF_FULL_S)
+            if lacking_bytes <= self._evictable_bytes():
+                self.evict(room_bytes=manifest.size_bytes)
+        return await self.chunked.begin(manifest, reusable, reuse)
+
+    def room_bytes(self) -> int:
+        """Returns how much more this host could keep, if it evicted everything else."""
+        return min(self._budget_bytes - self._kept_bytes(), self.chunked.spare_bytes() + self._evictable_bytes())
+
+    def _kept_bytes(self) -> int:
+        return sum(self._entries[digest].size_bytes for digest in self.kept)
+
+    def _evictable_bytes(self) -> int:
+        parts_bytes = sum(self.chunked.part_sizes.values())
+        return self._total_bytes - self._kept_bytes() + parts_bytes + sum(each.size_bytes for each in self._derived())
+
+    def check_room_to_keep(self, digest: str, size_bytes: int) -> None:
+        """Errors: NoRoom if keeping a blob would exceed the budget."""
+        if digest not in self.kept and self._kept_bytes() + size_bytes > self._budget_bytes:
+            raise NoRoom(f"{size_bytes:,} bytes do not fit into its budget of {self._budget_bytes:,} (host_data_bytes)")
+
+    async def keep(self, digest: str) -> None:
+        """Syncs a chunked blob to disk, and exempts it from eviction. Errors: NoRoom, UnknownBlob, OSError."""
+        if digest in self.kept:
+            return
+        path = self.chunked.path(digest)
+
+        def sync() -> None:
+            sync_to_disk(path)
+            sync_to_disk(manifest_path(path))
+            path.with_suffix(".kept").touch()
+            for directory in (self.directory, *self.directory.parents[:2]):
+                sync_to_disk(directory)
+
+        await asyncio.to_thread(sync)
+        try:
+            if digest not in self._entries:
+                raise UnknownBlob(digest, f"blob {digest} has turned out to be damaged")
+            self.check_room_to_keep(digest, self._entries[digest].size_bytes)  # others may have come meanwhile
+        except (UnknownBlob, NoRoom):
+            path.with_suffix(".kept").unlink(missing_ok=True)
+            raise
+        self.kept.add(digest)
+        self._changed.add(digest)
+
+    def release(self, digest: str) -> None:
+        """Makes a kept blob an ordinary part of the cache."""
+        if digest in self.kept:
+            self.kept.remove(digest)
+            self._changed.add(digest)
+            with contextlib.suppress(OSError):
+                self.chunked.path(digest).with_suffix(".kept").unlink()
+
+    # ------------------------------------------------------------ removing
+
+    def drop(self, digests: Iterable[str]) -> None:
+        """Removes blobs, also kept ones, and what was made from them, unless they are in use."""
+        unwanted = set(digests)
+        for digest in unwanted & self._entries.keys():
+            self._remove(digest)
+        for derived in self._derived():
+            if derived.digest in unwanted and is_chunked(derived.digest):
+                derived.remove()
+
+    def evict(self, is_short: Callable[[], bool] = bool, room_bytes: int = 0) -> None:
+        """Evicts until the budget is met and the disk has `room_bytes` to spare, and for as long as it `is_short`."""
+        self._limit_plain_blobs()
+        derived = self._derived()
+        excess_bytes = self._total_bytes + sum(each.size_bytes for each in derived) - self._budget_bytes
+        with contextlib.suppress(OSError):
+            excess_bytes = max(excess_bytes, room_bytes - self.chunked.spare_bytes())
+        if excess_bytes <= 0 and not is_short():
+            return
+        candidates = [(Cost.FETCH_AND_UNPACK, each) for each in derived]
+        for digest, entry in self._entries.items():
+            is_fresh_result = entry.cost is Cost.COMPUTE and time.time() - entry.used_at < _FRESH_S
+            if digest not in self.kept and not is_fresh_result:
+                remove = partial(self._remove, digest)
+                candidates.append((entry.cost, Derived(digest, entry.size_bytes, entry.used_at, remove)))
+        for _, candidate in sorted(candidates, key=lambda pair: (pair[0], pair[1].used_at)):
+            if excess_bytes <= 0 and not is_short():
+                return
+            if candidate.remove():
+                excess_bytes -= candidate.size_bytes
+
+    def _limit_plain_blobs(self) -> None:
+        excess = len(self._entries) - len(self.chunked.sizes) - MOST_CACHED
+        if excess > 0:
+            for digest in sorted(self._entries.keys() - self.chunked.sizes, key=lambda d: self._entries[d].used_at):
+                excess -= self._remove(digest)
+                if not excess:
+                    return
+
+    def _remove(self, digest: str) -> bool:
+        if digest in self._pinned or self._in_use(digest):
+            return False
+        try:
+            if is_chunked(digest):
+                self.chunked.remove(digest)
+            else:
+                (self.directory / digest).unlink(missing_ok=True)
+                self.note_file(digest)
+        except OSError:  # a read-only disk
+            return False
+        return True
+
+
+def _drop_doubtful(cache: Path, marker: Path) -> None:
+    """Removes incomplete plain blobs, and those from before the last boot: they were not synced, and may be zeros.
+
+    Chunked ones are verified before their first use instead. `marker`: the file with the id of the boot.
+    """
+    boot = boot_id()
+    is_same_boot = marker.exists() and marker.read_text().strip() == boot
+    for file in cache.glob("*.part" if is_same_boot else "*"):
+        if not is_chunked(file.stem):
+            file.unlink()
+    if not is_same_boot:
+        marker.write_text(boot)

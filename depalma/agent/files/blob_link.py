@@ -1,0 +1,166 @@
+"""The agent's second connection to the leader: it reports which blobs are here, and carries out orders about them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from functools import partial
+
+import aiohttp
+import msgspec
+
+from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.blobs.chunked_files import RESUMABLE_S
+from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.shared_tasks import SharedTasks
+from depalma.model import blob_protocol as protocol
+from depalma.model.blob_protocol import Reply
+from depalma.model.features import LEVEL_0_4
+from depalma.model.manifests import Manifest
+from depalma.security.trust import Trust, verifying
+
+log = logging.getLogger(__name__)
+
+#: A report is sent at least this often, which also shows when the connection is dead.
+_REPORT_S = 10.0
+_RECONNECT_S = 0.5
+_FETCH_FOR_S = 10.0
+#: Kept blobs are read this often, so that damage is found while another copy is still sound.
+_SCRUB_S = 7 * 86_400.0
+_decoder = msgspec.msgpack.Decoder(protocol.Call)
+
+
+class BlobLink:
+    """Follows the agent's main connection from leader to leader."""
+
+    def __init__(self, host: str, blobs: BlobTransfer, http: aiohttp.ClientSession, trust: Trust | None) -> None:
+        self._host = host
+        self._blobs = blobs
+        self._cache = blobs.cache
+        self._http = http
+        self._trust = trust
+        self._url = ""
+        self._welcomed = asyncio.Event()
+
+    def welcomed(self, leader_url: str, incarnation: str, feature_level: int) -> None:
+        """Connects anew: whatever has broken the main connection may have broken this one without a sign."""
+        self._blobs.cluster_takes_chunks = feature_level >= LEVEL_0_4
+        if self._blobs.cluster_takes_chunks:
+            self._url = f"{leader_url}/v1/agent/blobs?incarnation={incarnation}"
+            self._welcomed.set()
+
+    async def run(self) -> None:
+        """Stays connected and looks after the cache, until it is cancelled."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._tend_cache())
+                await self._welcomed.wait()
+                while True:
+                    self._welcomed.clear()
+                    connection = group.create_task(self._stay_connected())
+                    await self._welcomed.wait()
+                    connection.cancel()
+                    await asyncio.wait([connection])
+        finally:
+            await self._blobs.close()
+
+    async def _tend_cache(self) -> None:
+        scrub_at = time.monotonic() + _SCRUB_S
+        while True:
+            await asyncio.sleep(_REPORT_S)
+            self._cache.chunked.remove_parts(RESUMABLE_S)
+            self._cache.evict()  # the owner may have filled the disk
+            is_due = time.monotonic() >= scrub_at
+            if is_due:
+                scrub_at += _SCRUB_S
+            for digest in list(self._cache.kept):
+                await self._cache.chunked.is_sound(digest, read_again=is_due)
+
+    async def _stay_connected(self) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(_REPORT_S):
+                    socket = await self._http.ws_connect(
+                        self._url, ssl=verifying(self._trust), max_msg_size=protocol.MAX_MESSAGE_BYTES
+                    )
+                await self._serve(socket)
+            except (aiohttp.ClientError, OSError, msgspec.DecodeError) as error:
+                log.debug("the connection for blobs has failed: %s", error)
+            await asyncio.sleep(_RECONNECT_S)
+
+    async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        tasks = SharedTasks()
+        try:
+            await self._report(socket, everything=True)
+            self._blobs.is_linked.set()
+            tasks.start("reports", partial(self._report_changes, socket))
+            async for message in socket:
+                if message.type is aiohttp.WSMsgType.BINARY:
+                    call = _decoder.decode(message.data)
+                    tasks.start(call.number, partial(self._answer, socket, call))
+        finally:
+            self._blobs.is_linked.clear()
+            await tasks.close()
+            with contextlib.suppress(TimeoutError):  # a frozen leader does not confirm it
+                await asyncio.wait_for(socket.close(), 0.1)
+
+    async def _report_changes(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_REPORT_S):
+                    await self._cache.has_news.wait()
+            await self._report(socket)
+
+    async def _report(self, socket: aiohttp.ClientWebSocketResponse, *, everything: bool = False) -> None:
+        holdings = protocol.Holdings(self._cache.changes(everything=everything), self._cache.room_bytes())
+        await socket.send_bytes(msgspec.msgpack.encode(holdings))
+
+    async def _answer(self, socket: aiohttp.ClientWebSocketResponse, call: protocol.Call) -> None:
+        try:
+            reply = await self._carry_out(call.order, socket)
+        except (UnknownBlob, BadBlob) as error:
+            reply = Reply(code=error.code, problem=str(error))
+        except (BlobUnavailable, OSError, ValueError) as error:
+            reply = Reply(code="blob_unreachable", problem=str(error))
+        await self._report(socket)  # first, so that the leader knows the effect when it gets the reply
+        await socket.send_bytes(msgspec.msgpack.encode(msgspec.structs.replace(reply, number=call.number)))
+
+    async def _carry_out(self, order: protocol.Order, socket: aiohttp.ClientWebSocketResponse) -> Reply:
+        """`Drop` and `Release` take effect without a pause, and so before any later `Keep`."""
+        files = self._cache.chunked
+        match order:
+            case protocol.Listen():
+                address = socket.get_extra_info("sockname")
+                return Reply(peer=await self._blobs.peers.listen(self._host, address[0]) if address else None)
+            case protocol.Allow():
+                self._blobs.peers.allow(order.digest, order.certificate)
+                self._cache.note_use(order.digest)
+            case protocol.Read():
+                self._cache.note_use(order.digest)
+                if order.numbers is None:
+                    return Reply(data=(await files.manifest(order.digest)).encoded)
+                return Reply(data=await files.read(order.digest, order.numbers))
+            case protocol.Begin():
+                manifest = await asyncio.to_thread(Manifest, order.manifest)
+                resumed = files.has_any_of(manifest.digest)
+                return Reply(missing=await self._cache.begin(manifest, order.reusable), resumed=resumed)
+            case protocol.Write():
+                await files.write(order.digest, order.numbers, order.data)
+            case protocol.Keep():
+                await self._keep(order.digest, order.size_bytes)
+            case protocol.Release():
+                self._cache.release(order.digest)
+            case protocol.Drop():
+                self._cache.drop(order.digests)
+        return Reply()
+
+    async def _keep(self, digest: str, size_bytes: int) -> None:
+        self._cache.check_room_to_keep(digest, size_bytes)
+        with self._cache.pinned(digest):
+            if self._cache.chunked.has_all_chunks(digest):
+                await self._cache.chunked.finish(digest)
+            await self._blobs.have(digest, _FETCH_FOR_S)
+            await self._cache.keep(digest)
+        self._cache.evict()

@@ -1,0 +1,89 @@
+"""/v1/agent/blobs: agents tell the leader which blobs they have, and ask where they may fetch others."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+from aiohttp import WSMsgType, web
+
+from depalma.api.connection import abort
+from depalma.api.context import Api
+from depalma.api.problems import Problem, shown
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Permission, Route
+from depalma.api.routes.blobs import ticket_for
+from depalma.api.routes.chunks import chunked_digest_in
+from depalma.blobs.host_links import HostLink
+from depalma.model.blob_protocol import MAX_MESSAGE_BYTES, Call, Holdings, Reply, Sources, SourcesWanted
+from depalma.model.protocol import HOST_HEADER
+from depalma.state.hosts import Host
+
+_WANTED = BodyDecoder(SourcesWanted)
+_from_agent: msgspec.msgpack.Decoder[Holdings | Reply] = msgspec.msgpack.Decoder(Holdings | Reply)
+
+
+def _host_of(api: Api, request: web.Request) -> Host:
+    name = request.headers.get(HOST_HEADER, "")
+    api.authentication.check_host(request, name)
+    if name not in api.state.hosts:
+        raise Problem("unknown_host", f"there is no host {shown(name)}")
+    return api.state.hosts[name]
+
+
+async def connect(api: Api, request: web.Request) -> web.StreamResponse:
+    """Serves an agent's connection for blobs until it ends. It has its own, so that no chunk delays a heartbeat."""
+    host, links = _host_of(api, request), api.services.blobs.hosts
+    incarnation = request.query.get("incarnation")
+
+    def counts() -> bool:
+        is_heard = host.state in ("up", "suspect") and not host.is_silent
+        return is_heard and host.incarnation == incarnation and links is api.services.blobs.hosts
+
+    if not counts():
+        raise Problem("rejected", f"this agent of host {host.name} has to connect to /v1/agent first")
+    websocket = web.WebSocketResponse(max_msg_size=MAX_MESSAGE_BYTES, compress=False, timeout=1.0)
+    if not websocket.can_prepare(request):
+        raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
+    await websocket.prepare(request)
+
+    async def send(call: Call) -> None:
+        await websocket.send_bytes(msgspec.msgpack.encode(call))
+
+    link = HostLink(host.name, send, lambda: abort(request.transport))
+    with contextlib.closing(link), contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
+        async for message in websocket:
+            if message.type is not WSMsgType.BINARY or not counts():
+                break
+            links.receive(link, _from_agent.decode(message.data))
+    return websocket
+
+
+async def sources(api: Api, request: web.Request) -> web.StreamResponse:
+    """Allows a host to fetch a blob that it needs, and tells it where."""
+    digest, blobs = chunked_digest_in(request), api.services.blobs
+    wanted: SourcesWanted = await api.parsed(request, _WANTED)
+    host = _host_of(api, request)
+    if not await _needs(api, host, digest):
+        raise Problem("not_authorised", f"no task of host {host.name} needs blob {digest}")
+    if not blobs.has(digest):
+        await blobs.sources(digest)  # raises if it is lost
+    peers = await blobs.hosts.introduce(host.name, digest, wanted.avoid)
+    follower = "" if peers else await blobs.follower_with(digest)
+    return api.reply(request, Sources(peers, ticket_for(api, host.name, digest), follower))
+
+
+async def _needs(api: Api, host: Host, digest: str) -> bool:
+    blobs = api.services.blobs
+    if blobs.hosts.locations.is_allowed(host.name, digest) or any(entry.digest == digest for entry in api.state.code):
+        return True
+    await blobs.referenced.refresh()
+    return any(digest in blobs.referenced.of_job(job) for job in host.by_job)
+
+
+ROUTES = (
+    Route("GET", "/v1/agent/blobs", Permission.AGENT, connect, Mode.LEADER,
+          "Connect an agent's blobs (WebSocket)", query=frozenset({"incarnation"}), other_statuses=(101,)),
+    Route("POST", "/v1/agent/blobs/{digest}/sources", Permission.AGENT, sources, Mode.WRITE,
+          "Ask where a host may fetch a blob", body=_WANTED, returns=Sources),
+)  # fmt: skip

@@ -1,0 +1,152 @@
+"""The manifests and chunks of large blobs: for clients and agents below /v1/blobs, for masters below /internal."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import bad_field
+from depalma.api.request_parsing import BodyDecoder
+from depalma.api.route import Mode, Permission, Route
+from depalma.api.routes.blobs import digest_in, if_permitted, whole_body
+from depalma.api.schemas import Empty
+from depalma.blobs.pulling import Source
+from depalma.blobs.readers import UPLOADER_PATH, Uploader, is_restricted
+from depalma.blobs.service import HELD_PATH
+from depalma.blobs.uploads import Sender
+from depalma.model.attachments import AttachmentsToSend
+from depalma.model.blob_protocol import POLL_S, UploadState
+from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
+from depalma.model.features import LEVEL_0_4
+from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Manifest, parse_numbers
+from depalma.model.protocol import HOST_HEADER
+
+_DIGESTS = BodyDecoder(AttachmentsToSend)
+_UPLOADER = BodyDecoder(Uploader)
+
+
+def chunked_digest_in(request: web.Request) -> str:
+    """Returns the digest in the path. Errors: Problem bad_field."""
+    digest = digest_in(request)
+    if not is_chunked(digest):
+        raise bad_field("digest", digest, f"that of a chunked blob, which ends in {CHUNKED_SUFFIX}")
+    return digest
+
+
+async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
+    """Begins or resumes an upload, and says which chunks are missing."""
+    digest, blobs = chunked_digest_in(request), api.services.blobs
+    manifest = await asyncio.to_thread(Manifest, await whole_body(request, MAX_MANIFEST_BYTES), digest)
+    await api.features.require(LEVEL_0_4)
+    sender = Sender(_user(api), blobs.readers.readable(api.caller), request.headers.get(HOST_HEADER, ""))
+    return await _polled(api, request, blobs.uploads.begin(manifest, sender, request.query.get("base", "")))
+
+
+async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
+    """Stores chunks of an upload."""
+    digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
+    await api.services.blobs.uploads.write(digest, _user(api), numbers, await whole_body(request, BATCH_BYTES))
+    return api.reply(request, Empty())
+
+
+async def commit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Ends an upload. The blob is durable once the answer is no longer `pending`."""
+    digest, blobs = chunked_digest_in(request), api.services.blobs
+
+    async def make_durable() -> None:
+        await blobs.uploads.commit(digest, _user(api))
+        await blobs.readers.note_upload(api.caller, digest)
+
+    return await _polled(api, request, make_durable())
+
+
+def _user(api: Api) -> str:
+    return api.caller.name if is_restricted(api.caller) else ""
+
+
+async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
+    """Answers `pending` if the work takes long. It goes on meanwhile, as it only waits for shared tasks."""
+    try:
+        state = UploadState(await asyncio.wait_for(work, POLL_S) or [])
+    except TimeoutError:
+        state = UploadState(pending=True)
+    return api.reply(request, state)
+
+
+async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sends a manifest."""
+    digest = chunked_digest_in(request)
+
+    async def read(source: Source) -> bytes:
+        return (await source.manifest(digest)).encoded
+
+    return await _send(api, request, digest, read)
+
+
+async def get_chunks(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sends chunks, one after the other."""
+    digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
+    return await _send(api, request, digest, lambda source: source.read(digest, numbers))
+
+
+async def _send(
+    api: Api, request: web.Request, digest: str, read: Callable[[Source], Awaitable[bytes]]
+) -> web.StreamResponse:
+    blobs = api.services.blobs
+    if api.caller.role == "master":  # asks for this master's own copy, which may still be arriving
+        return web.Response(body=await read(blobs.store.chunked))
+
+    async def respond() -> web.StreamResponse:
+        return web.Response(body=await blobs.read_chunked(digest, read))
+
+    return await if_permitted(api, request, digest, respond)
+
+
+async def fetch(api: Api, request: web.Request) -> web.StreamResponse:
+    """Copies a blob from another master to this one, and keeps it for another grace period."""
+    digest, blobs = chunked_digest_in(request), api.services.blobs
+
+    async def copy() -> None:
+        blobs.use(digest)
+        await blobs.fetch(digest, request.query.get("source", ""))
+
+    return await _polled(api, request, copy())
+
+
+async def held(api: Api, request: web.Request) -> web.StreamResponse:
+    """Says which of some blobs this master has, and keeps them for another grace period."""
+    asked: AttachmentsToSend = await api.parsed(request, _DIGESTS)
+    return api.reply(request, list(filter(api.services.blobs.use, asked.digests)))
+
+
+async def uploader(api: Api, request: web.Request) -> web.StreamResponse:
+    """Notes that a user has uploaded a blob to another master."""
+    api.services.blobs.readers.add(await api.parsed(request, _UPLOADER))
+    return api.reply(request, Empty())
+
+
+_PUBLIC, _INTERNAL = "/v1/blobs/{digest}", "/internal/blobs/{digest}"
+_NUMBERS, _TICKET = frozenset({"numbers"}), frozenset({"ticket"})
+ROUTES = (
+    Route("PUT", f"{_PUBLIC}/manifest", Permission.BLOBS, put_manifest, Mode.WRITE,
+          "Begin or resume the upload of a chunked blob", query=frozenset({"base"}), raw_body=True,
+          returns=UploadState),
+    Route("PUT", f"{_PUBLIC}/chunks", Permission.BLOBS, put_chunks, Mode.WRITE, "Upload chunks",
+          query=_NUMBERS, raw_body=True, returns=Empty),
+    Route("POST", f"{_PUBLIC}/commit", Permission.BLOBS, commit, Mode.WRITE, "Make an uploaded blob durable",
+          returns=UploadState),
+    Route("GET", f"{_PUBLIC}/manifest", Permission.BLOBS, get_manifest, Mode.LOCAL, "Read a manifest", query=_TICKET),
+    Route("GET", f"{_PUBLIC}/chunks", Permission.BLOBS, get_chunks, Mode.LOCAL, "Read chunks",
+          query=_NUMBERS | _TICKET),
+    Route("GET", f"{_INTERNAL}/manifest", Permission.MASTER, get_manifest, Mode.LOCAL, "Read a manifest"),
+    Route("GET", f"{_INTERNAL}/chunks", Permission.MASTER, get_chunks, Mode.LOCAL, "Read chunks", query=_NUMBERS),
+    Route("POST", f"{_INTERNAL}/fetch", Permission.MASTER, fetch, Mode.LOCAL, "Copy a blob to this master",
+          query=frozenset({"source"}), returns=UploadState),
+    Route("POST", HELD_PATH, Permission.MASTER, held, Mode.LOCAL, "Ask which blobs this master has",
+          body=_DIGESTS, returns=list[str]),
+    Route("POST", UPLOADER_PATH, Permission.MASTER, uploader, Mode.LOCAL, "Note who has uploaded a blob",
+          body=_UPLOADER, returns=Empty),
+)  # fmt: skip

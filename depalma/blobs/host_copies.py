@@ -1,0 +1,164 @@
+"""Keeps blobs that are beyond the masters' budget on `copies` hosts, and deletes blobs on hosts. Run by the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+
+from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
+from depalma.blobs.host_links import HostLink, HostLinks
+from depalma.blobs.shared_tasks import SharedTasks
+from depalma.model.blob_protocol import Drop, Keep, Release
+
+log = logging.getLogger(__name__)
+
+_REPAIRS_AT_ONCE = 4
+_DROP_S = 5.0
+
+
+class HostCopies:
+    """Makes, repairs and deletes copies during one term of leadership."""
+
+    def __init__(self, links: HostLinks, wanted: int) -> None:
+        self._links = links
+        self.wanted = wanted
+        self.required: Collection[str] = ()  #: the referenced blobs whose durability rests on hosts
+        self.problems: dict[str, str] = {}  #: by digest, why the last repair failed
+        self._keeping = SharedTasks()
+        self._repairs = SharedTasks()
+        self._repair_turn = asyncio.Semaphore(_REPAIRS_AT_ONCE)
+        self._unreferenced_since: dict[str, float] = {}
+
+    def keepers(self, digest: str) -> list[HostLink]:
+        """Returns the connected hosts that have a durable copy."""
+        return [link for link in self._links.holders(digest) if link.keeps(digest)]
+
+    def count(self, digest: str) -> int:
+        """Returns the number of durable copies, without those on hosts that are being drained."""
+        return sum(self._stays(link.host) for link in self.keepers(digest))
+
+    def needed_from(self, host: str) -> list[str]:
+        """Returns the blobs that would have too few copies without a host."""
+        link = self._links.of(host)
+        if link is None:
+            return []
+        kept = (digest for digest in link.blobs if link.keeps(digest) and digest not in self._unreferenced_since)
+        return [digest for digest in kept if self.count(digest) - self._stays(host) < self.wanted]
+
+    def _stays(self, name: str) -> bool:
+        host = self._links.state().hosts.get(name)
+        return host is not None and host.drain is None and not host.removing
+
+    def candidates(self, digest: str, size_bytes: int) -> list[HostLink]:
+        """Returns the hosts that could keep a blob, the best first."""
+        hosts = self._links.state().hosts
+
+        def rank(link: HostLink) -> tuple[bool, bool, bool, int]:
+            is_owner_there = hosts[link.host].presence is not None
+            return not link.keeps(digest), digest not in link.blobs, is_owner_there, -link.room_bytes
+
+        staying = (link for link in self._links.connected() if self._stays(link.host))
+        return sorted((link for link in staying if link.keeps(digest) or link.room_bytes >= size_bytes), key=rank)
+
+    def shortage(self, size_bytes: int, found: int, errors: Collection[Exception] = ()) -> BadBlob:
+        """Returns the error for a blob that only `found` hosts can keep: NoRoom, unless waiting may help."""
+        message = (
+            f"{size_bytes:,} bytes are too much for the masters (max_blob_bytes, master_data_bytes), and only {found} "
+            f"of the {self.wanted} hosts that must keep them instead (copies, host_data_bytes) can"
+        )
+        message += "".join(f"; {error}" for error in list(errors)[:3])
+        absent = [name for name in self._links.state().hosts if not (self._links.of(name) and self._stays(name))]
+        failed_for_now = [error for error in errors if not isinstance(error, NoRoom)]
+        if found + len(absent) + len(failed_for_now) < self.wanted:
+            return NoRoom(message)
+        if absent:
+            message += f"; not connected or drained: {', '.join(absent[:5])}"
+        return BadBlob(message, code="too_few_hosts")
+
+    # ------------------------------------------------------------ making copies
+
+    async def ensure(self, digest: str, size_bytes: int) -> None:
+        """Returns when enough hosts have confirmed a durable copy, and renews its grace period. Errors: BadBlob."""
+        await self._keeping.run(digest, lambda: self._ensure(digest, size_bytes))
+
+    async def _ensure(self, digest: str, size_bytes: int) -> None:
+        confirmed: list[HostLink] = []
+        errors: dict[str, Exception] = {}
+
+        async def keep_on(link: HostLink) -> None:
+            try:
+                self._links.locations.allow(link.host, digest)
+                await link.call(Keep(digest, size_bytes))
+                confirmed.append(link)
+            except (UnknownBlob, BadBlob) as error:
+                errors[link.host] = error
+
+        if len(self.candidates(digest, size_bytes)) < self.wanted:
+            await self._links.wait_for_hosts()
+        # Hosts that are known to keep it are asked too: an order to drop it may be on its way to them.
+        while len(confirmed) < self.wanted:
+            candidates = self.candidates(digest, size_bytes)
+            untried = [link for link in candidates if link not in confirmed and link.host not in errors]
+            if not untried:
+                raise self.shortage(size_bytes, len(confirmed), errors.values())
+            await asyncio.gather(*map(keep_on, untried[: self.wanted - len(confirmed)]))
+            # One of them may have died while another was still copying.
+            confirmed[:] = [link for link in confirmed if link.is_open]
+        self._unreferenced_since.pop(digest, None)
+        for link in self.keepers(digest):
+            if link not in confirmed:
+                with contextlib.suppress(BadBlob):
+                    await link.call(Release(digest), _DROP_S)
+
+    def repair(self, digests: Collection[str]) -> None:
+        """Starts to bring these blobs to the wanted number of copies."""
+        self.required = digests
+        uneven = [digest for digest in digests if not self.count(digest) == len(self.keepers(digest)) == self.wanted]
+        self.problems = {digest: self.problems[digest] for digest in uneven if digest in self.problems}
+        for digest in sorted(uneven, key=lambda digest: (self.count(digest), digest)):
+            self._repairs.start(digest, partial(self._repair, digest))
+
+    async def _repair(self, digest: str) -> None:
+        async with self._repair_turn:
+            if self.count(digest) < self.wanted:
+                await self._links.wait_for_hosts()
+            holders = self._links.holders(digest)
+            try:
+                if holders:
+                    await self.ensure(digest, holders[0].blobs[digest].size_bytes)
+            except BadBlob as error:
+                if digest not in self.problems:
+                    log.warning("blob %s has too few copies: %s", digest, error)
+                self.problems[digest] = str(error)
+
+    # ------------------------------------------------------------ garbage collection
+
+    async def collect(
+        self, referenced: Collection[str], grace_s: float, scan_all: Callable[[], Awaitable[Collection[str]]]
+    ) -> None:
+        """Deletes from all hosts what this leader has seen unreferenced, and has not confirmed, for a grace period."""
+        now_s = asyncio.get_running_loop().time()
+        since = self._unreferenced_since
+        since = {digest: since.get(digest, now_s) for digest in self._links.digests() if digest not in referenced}
+        self._unreferenced_since = since
+        expired = {digest for digest, since_s in since.items() if now_s - since_s >= grace_s}
+        if not expired:
+            return
+        expired.difference_update(await scan_all())  # deleting does not rely on the incremental scan alone
+
+        async def drop_from(link: HostLink) -> None:
+            # Decided in the same step in which the order is sent, so that it cannot pass a later `Keep`.
+            unused = [digest for digest in expired & link.blobs.keys() if digest in since]
+            digests = sorted(digest for digest in unused if digest not in self._keeping)
+            if digests:
+                with contextlib.suppress(BadBlob):
+                    await link.call(Drop(digests), _DROP_S)
+
+        await asyncio.gather(*map(drop_from, self._links.connected()))
+
+    def restart_grace_periods(self) -> None:
+        """Forgets since when blobs have been unreferenced."""
+        self._unreferenced_since.clear()

@@ -1,0 +1,246 @@
+"""The leader's connections to the blobs on hosts: what each host has, and where another one can fetch it.
+
+None of this is replicated. Each agent tells a new leader everything again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Collection
+from itertools import count
+
+from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable, error_of
+from depalma.leader.data_locations import DataLocations
+from depalma.model.blob_protocol import Allow, Call, Holding, Holdings, Listen, Order, Peer, Ping, Read, Reply
+from depalma.model.features import LEVEL_0_4
+from depalma.model.manifests import Manifest
+from depalma.state.cluster_state import ClusterState
+
+#: A host fetches from so many others at once. After twice as many have failed, the masters relay.
+PEERS_AT_ONCE = 3
+#: How long an order that needs no disk may take.
+_ANSWER_S = 5.0
+
+
+class HostLink:
+    """The connection to one agent. A `Source`."""
+
+    def __init__(self, host: str, send: Callable[[Call], Awaitable[None]], disconnect: Callable[[], None]) -> None:
+        self.host = host
+        self.blobs: dict[str, Holding] = {}
+        self.room_bytes = 0
+        self.is_open = True
+        self.last_served = 0  #: grows with each fetch that it is named for, so that hosts take turns
+        self._send = send
+        self._disconnect = disconnect
+        self._numbers = count(1)
+        self._waiting: dict[int, asyncio.Future[Reply | None]] = {}
+        self._peer: Peer | None = None
+
+    async def call(self, order: Order, timeout_s: float | None = None) -> Reply:
+        """Returns the agent's reply. Errors: Unreachable, and the UnknownBlob or BadBlob that the agent reports."""
+        number = next(self._numbers)
+        self._waiting[number] = asyncio.get_running_loop().create_future()
+        reply = None
+        try:
+            with contextlib.suppress(OSError):  # includes the timeout
+                async with asyncio.timeout(timeout_s):
+                    if self.is_open:
+                        await self._send(Call(number, order))
+                        reply = await self._waiting[number]
+        finally:
+            del self._waiting[number]
+        if reply is None:
+            raise Unreachable(f"host {self.host} does not answer")
+        if reply.code:
+            raise error_of(reply.code, f"host {self.host}: {reply.problem}")
+        return reply
+
+    def answer(self, number: int, reply: Reply | None) -> None:
+        """Ends a call."""
+        waiting = self._waiting.get(number)
+        if waiting is not None and not waiting.done():
+            waiting.set_result(reply)
+
+    def close(self) -> None:
+        """Ends the connection and all calls."""
+        self.is_open = False
+        self._disconnect()
+        for number in self._waiting:
+            self.answer(number, None)
+
+    def keeps(self, digest: str) -> bool:
+        """Returns whether the host has a durable copy of a blob."""
+        return digest in self.blobs and self.blobs[digest].is_kept
+
+    async def peer(self) -> Peer:
+        """Returns how other hosts reach and recognise this one. Errors: BadBlob."""
+        self._peer = self._peer or (await self.call(Listen(), _ANSWER_S)).peer
+        if self._peer is None:
+            raise Unreachable(f"host {self.host} does not listen for other hosts")
+        return self._peer
+
+    async def manifest(self, digest: str) -> Manifest:
+        """See `Source`."""
+        return await asyncio.to_thread(Manifest, (await self.call(Read(digest))).data, digest)
+
+    async def read(self, digest: str, numbers: list[int]) -> bytes:
+        """See `Source`."""
+        return (await self.call(Read(digest, numbers))).data
+
+
+class HostLinks:
+    """The links of one term of leadership."""
+
+    def __init__(self, state: Callable[[], ClusterState], locations: DataLocations) -> None:
+        self.state = state
+        self.locations = locations
+        #: A closed link stays until its host is lost, to tell a blob that is out of reach from one that is gone.
+        self._links: dict[str, HostLink] = {}
+        self._by_digest: dict[str, dict[str, HostLink]] = {}
+        self._fetchers: dict[str, list[HostLink]] = {}  #: who is fetching a blob, in the order in which they began
+        self._turns = count(1)
+        self._connected = asyncio.Event()
+
+    def receive(self, link: HostLink, message: Holdings | Reply) -> None:
+        """Handles a message of an agent. A link counts from its first holdings on."""
+        if not link.is_open:
+            return
+        if isinstance(message, Reply):
+            link.answer(message.number, message)
+            return
+        if self._links.get(link.host) is not link:
+            self._remove(link.host)
+            self._links[link.host] = link
+            self._connected.set()
+        link.room_bytes = message.room_bytes
+        for digest, holding in message.blobs.items():
+            self._note(link, digest, holding)
+
+    def _note(self, link: HostLink, digest: str, holding: Holding | None) -> None:
+        holders = self._by_digest.setdefault(digest, {})
+        if holding is None:
+            link.blobs.pop(digest, None)
+            holders.pop(link.host, None)
+            self.locations.discard(link.host, digest)
+        else:
+            link.blobs[digest] = holding
+            holders[link.host] = link
+            self.locations.add(link.host, digest)
+        if not holders:
+            del self._by_digest[digest]
+        self._stop_fetching(link, digest)
+
+    def _stop_fetching(self, link: HostLink, digest: str) -> None:
+        others = [each for each in self._fetchers.pop(digest, ()) if each is not link]
+        if others:
+            self._fetchers[digest] = others
+
+    def _remove(self, host: str) -> None:
+        link = self._links.pop(host, None)
+        if link is not None:
+            link.close()
+            for digest in [*link.blobs, *self._fetchers]:
+                self._note(link, digest, None)
+
+    def hosts_changed(self, names: Collection[str]) -> None:
+        """Disconnects hosts that have gone silent, so that nothing waits for them, and forgets those that are lost."""
+        for name in names:
+            host = self.state().hosts.get(name)
+            if host is None or host.state in ("lost", "down"):
+                self._remove(name)
+            elif host.is_silent and name in self._links:
+                self._links[name].close()
+
+    def close(self) -> None:
+        """Disconnects all hosts."""
+        for link in self._links.values():
+            link.close()
+
+    # ------------------------------------------------------------ who has what
+
+    def of(self, host: str) -> HostLink | None:
+        """Returns a host's link, if it is connected."""
+        link = self._links.get(host)
+        return link if link is not None and link.is_open and host in self.state().hosts else None
+
+    def connected(self) -> list[HostLink]:
+        """Returns the links of all connected hosts."""
+        return list(filter(None, map(self.of, self._links)))
+
+    def digests(self) -> Collection[str]:
+        """Returns all blobs that any host has."""
+        return self._by_digest.keys()
+
+    def holders(self, digest: str) -> list[HostLink]:
+        """Returns the connected hosts that a blob can be read from."""
+        links = self._by_digest.get(digest, {}).values()
+        return [link for link in links if self.of(link.host) and link.blobs[digest].is_readable]
+
+    def awaited(self, digest: str = "") -> list[str]:
+        """Returns the hosts that are neither connected nor lost; with a digest, only those that may have the blob."""
+        found = []
+        for name, host in self.state().hosts.items():
+            if host.state in ("up", "suspect") and host.feature_level >= LEVEL_0_4 and not self.of(name):
+                link = self._links.get(name)
+                if link is None or not digest or digest in link.blobs:
+                    found.append(name)
+        return found
+
+    async def wait_for_hosts(self, digest: str = "") -> None:
+        """Gives the `awaited` hosts a moment to connect, as they do after an election."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_ANSWER_S / 2):
+                while self.awaited(digest) and not self.holders(digest):
+                    self._connected.clear()
+                    await self._connected.wait()
+
+    async def find(self, digest: str) -> list[HostLink]:
+        """Returns at least one holder. Errors: UnknownBlob if no live host has it; Unreachable if that is uncertain."""
+        if not self.holders(digest):
+            # A task's report takes another connection, and may have overtaken the news of its result.
+            pings = (link.call(Ping(), _ANSWER_S / 2) for link in self.connected())
+            await asyncio.gather(*pings, self.wait_for_hosts(digest), return_exceptions=True)
+        holders = self.holders(digest)
+        if holders:
+            return holders
+        awaited = self.awaited(digest)
+        if awaited:
+            raise Unreachable(f"blob {digest[:12]} may be on host {awaited[0]}, which is not connected")
+        raise UnknownBlob(digest, f"no master and no live host has blob {digest}")
+
+    # ------------------------------------------------------------ between hosts
+
+    async def introduce(self, host: str, digest: str, avoid: Collection[str]) -> list[Peer]:
+        """Returns hosts that now let `host` read a blob; none if it has to ask the masters.
+
+        Hosts that are still fetching the blob count too, so the masters send it only to the first. A host is never
+        sent to one that began after it, or they would wait for each other.
+        """
+        link = self.of(host)
+        if link is None:
+            return []
+        fetchers = self._fetchers.setdefault(digest, [])
+        if link not in fetchers:
+            fetchers.append(link)
+        others = dict.fromkeys(self.holders(digest) + fetchers[: fetchers.index(link)])
+        usable = [other for other in others if other is not link and other.host not in avoid and self.of(other.host)]
+        if len(avoid) >= 2 * PEERS_AT_ONCE:
+            return []
+        # A host whose owner is there serves only what no other host can.
+        idle = [other for other in usable if self.state().hosts[other.host].presence is None]
+        chosen = sorted(idle or usable, key=lambda other: other.last_served)[:PEERS_AT_ONCE]
+        for other in chosen:
+            other.last_served = next(self._turns)
+        peers = await asyncio.gather(*(self._allow(other, link, digest) for other in chosen))
+        return [peer for peer in peers if peer is not None]
+
+    async def _allow(self, source: HostLink, reader: HostLink, digest: str) -> Peer | None:
+        try:
+            source_peer, reader_peer = await asyncio.gather(source.peer(), reader.peer())
+            await source.call(Allow(digest, reader_peer.certificate), _ANSWER_S)
+        except (UnknownBlob, BadBlob):
+            self._stop_fetching(source, digest)
+            return None
+        return source_peer

@@ -1,0 +1,113 @@
+"""Fetches a chunked blob from several machines at once. Masters and hosts do it alike."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Protocol
+
+import aiohttp
+import msgspec
+
+from depalma.blobs.chunked_files import ARRIVAL_S, ChunkedFiles
+from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable, error_of
+from depalma.model.manifests import Manifest, format_numbers
+
+#: With two requests under way, the link is busy while a batch is read, hashed or written.
+REQUESTS_AT_ONCE = 2
+_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5.0, sock_read=ARRIVAL_S + 10.0)
+
+
+class Source(Protocol):
+    """A machine from which chunked blobs can be read. Errors: UnknownBlob, BadBlob."""
+
+    async def manifest(self, digest: str) -> Manifest:
+        """Returns a blob's manifest, verified."""
+
+    async def read(self, digest: str, numbers: list[int]) -> bytes:
+        """Returns the bytes of some chunks, which the caller has to verify."""
+
+
+class _Problem(msgspec.Struct):
+    code: str
+    detail: str
+
+
+class HttpBlobs:
+    """The blobs of a master or of another host, below a URL. A `Source`."""
+
+    def __init__(
+        self, http: aiohttp.ClientSession, url: str, tls: ssl.SSLContext | bool, query: Mapping[str, str] | None = None
+    ) -> None:
+        self._http = http
+        self._url = url
+        self._tls = tls
+        self._query = query or {}
+
+    async def manifest(self, digest: str) -> Manifest:
+        """See `Source`."""
+        return await asyncio.to_thread(Manifest, await self.request("GET", f"{digest}/manifest"), digest)
+
+    async def read(self, digest: str, numbers: list[int]) -> bytes:
+        """See `Source`."""
+        return await self.request("GET", f"{digest}/chunks?numbers={format_numbers(numbers)}")
+
+    async def request(self, method: str, path: str, **body: Any) -> bytes:
+        """Returns the body of a successful response. Errors: UnknownBlob, Unreachable, another BadBlob."""
+        url = f"{self._url}/{path}"
+        try:
+            request = self._http.request(method, url, params=self._query, ssl=self._tls, timeout=_TIMEOUT, **body)
+            async with request as answer:
+                data = await answer.read()
+        except (aiohttp.ClientError, OSError) as error:
+            raise Unreachable(f"{self._url}: {error or type(error).__name__}") from error
+        if answer.status < 300:
+            return data
+        try:
+            problem = msgspec.json.decode(data, type=_Problem)
+        except msgspec.DecodeError:
+            raise Unreachable(f"{self._url} answers HTTP {answer.status}") from None
+        raise error_of(problem.code, problem.detail)
+
+
+async def pull(
+    files: ChunkedFiles,
+    digest: str,
+    sources: Mapping[str, Source],
+    begin: Callable[[Manifest], Awaitable[list[int]]],
+) -> dict[str, Exception]:
+    """Fetches a blob until it is complete or all sources have failed. Returns the errors by the name of their source.
+
+    `begin` makes room for the blob and calls `files.begin`. Errors: NoRoom, BadBlob.
+    """
+    errors: dict[str, Exception] = {}
+    for name, source in sources.items():
+        try:
+            manifest = await source.manifest(digest)
+            break
+        except (UnknownBlob, BadBlob) as error:
+            errors[name] = error
+    else:
+        return errors
+    # In ascending order, as every machine fetches them, so that a source which is still fetching has them first.
+    batches = deque(manifest.batches(await begin(manifest)))
+
+    async def take_batches(name: str) -> None:
+        while batches and name not in errors:
+            numbers = batches.popleft()
+            try:
+                await files.write(digest, numbers, await sources[name].read(digest, numbers))
+            except (UnknownBlob, BadBlob) as error:
+                errors.setdefault(name, error)
+                batches.appendleft(numbers)
+
+    while batches and len(errors) < len(sources):
+        await asyncio.gather(*(take_batches(name) for _ in range(REQUESTS_AT_ONCE) for name in sources))
+    for failure in errors.values():
+        if isinstance(failure, NoRoom):
+            raise failure
+    if not batches:
+        await files.finish(digest)
+    return errors

@@ -1,0 +1,145 @@
+"""Uploads of chunked blobs, as the leader receives them: a manifest, the missing chunks, and a commit.
+
+The chunks go to one machine, the leader itself or a host. The other copies are fetched from there.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
+from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.host_links import HostLink
+from depalma.model.blob_protocol import INTERRUPTED, Begin, Keep, Write
+from depalma.model.manifests import Manifest
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+
+class Sender(NamedTuple):
+    """Who uploads."""
+
+    user: str  #: empty for all who may read every blob
+    readable: frozenset[str] | None  #: the blobs that this user may read; None = all
+    host: str  #: of an agent
+
+
+@dataclass
+class _Upload:
+    size_bytes: int
+    host: HostLink | None  #: where the chunks go; None = to this master
+    owed: set[int]  #: the chunks that have to be sent before the commit
+    active_s: float = field(default_factory=time.monotonic)
+
+
+class Uploads:
+    """The uploads under way."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self._files = blobs.store.chunked
+        self._uploads: dict[tuple[str, str], _Upload] = {}
+
+    async def begin(self, manifest: Manifest, sender: Sender, base: str = "") -> list[int]:
+        """Returns the chunks that have to be sent. `base`: an earlier version, if one is known. Errors: BadBlob."""
+        key = "begin", manifest.digest, sender.user
+        return await self._blobs.tasks.run(key, lambda: self._begin(manifest, sender, base))
+
+    async def _begin(self, manifest: Manifest, sender: Sender, base: str) -> list[int]:
+        digest, user, readable = manifest.digest, sender.user, sender.readable
+        reusable = frozenset([base]) if base and (readable is None or base in readable) else readable
+        earlier = self._uploads.get((digest, user))
+        self._blobs.use(digest)
+        try:
+            host, resumed = None, self._files.has_any_of(digest)
+            if not resumed:
+                self._check_budget(manifest)
+            missing = await self._files.begin(manifest, reusable)
+            if missing:
+                self._blobs.copy_while_it_arrives(digest)
+        except NoRoom:
+            host = await self._host_for(manifest, earlier.host.host if earlier and earlier.host else sender.host, base)
+            reply = await host.call(Begin(manifest.encoded, reusable))
+            missing, resumed = reply.missing, reply.resumed
+        owed = set(missing)
+        if resumed and readable is not None and digest not in readable:
+            # These chunks may be another user's. Only sending them proves that this user has them too.
+            owed.update(earlier.owed if earlier else range(len(manifest)))
+        self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed)
+        return sorted(owed)
+
+    def _check_budget(self, manifest: Manifest) -> None:
+        def fits() -> bool:
+            used_bytes = sum(self._files.sizes.values()) + sum(self._files.part_sizes.values())
+            return used_bytes + manifest.size_bytes <= self._blobs.budget_bytes
+
+        if manifest.size_bytes > self._blobs.limit_bytes or self._blobs.copies.keepers(manifest.digest):
+            raise NoRoom("it belongs on hosts")
+        if not fits():
+            self._files.remove_parts(RESUMABLE_IF_FULL_S)
+        if not fits():
+            raise NoRoom("the budget of the masters is used up")
+
+    async def _host_for(self, manifest: Manifest, preferred: str, base: str) -> HostLink:
+        """Returns the host that is likely to have most of the chunks already."""
+        digest, size_bytes = manifest.digest, manifest.size_bytes
+        links, copies = self._blobs.hosts, self._blobs.copies
+        await links.wait_for_hosts()
+        candidates = copies.candidates(digest, size_bytes)
+        if len(candidates) < copies.wanted:
+            raise copies.shortage(size_bytes, len(candidates))
+
+        def unlikeness(link: HostLink) -> tuple[bool, bool, int]:
+            sizes = [holding.size_bytes for holding in link.blobs.values() if holding.is_readable]
+            closest = min(abs(other - size_bytes) for other in [0, *sizes])
+            return link.host != preferred, link not in links.holders(base), closest
+
+        return min(links.holders(digest) or candidates, key=unlikeness)
+
+    async def write(self, digest: str, user: str, numbers: list[int], data: bytes) -> None:
+        """Verifies and stores chunks. Errors: BadBlob."""
+        upload = self._upload(digest, user)
+        try:
+            if upload.host is None:
+                await self._files.write(digest, numbers, data)
+            else:
+                await upload.host.call(Write(digest, numbers, data))
+        except (NoRoom, Unreachable, UnknownBlob) as error:
+            raise BadBlob(str(error), code=INTERRUPTED) from error
+        upload.owed.difference_update(numbers)
+
+    async def commit(self, digest: str, user: str) -> None:
+        """Returns when the blob is durable. Errors: BadBlob, NoMajority."""
+        upload = self._upload(digest, user)
+        if upload.owed:
+            raise BadBlob(f"{len(upload.owed)} chunks of blob {digest[:12]} have not been sent", code=INTERRUPTED)
+        await self._blobs.tasks.run(("commit", digest), lambda: self._commit(digest, upload))
+
+    async def _commit(self, digest: str, upload: _Upload) -> None:
+        try:
+            if upload.host is None:
+                await self._files.finish(digest)
+                await self._blobs.ensure_majority(digest)
+                return
+            if upload.host not in self._blobs.hosts.holders(digest):
+                await upload.host.call(Keep(digest, upload.size_bytes))
+        except (Unreachable, UnknownBlob) as error:
+            raise BadBlob(str(error), code=INTERRUPTED) from error
+        await self._blobs.copies.ensure(digest, upload.size_bytes)
+
+    def _upload(self, digest: str, user: str) -> _Upload:
+        upload = self._uploads.get((digest, user))
+        if upload is None:
+            raise BadBlob(f"no upload of blob {digest[:12]} is under way; send its manifest first", code=INTERRUPTED)
+        upload.active_s = time.monotonic()
+        return upload
+
+    def expire(self) -> None:
+        """Forgets uploads that are complete, or were given up."""
+        for key, upload in list(self._uploads.items()):
+            if time.monotonic() - upload.active_s > (RESUMABLE_S if upload.owed else RESUMABLE_IF_FULL_S):
+                del self._uploads[key]
+        self._files.remove_parts(RESUMABLE_S)
