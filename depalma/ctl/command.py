@@ -67,6 +67,10 @@ class CliCommand(click.Command):
                 raise
             raise click.UsageError(f"no such option: {error.option_name} ({advice})", ctx) from error
 
+    def invoke(self, ctx: click.Context) -> Any:
+        ctx.ensure_object(CliSession).has_started = True
+        return super().invoke(ctx)
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         for title, options in grouped_options(self).items():
             write_options(ctx, formatter, title, options)
@@ -208,6 +212,27 @@ class Root(SubGroup):
 def command(name: str, *, examples: Sequence[str], **settings: Any) -> Callable[[Callable[..., Any]], CliCommand]:
     """Returns the decorator that makes a `CliCommand`."""
     return click.command(name, cls=settings.pop("cls", CliCommand), examples=examples, **settings)
+
+
+def refuse_other_options(ctx: click.Context, mode: str, *allowed: str) -> None:
+    """Refuses options that would have no effect beside the option `mode`. Errors: click.UsageError."""
+    for flags in _typed_options(ctx):
+        if not {mode, *allowed} & set(flags):
+            raise click.UsageError(f"{flags[-1]} cannot be used with {mode}", ctx)
+
+
+def refuse_without(ctx: click.Context, needed: str, *dependent: str) -> None:
+    """Refuses the `dependent` options, because what they need was not given. Errors: click.UsageError."""
+    for flags in _typed_options(ctx):
+        if set(dependent) & set(flags):
+            raise click.UsageError(f"{flags[-1]} needs {needed}", ctx)
+
+
+def _typed_options(ctx: click.Context) -> list[list[str]]:
+    """Returns the flags of each of the command's own options that is on the command line."""
+    own = (option for options in grouped_options(ctx.command).values() for option in options)
+    typed = click.core.ParameterSource.COMMANDLINE
+    return [option.opts for option in own if ctx.get_parameter_source(str(option.name)) is typed]
 
 
 def _first_paragraph(command: click.Command) -> str:

@@ -7,10 +7,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, BinaryIO
 
-from depalma.ctl.follow_output import follow_task, tell_missing
+from depalma.client.task_output import tell_missing
+from depalma.ctl.follow_output import cleaned, follow_task
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError
 
 #: A job that ends within this time needs no threads and no further connections.
@@ -29,8 +31,10 @@ def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO
     pumps = [_Pump(session, job, stream, sink) for stream, sink in sinks.items()]
     for pump in pumps:
         pump.start()
+    notice = WaitingNotice(session)
     while view["state"] not in FINAL:
         view = _await_end(session, job, _SLICE_S)
+        notice.tell(view)
         if any(isinstance(pump.error, BrokenPipeError) for pump in pumps):
             raise BrokenPipeError
     for pump in pumps:
@@ -57,7 +61,7 @@ def _copy_if_short(session: CliSession, job: int, sinks: Mapping[str, BinaryIO])
             return False
         answers.append(answer)
     for answer, sink in zip(answers, sinks.values(), strict=True):
-        tell_missing(answer, session.warn)
+        tell_missing(answer, cleaned(session.warn))
         with suppress(BrokenPipeError):  # the job has ended: its exit code says more
             sink.write(answer.body)
     return True
@@ -75,9 +79,9 @@ class _Pump(threading.Thread):
         self._sink = sink
 
     def run(self) -> None:
-        note = self._session.narrate if self.stream == "stdout" else None
+        silent = self.stream != "stdout"  # both pumps would say the same
         try:
-            for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, note=note):
+            for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, silent=silent):
                 self._sink.write(chunk.data)
         except (DepalmaError, OSError) as error:  # such as a full disk
             self.error = error

@@ -58,12 +58,16 @@ def _store(ctx: click.Context, option: click.Parameter, value: Any) -> None:
     session = ctx.find_object(CliSession)
     if session is None or value is None or value is False:
         return
-    match str(option.name).removeprefix("global_"):
+    name = str(option.name).removeprefix("global_")
+    if session.has_started and name not in ("output", "quiet"):
+        # A `#DEPALMA --masters` line in somebody's script must not decide where the user's token is sent.
+        raise click.UsageError(f"{option.opts[-1]} belongs on the command line, not in a script", ctx)
+    match name:
         case "masters":
             session.masters = tuple(url.strip() for url in value.split(",") if url.strip())
         case "no_color":
             session.color = False
         case "timeout":
             session.timeout_s = value
-        case name:
+        case _:
             setattr(session, name, value)

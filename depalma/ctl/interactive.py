@@ -13,11 +13,10 @@ from typing import Any
 
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import FINAL, ending, exit_code
-from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_job
-from depalma.ctl.waiting import wait_for
+from depalma.ctl.waiting import WaitingNotice, wait_for
 
 _PROMPTS = r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave"
 _FIFO = 'd="$DEPALMA_SCRATCH/.depalma"; mkdir -p "$d"; mkfifo "$d/exit" 2>/dev/null; '
@@ -49,14 +48,13 @@ def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
 
 
 def _await_start(session: CliSession, job: int) -> bool:
-    """Returns when the job runs, or (False) has ended; says once why it waits."""
-    index, has_told = None, False
+    """Returns when the job runs, or (False) has ended. Meanwhile it says why the job waits."""
+    index, notice = None, WaitingNotice(session)
     while True:
         answer = session.ask(f"/v1/jobs/{job}/tasks", wait="1s" if index else None, index=index)
-        task = answer.json()["tasks"][0]
-        if task["state"] == "running" or task["state"] in FINAL:
-            return task["state"] not in FINAL
-        if index and not has_told and not task["host"]:
-            has_told = True
-            session.narrate(f"job {job} is {task['state']}: {clean(task['reason'])}")
+        state = answer.json()["tasks"][0]["state"]
+        if state == "running" or state in FINAL:
+            return state not in FINAL
+        if index:
+            notice.tell(session.get(f"/v1/jobs/{job}"))
         index = answer.headers.get("depalma-index")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import select
 import sys
 import time
@@ -10,8 +11,19 @@ from importlib.util import find_spec
 from types import TracebackType
 from typing import Any
 
-#: Longer names of what terminals send for the arrow keys.
-_NAMES = {"\x1b[A": "up", "\x1b[B": "down", "\x1bOA": "up", "\x1bOB": "down", "\x03": "ctrl-c", "\x1b": "escape"}
+#: One key: an escape sequence, or any character.
+_KEY = re.compile(r"\x1b[\[O][0-9;]*[@-~]|.", re.DOTALL)
+_NAMES = {
+    "\x1b[A": "up", "\x1b[B": "down", "\x1b[C": "right", "\x1b[D": "left",
+    "\x1b[5~": "page-up", "\x1b[6~": "page-down",
+    "\x1b[H": "home", "\x1b[1~": "home", "\x1b[F": "end", "\x1b[4~": "end",
+    "\r": "enter", "\n": "enter", "\x03": "ctrl-c", "\x1b": "escape",
+}  # fmt: skip
+
+
+def key_names(typed: str) -> list[str]:
+    """Returns the keys in what a terminal has sent. Over ssh, several often arrive together."""
+    return [_NAMES.get(key.replace("\x1bO", "\x1b["), key) for key in _KEY.findall(typed)]
 
 
 class KeyPresses:
@@ -23,6 +35,7 @@ class KeyPresses:
     def __init__(self) -> None:
         self._terminal = sys.stdin.fileno() if sys.stdin.isatty() and find_spec("termios") else -1
         self._before: list[Any] = []
+        self._keys: list[str] = []
 
     def __enter__(self) -> KeyPresses:
         if self._terminal >= 0:
@@ -46,8 +59,7 @@ class KeyPresses:
         if self._terminal < 0:
             time.sleep(timeout_s)
             return ""
-        ready, _, _ = select.select([self._terminal], [], [], timeout_s)
-        if not ready:
-            return ""
-        text = os.read(self._terminal, 16).decode("utf-8", "replace")
-        return _NAMES.get(text, text[:1])
+        if not self._keys and select.select([self._terminal], [], [], timeout_s)[0]:
+            typed = os.read(self._terminal, 4096).decode("utf-8", "replace")
+            self._keys = key_names(typed) or ["ctrl-c"]  # the terminal is closed
+        return self._keys.pop(0) if self._keys else ""

@@ -20,7 +20,7 @@ COMMANDS = {
         "submit": Entry("commands.submit:submit", "Start a command or script in the background"),
         "map": Entry("map.command:map_command", "Run a command once for each of many arguments"),
         "jobs": Entry("commands.jobs:jobs", "List and find jobs: running, waiting or failed"),
-        "show": Entry("commands.jobs:show", "Show what a job asked for, what it uses, and how it ended"),
+        "show": Entry("commands.show:show", "Show what a job asked for, what it uses, and how it ended"),
         "why": Entry("commands.why:why", "Say why a job waits, or why it failed"),
         "logs": Entry("commands.logs:logs", "Print, follow or search the output of a job"),
         "result": Entry("commands.result:result", "Get the result files or the return value of a job"),
@@ -77,10 +77,10 @@ COMMANDS = {
 #: The text of each entry is what to type today.
 OLDER_COMMANDS = {
     "explain": Entry("commands.jobs:explain", "why"),
-    "queue": Entry("commands.why:queue", "jobs --waiting"),
+    "queue": Entry("commands.search:queue", "jobs --waiting"),
     "search": Entry("commands.search:search", "jobs"),
-    "tail": Entry("commands.grep:tail", "logs -n"),
-    "grep": Entry("commands.grep:grep", "logs --grep"),
+    "tail": Entry("commands.logs:tail", "logs -n"),
+    "grep": Entry("commands.logs:grep", "logs --grep"),
     "report": Entry("commands.report:report", "show --report"),
     "history": Entry("commands.history:history", "events --cluster"),
     "rewind": Entry("commands.history:rewind", "events --at"),

@@ -52,6 +52,8 @@ class CliSession:
         self.timeout_s = timeout_s
         #: Whether the command exits with the code of a job; see `failures.report`.
         self.passes_job_code = False
+        #: Whether the command line is parsed. Options that are parsed later come from a script.
+        self.has_started = False
         self._connection: ConnectionSettings | None = None
         self._connections: ConnectionPool | None = None
         self._patient = False

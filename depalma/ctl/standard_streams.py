@@ -6,7 +6,9 @@ import codecs
 import io
 import os
 import select
+import stat
 import sys
+from collections.abc import Callable
 from typing import Any, BinaryIO, TextIO, cast
 
 from depalma.files import whole_files
@@ -88,6 +90,19 @@ def has_unread_input() -> bool:
     except (OSError, ImportError):  # neither /dev/null nor Windows can tell
         return False
     return int.from_bytes(waiting_bytes, sys.byteorder, signed=True) > 0
+
+
+def protect_stdout(warn: Callable[[str], None]) -> None:
+    """Makes the file of `> ann.token` private. The shell has created it, usually readable by everybody."""
+    try:
+        mode = os.fstat(sys.stdout.fileno()).st_mode
+    except OSError:
+        return
+    if os.name == "posix" and stat.S_ISREG(mode) and mode & 0o077:
+        try:
+            os.fchmod(sys.stdout.fileno(), mode & 0o700)
+        except OSError as error:
+            warn(f"other users may read the file with this secret; chmod failed: {error.strerror}")
 
 
 def give_up_what_cannot_be_written() -> None:

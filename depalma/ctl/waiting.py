@@ -1,17 +1,72 @@
-"""Waits for the end of one job."""
+"""Waits for the end of one job, and says why the job does not start."""
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from depalma.ctl.render.job_ending import FINAL
+from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 
 #: One blocking read; waiting goes on with another one. Short, as a frozen leader looks like a long wait.
 SLICE_S = 5.0
 _DRAW_S = 0.5
+#: A job that starts within this time needs no explanation.
+_QUIET_S = 0.9
+
+
+def _verdict(view: Mapping[str, Any]) -> str:
+    """Returns why a job waits. Masters before 0.4 give no verdict."""
+    reason = view["reason"] or f"see: depalmactl why {view['id']}"
+    return clean(view.get("verdict") or f"job {view['id']} is {view['state']}; {reason}")
+
+
+def _waits(view: Mapping[str, Any]) -> bool:
+    return view["state"] in ("queued", "held", "blocked", "assigned")
+
+
+def say_why_it_waits(session: CliSession, job: int) -> None:
+    """Prints why a job waits, if it does."""
+    view = session.get(f"/v1/jobs/{job}")
+    if _waits(view) and not session.structured:
+        session.narrate(_verdict(view))
+
+
+class WaitingNotice:
+    """Knows why a job waits. It is given each view of the job, and asks the cluster only every few seconds."""
+
+    def __init__(self, session: CliSession) -> None:
+        self._session = session
+        self._ask_at = time.monotonic() + _QUIET_S
+        self._text = ""
+        self._told = ""
+
+    def text(self, view: Mapping[str, Any]) -> str:
+        """Returns the reason, or nothing."""
+        if not _waits(view):
+            self._text = ""
+        elif time.monotonic() >= self._ask_at:
+            self._ask_at = time.monotonic() + SLICE_S
+            view = self._session.get(f"/v1/jobs/{view['id']}")
+            is_starting = view["state"] == "assigned" and not view.get("verdict")
+            self._text = _verdict(view) if _waits(view) and not is_starting else ""
+        return self._text
+
+    def tell(self, view: Mapping[str, Any]) -> None:
+        """Prints the reason if it is a new one. A change of numbers alone, as in a countdown, is not new."""
+        if self._session.quiet or self._session.structured:
+            return
+        text = self.text(view)
+        gist = re.sub(r"[\d.,]+", "", text)
+        if text and gist != self._told:
+            was_told_at_submission = view.get("never_starts") and not self._told
+            self._told = gist
+            if was_told_at_submission:
+                text = f"job {view['id']} waits for such a host; `depalmactl set {view['id']}` changes what it asks for"
+            self._session.narrate(text)
 
 
 def wait_for(

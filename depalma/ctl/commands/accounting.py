@@ -1,4 +1,4 @@
-"""`accounting`: what jobs used, for spreadsheets and bills."""
+"""What jobs have used, for spreadsheets and bills: `usage --by`, and its older form `accounting`."""
 
 from __future__ import annotations
 
@@ -9,16 +9,17 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.ctl.command import command
+from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
 from depalma.ctl.render.output import Column, print_json, show_rows
 from depalma.ctl.render.text_format import clean, duration, moment
-from depalma.ctl.session import FORMATS, CliSession
+from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
 if TYPE_CHECKING:
     from depalma.accounting import JobUse
 
-_GROUPS = ("job", "user", "tag", "host", "day")
+GROUPS = ("job", "user", "tag", "host", "day")
 _NUMBERS = (
     "wait_s", "run_s", "tasks", "succeeded", "failed", "timed_out", "cancelled", "lost", "attempts", "attempt_s",
     "slot_s", "memory_byte_s", "gpu_s",
@@ -33,8 +34,8 @@ _USED = (
     Column("FAILED", lambda row: row["failed"] + row["timed_out"], right=True),
     Column("LOST", lambda row: row["lost"], right=True, wide=True),
     Column("CANCELLED", lambda row: row["cancelled"], right=True, wide=True),
-    Column("ATTEMPTS", lambda row: row["attempts"], right=True),
-    Column("WAITED", lambda row: duration(row["wait_s"]), right=True),
+    Column("ATTEMPTS", lambda row: row["attempts"], right=True, optional=True),
+    Column("WAITED", lambda row: duration(row["wait_s"]), right=True, optional=True),
     Column("RAN", lambda row: duration(row["run_s"]), right=True),
     Column("SLOT TIME", lambda row: duration(row["slot_s"]), right=True),
     Column("GIB HOURS", lambda row: f"{row['memory_byte_s'] / 2**30 / 3600:.2f}", right=True, wide=True),
@@ -48,6 +49,11 @@ _OF_JOB = (
     Column("FINISHED", lambda row: moment(row["finished_at"]), wide=True),
     *_USED,
 )
+SINCE = click.option("--since", type=PAST, metavar="TIME", help="Count jobs that ended after this time: 30d, 03:00.")
+UNTIL = click.option("--until", type=PAST, metavar="TIME", help="Count jobs that ended before this time.")
+USER = click.option("--user", metavar="USER", help="Count only the jobs of this user.")
+TAG = click.option("--tag", metavar="TAG", help="Count only jobs with this tag.")
+UNFINISHED = click.option("--unfinished", is_flag=True, help="Also count jobs that have not ended yet.")
 
 
 @command(
@@ -60,22 +66,18 @@ _OF_JOB = (
         "depalmactl accounting --group-by day --user ann",
     ),
 )
-@click.option("--since", type=PAST, metavar="TIME", help="Jobs that ended then or later: 2d, 03:00, 2026-11-27.")
-@click.option("--until", type=PAST, metavar="TIME", help="Jobs that ended before.")
-@click.option("--user", metavar="USER", help="Only jobs of this user.")
-@click.option("--tag", metavar="TAG", help="Only jobs with this tag.")
+@SINCE
+@UNTIL
+@USER
+@TAG
 @click.option("--name", metavar="NAME", help="Only of this name; *, ? and [...] stand for others.")
-@click.option("--unfinished", is_flag=True, help="Include jobs that have not ended, with what they used so far.")
+@UNFINISHED
 @click.option(
-    "--group-by", type=click.Choice(_GROUPS), default="job", show_default=True, help="Sum up by user, tag, host or day."
+    "--group-by", type=click.Choice(GROUPS), default="job", show_default=True, help="Sum up by user, tag, host or day."
 )
-@click.option(
-    "-o", "--output", "output_format", type=click.Choice((*FORMATS, *CSV_FORMATS)), metavar="FORMAT",
-    allow_from_autoenv=False,
-    help=f"How to print data: {', '.join(FORMATS)}, csv; for spreadsheets csv-us, csv-de.",
-)  # fmt: skip
+@OUTPUT_WITH_CSV
 @click.pass_obj
-def accounting(session: CliSession, /, group_by: str, output_format: str | None, **filters: Any) -> None:
+def accounting(session: CliSession, /, group_by: str, **filters: Any) -> None:
     """Export what jobs used: tasks and their outcomes, attempts, waiting and running time, slots, memory, GPUs.
 
     Live and archived jobs alike, newest first, printed as they come. A job counts for the time in which it ended.
@@ -83,8 +85,6 @@ def accounting(session: CliSession, /, group_by: str, output_format: str | None,
     """
     if filters["unfinished"] and filters["until"] is not None:
         raise click.UsageError("--unfinished is for the time up to now, not with --until")
-    if output_format is not None:
-        session.output = output_format
     notes: list[str] = []
     found = _pages(session, filters, notes)
     if group_by == "job":

@@ -1,17 +1,20 @@
-"""`audit`: who changed what."""
+"""The audit log: `events --audit`, and its older form `audit`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any
 
 import click
 
 from depalma.ctl.command import command
+from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
 from depalma.ctl.render.output import Column, Row, print_json, show_rows
 from depalma.ctl.render.text_format import clean, moment
-from depalma.ctl.session import FORMATS, CliSession
+from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
 #: The columns of the export: a promise. New ones come at the end.
@@ -20,8 +23,8 @@ _COLUMNS = (
     Column("INDEX", lambda row: row["index"], right=True, wide=True),
     Column("TIME", lambda row: moment(row["at"])),
     Column("USER", lambda row: row["person"] and row["person"] + ("" if row["proven"] else " (claimed)")),
-    Column("TOKEN", lambda row: row["token"]),
-    Column("ADDRESS", lambda row: row["address"]),
+    Column("TOKEN", lambda row: row["token"], optional=True),
+    Column("ADDRESS", lambda row: row["address"], optional=True),
     Column("ACTION", lambda row: row["action"]),
     Column("TARGET", lambda row: row["target"] if len(row["target"]) <= 40 else row["target"][:39] + "…", cut=True),
     Column("DETAIL", lambda row: row["detail"], cut=True),
@@ -36,18 +39,21 @@ _COLUMNS = (
 @click.option("--until", type=PAST, metavar="TIME", help="Before then.")
 @click.option("--person", metavar="NAME", help="Only what this user did.")
 @click.option("--action", metavar="TEXT", help="Only actions that begin so: job.cancel, host, user.")
-@click.option(
-    "-o", "--output", "output_format", type=click.Choice((*FORMATS, *CSV_FORMATS)), metavar="FORMAT",
-    allow_from_autoenv=False, help=f"How to print data: {', '.join((*FORMATS, *CSV_FORMATS))}.",
-)  # fmt: skip
+@OUTPUT_WITH_CSV
 @click.pass_obj
-def audit(session: CliSession, /, output_format: str | None, **filters: Any) -> None:
+def audit(session: CliSession, /, **filters: Any) -> None:
     """Print every change, exec and snapshot of the last year, with time, user, token and address; oldest first.
 
     For administrators. The columns are described in docs/operations/users.md.
     """
-    session.output = output_format or session.output
-    pages = _pages(session, filters)
+    show_audit_log(session, filters)
+
+
+def show_audit_log(session: CliSession, filters: dict[str, Any], last: int | None = None) -> None:
+    """Prints the entries that match, or the last ones of them."""
+    pages: Iterable[Iterable[Row]] = _pages(session, filters)
+    if last is not None:
+        pages = [deque(chain.from_iterable(pages), maxlen=last)]
     if session.output in CSV_FORMATS:
         write_csv(session.output, _CSV_COLUMNS, (map(_cells, page) for page in pages))
     elif session.output == "jsonl":

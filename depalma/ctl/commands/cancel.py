@@ -10,8 +10,8 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.render.output import show_value
-from depalma.ctl.render.text_format import count, listed
+from depalma.ctl.render.output import show_ids, show_value
+from depalma.ctl.render.text_format import listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import login_name
 
@@ -73,7 +73,6 @@ def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> li
 
 
 def _say_cancelled(session: CliSession, names: Sequence[object], what: str) -> None:
-    for name in names:
-        click.echo(name)
+    show_ids(session, names)
     if names:
-        session.narrate(f"{count(len(names), what)} cancelled")
+        session.narrate(f"cancelled {what}{'s' if len(names) > 1 else ''} {listed(names, limit=10)}")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -61,6 +63,8 @@ def context_add(
     entry = context_file.Context(masters=urls, token_file=token_path, ca=authority)
     known = context_file.load().adding(name, entry, use=use)
     context_file.save(known)
+    if token_path and os.name == "posix" and Path(token_path).stat().st_mode & 0o044:
+        session.warn(f"other users may read your token; to prevent that: chmod 600 {shlex.quote(token_path)}")
     current = known.current == name
     _show_changed(session, name, f"context {name} added" + (", and current" if current else ""))
 

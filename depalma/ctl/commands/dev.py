@@ -72,10 +72,10 @@ def dev(
     """
     if detach and stop:
         raise click.UsageError("--detach starts a cluster and --stop ends it; give one of them")
-    folder = (directory or default_directory()).resolve()
     if stop:
-        _stop(session, folder)
+        _stop(session, (directory or _directory_of_context(session) or default_directory()).resolve())
         return
+    folder = (directory or default_directory()).resolve()
     from depalma.local import LocalCluster
 
     session.narrate(f"starting {count(int(masters), 'master')} and {count(agents, 'agent')} in {folder} …")
@@ -103,6 +103,26 @@ def default_directory() -> Path:
 def context_name(directory: Path) -> str:
     """Returns the name of the context of a local cluster."""
     return "dev" if directory == default_directory().resolve() else f"dev-{directory.name}"
+
+
+def _directory_of_context(session: CliSession) -> Path | None:
+    """Returns the directory of the cluster that other commands would use, if `dev` has started it.
+
+    Without --context, a cluster in the default directory comes first: released scripts stop that one.
+    """
+    from depalma.client import context_file
+
+    known = context_file.load()
+    if "dev" in known.contexts and not session.context:
+        return None
+    name = session.context or os.environ.get("DEPALMA_CONTEXT") or known.current
+    entry = known.contexts.get(name)
+    for directory in Path(entry.token_file).parents if entry else ():
+        if context_name(directory) == name:
+            return directory
+    if session.context:
+        raise click.UsageError(f"the context {name} is not a cluster that `dev` has started")
+    return None
 
 
 def _stop(session: CliSession, directory: Path) -> None:

@@ -1,21 +1,29 @@
-"""`events`: what happened, one line an event, resumable by number."""
+"""`events`: what happened. Events are numbered without gaps, so that a reader can continue where it stopped."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Any, NamedTuple
 
 import click
 
-from depalma.ctl.command import command
+from depalma.ctl import ids
+from depalma.ctl.command import command, refuse_other_options, refuse_without
+from depalma.ctl.commands import history
+from depalma.ctl.commands.audit import show_audit_log
+from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.failed_tasks import failure_line
 from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+from depalma.ctl.time_options import PAST
+from depalma.errors import Rejected
 
 _PAGE = 1000
+_DEFAULT_LAST = 50
 #: How long one read may block. Short, as a frozen leader looks like a long wait.
 _WAIT_S = 5
 #: Above every event number: asks for none, and so learns the latest.
@@ -25,45 +33,123 @@ Row = Mapping[str, Any]
 
 @command(
     "events",
+    option_groups={
+        "Options": ("--follow", "--last", "--after", "--kind", "--host", "--since", "--until"),
+        "Look further back": ("--cluster", "--counts", "--at", "--audit", "--user", "--output"),
+    },
     examples=(
-        "depalmactl events",
-        "depalmactl events -f                      # follow; goes on when the leader changes",
-        "depalmactl events --after 1200 -o jsonl",
-        "depalmactl events -f -o jsonl | jq -c 'select(.kind == \"host.lost\")'",
+        "depalmactl events 42  # what happened to job 42",
+        "depalmactl events -f --kind host.",
+        "depalmactl events --cluster --host ws17 --since 30d",
+        "depalmactl events --at 03:12",
+        "depalmactl events --audit --since 7d -o csv > week.csv",
     ),
 )
 @click.option("-f", "--follow", is_flag=True, help="Print new events as they happen, until Ctrl-C.")
-@click.option("--after", type=Whole(0), metavar="INDEX", help="Print all events after this one.")
+@click.option("-n", "--last", type=Whole(0, 10**18), metavar="N", help="Print the last N (default: 50).")
 @click.option(
-    "-n", "--last", type=Whole(0), default=50, show_default=True, metavar="N", help="Print the last N events."
+    "--after", type=Whole(0), metavar="INDEX", help="Print all events after this one. Fails if some are gone."
 )
-@click.pass_obj
-def events(session: CliSession, follow: bool, after: int | None, last: int) -> None:
-    """Print events, oldest first. Numbers grow by one and never repeat: with --after none is missed or doubled.
-
-    When events after INDEX are no longer kept, that is an error (exit code 1) that names the oldest one.
-    """
-    start = _start(session, last) if after is None else after
-    if follow:
-        for event in _follow(session, start):
-            _print(session, event)
+@click.option("--kind", metavar="PREFIX", help="Print only kinds that start with this: host.lost, job.")
+@click.option("--host", metavar="HOST", help="Print only what concerns this host.")
+@click.option("--since", type=PAST, metavar="TIME", help="Start at this time: yesterday, 2h, 03:00.")
+@click.option("--until", type=PAST, metavar="TIME", help="Stop at this time.")
+@click.option("--cluster", is_flag=True, help="Show the history of hosts, masters and code, newest first.")
+@click.option("--counts", is_flag=True, help="Show the number of tasks, slots and hosts over time.")
+@click.option("--at", type=PAST, metavar="TIME", help="Show the cluster as it was at this time.")
+@click.option("--audit", is_flag=True, help="Show the audit log: who changed what (administrators only).")
+@click.option("--user", metavar="USER", help="With --audit, show only what this user did.")
+@OUTPUT_WITH_CSV
+@click.argument("job", required=False, type=ids.JOB, metavar="[JOB]")
+@click.pass_context
+def events(ctx: click.Context, /, job: str | None, last: int | None, **given: Any) -> None:
+    """Show what happened recently in the cluster, or to one job, oldest first."""
+    session: CliSession = ctx.obj
+    period = {"since": given["since"], "until": given["until"]}
+    common = ("--last", "--kind", "--since", "--until", "--output")
+    if job and any(given[mode] for mode in ("audit", "at", "cluster", "counts")):
+        raise click.UsageError("--cluster, --counts, --at and --audit are about the whole cluster: leave out the job")
+    if given["audit"]:
+        refuse_other_options(ctx, "--audit", "--user", *common)
+        show_audit_log(session, {"person": given["user"], "action": given["kind"], **period}, last)
         return
-    found = _until_now(session, start)
-    if session.output in ("json", "yaml"):
+    refuse_csv(session, "--audit")
+    refuse_without(ctx, "--audit", "--user")
+    if given["at"] is not None:
+        refuse_other_options(ctx, "--at", "--host", "--output")
+        ctx.invoke(history.rewind, at=given["at"], host=given["host"])
+    elif given["cluster"] or given["counts"]:
+        refuse_other_options(ctx, "--counts" if given["counts"] else "--cluster", "--cluster", "--host", *common)
+        filters = {name: given[name] for name in ("counts", "host", "kind", "since", "until")}
+        ctx.invoke(history.history, limit=min(last or _DEFAULT_LAST, _PAGE), **filters)
+    else:
+        number = session.get(f"/v1/jobs/{job}")["id"] if job else None
+        wanted = _Filter(number, given["kind"], given["host"], **period)
+        if last is None and wanted.since is None:
+            last = _DEFAULT_LAST
+        _show_recent(session, wanted, given["after"], last, follow=given["follow"])
+
+
+class _Filter(NamedTuple):
+    """Conditions on events; None matches all."""
+
+    job: int | None = None
+    kind: str | None = None
+    host: str | None = None
+    since: float | None = None
+    until: float | None = None
+
+    def matches(self, event: Row) -> bool:
+        return (
+            self.job in (None, event.get("job"))
+            and self.host in (None, event.get("host"))
+            and event["kind"].startswith(self.kind or "")
+            and (self.since is None or event["at"] >= self.since)
+            and (self.until is None or event["at"] < self.until)
+        )
+
+
+def _show_recent(session: CliSession, wanted: _Filter, after: int | None, last: int | None, *, follow: bool) -> None:
+    found: Iterable[Row] = ()
+    if after is None:
+        found, after = _last_events(session, wanted, last)
+    elif not follow:
+        found = filter(wanted.matches, _until_now(session, after))
+    if follow:
+        found = chain(found, filter(wanted.matches, _follow(session, after)))
+    if session.output in ("json", "yaml") and not follow:
         print_document(session, list(found))
     else:
         for event in found:
             _print(session, event)
 
 
-def _start(session: CliSession, last: int) -> int:
+def _last_events(session: CliSession, wanted: _Filter, last: int | None) -> tuple[list[Row], int]:
+    """Returns the last events that match, and the number of the latest event. It reads backwards, page by page."""
     answer = session.get("/v1/events", after=_AFTER_ALL, limit=1)
-    return int(max(answer["latest"] - last, answer["oldest"] - 1, 0))
+    latest = end = answer["latest"]
+    page_size = min(last, _PAGE) if last and wanted == _Filter() else _PAGE
+    newest_first: list[Row] = []
+    while end >= max(1, answer["oldest"]) and (last is None or len(newest_first) < last):
+        start = max(end - page_size, answer["oldest"] - 1, 0)
+        try:
+            page = list(_until_now(session, start, end))
+        except Rejected as error:
+            if error.code != "events_gone":
+                raise
+            answer = session.get("/v1/events", after=_AFTER_ALL, limit=1)  # the oldest ones were dropped meanwhile
+            continue
+        newest_first += filter(wanted.matches, reversed(page))
+        if page and wanted.since is not None and page[0]["at"] < wanted.since:
+            break
+        end = start
+    if 0 < end < answer["oldest"] and wanted != _Filter():
+        session.narrate("note: earlier events are no longer kept; --cluster and --audit reach further back")
+    return newest_first[:last][::-1], latest
 
 
-def _until_now(session: CliSession, after: int) -> Iterator[dict[str, Any]]:
-    """Yields the events from `after` to the latest one at the time of the first answer."""
-    latest: int | None = None
+def _until_now(session: CliSession, after: int, latest: int | None = None) -> Iterator[dict[str, Any]]:
+    """Yields the events after `after`, up to `latest` or else to the latest one at the time of the first answer."""
     while True:
         answer = session.get("/v1/events", after=after, limit=_PAGE)
         latest = answer["latest"] if latest is None else latest

@@ -1,4 +1,4 @@
-"""`history` and `rewind`: what happened to the cluster, and how it was at a moment."""
+"""The past of the cluster: `events --cluster`, `--counts` and `--at`, and their older forms `history` and `rewind`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def history(session: CliSession, /, counts: bool, **filters: Any) -> None:
     found = session.get("/v1/history/marks", **filters)
     show_rows(session, found["marks"], _MARK_COLUMNS, key="kind")
     if found["more"]:
-        session.narrate("there is more; see --limit and --until")
+        session.narrate("there is more; --until shows earlier entries")
 
 
 def _show_counts(session: CliSession, since: float | None, until: float | None, limit: int) -> None:

@@ -1,120 +1,248 @@
-"""`logs`: the output of tasks."""
+"""`logs`: the output of tasks. `tail` and `grep` are its older forms."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TypeVar
 
 import click
 
+from depalma.client.api_call import ApiCall
+from depalma.client.task_output import BOTH, AttemptOutput, Line, Search
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
-from depalma.ctl.follow_output import OutputChunk, follow_task, read_attempt
+from depalma.ctl.follow_output import cleaned, follow_task
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.output import print_document, print_json
+from depalma.ctl.render.output import Row, is_read_by_person, print_document, print_json
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
+from depalma.ctl.waiting import say_why_it_waits
 from depalma.errors import Rejected
+
+T = TypeVar("T")
+_LINES = Whole(0, 10**9)
+_FOLLOW = click.option("-f", "--follow", is_flag=True, help="Keep printing new output until the job has ended.")
+_CASE = click.option("--case", "match_case", is_flag=True, help="Make the search case-sensitive.")
+_STDERR = click.option("--stderr", is_flag=True, help="Print only stderr.")
+_ATTEMPT = click.option("--attempt", type=Whole(1), metavar="N", help="Print this attempt (default: the latest).")
+_TARGET = click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 
 
 @command(
     "logs",
     examples=(
-        "depalmactl logs 42",
-        "depalmactl logs -f last                   # follow, across retries and leader changes",
-        "depalmactl logs 42.7 --stderr",
-        "depalmactl logs 42.7 --attempt 1",
+        "depalmactl logs -f 42",
+        "depalmactl logs -n 20 42.7  # task 7 of job 42",
+        "depalmactl logs last --grep error  # the newest job",
     ),
 )
-@click.option("-f", "--follow", is_flag=True, help="Follow the output until the task is over.")
-@click.option("--stderr", is_flag=True, help="Print stderr instead of stdout.")
-@click.option("--attempt", type=Whole(1), metavar="N", help="Print the output of this attempt (the latest).")
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@_FOLLOW
+@click.option("-n", "--tail", "last", type=_LINES, metavar="N", help="Print only the last N lines of each task.")
+@click.option("--grep", "text", metavar="TEXT", help="Print only lines with this plain text, from both streams.")
+@_CASE
+@click.option("--stdout", is_flag=True, help="Print only stdout.")
+@_STDERR
+@click.option("--both", is_flag=True, help="Print both streams, also into a pipe or a file.")
+@_ATTEMPT
+@_TARGET
 @click.pass_obj
-def logs(session: CliSession, target: ids.Target, follow: bool, stderr: bool, attempt: int | None) -> None:
-    """Print the output of a task; of a job with several tasks, one after the other in order.
-
-    With -f it continues where an attempt ends and the next one begins, on any host and under any leader, each byte
-    once, until the task is over; a message on stderr marks the end of an attempt. The output of an attempt is on its
-    host. If that is gone, or has deleted it, the last 64 KiB are printed, which the masters keep, and stderr says why.
-    """
-    if follow and attempt:
-        raise click.UsageError("--attempt is for finished output; -f follows the latest attempt")
-    stream = "stderr" if stderr else "stdout"
-    job, index = target
-    number = ids.job_id(session, job)
-    tasks = ids.tasks(session, number, index)
-    if follow:
-        _follow(session, tasks, stream)
-    else:
-        _print(session, tasks, stream, attempt, many=index is None)
-
-
-def _follow(session: CliSession, tasks: Iterable[dict[str, Any]], stream: str) -> None:
-    for task in tasks:
-        for chunk in follow_task(session, task["id"], stream, note=session.narrate):
-            if session.structured:
-                print_json(_value(task["id"], stream, chunk.attempt, chunk.data))
-            else:
-                _write(chunk.data)
-
-
-def _print(
-    session: CliSession, tasks: Iterable[dict[str, Any]], stream: str, attempt: int | None, *, many: bool
+def logs(
+    session: CliSession,
+    target: ids.Target,
+    follow: bool,
+    last: int | None,
+    text: str | None,
+    match_case: bool,
+    stdout: bool,
+    stderr: bool,
+    both: bool,
+    attempt: int | None,
 ) -> None:
-    values = []
-    waiting = asked = 0
-    gone: list[str] = []
-    for task in tasks:
-        if not task["attempt"]:
-            waiting += 1
-            if not many:
-                raise Failure(
-                    f"{task['id']} has not started ({task['state']}); -f waits for it, and see: "
-                    f"depalmactl explain {task['id']}",
-                    code="not_started",
-                )
-            continue
-        asked += 1
-        chunks = _chunks(session, task["id"], stream, attempt, gone if many else None)
-        if session.output == "jsonl":
-            for chunk in chunks:
-                print_json(_value(task["id"], stream, chunk.attempt, chunk.data))
-        elif session.structured:
-            gathered = list(chunks)
-            number = gathered[-1].attempt if gathered else attempt or task["attempt"]
-            values.append(_value(task["id"], stream, number, b"".join(chunk.data for chunk in gathered)))
+    """Print the output of a job, one task after the other.
+
+    A terminal gets stdout and stderr together. A pipe or a file gets stdout.
+    """
+    search = None if text is None else _search(text, match_case)
+    if both or (stdout and stderr):
+        stream = BOTH
+    elif stdout or stderr:
+        stream = "stdout" if stdout else "stderr"
+    else:
+        stream = BOTH if search else _default_stream(session)
+    output = _JobOutput(session, target, stream, attempt)
+    if follow:
+        output.follow(last, search)
+    elif last is None and search is None:
+        output.print_all()
+    else:
+        output.print_lines(last, search, with_task=output.has_several_tasks())
+    if not follow:
+        output.report_missing()
+    if stream == "stdout" and not stdout and last != 0:
+        output.mention_stderr()
+
+
+@command("tail", examples=("depalmactl tail 42.7", "depalmactl tail -n 1 42 --stderr"))
+@click.option("-n", "--lines", "last", type=_LINES, default=10, show_default=True, metavar="N", help="Print N lines.")
+@_FOLLOW
+@_STDERR
+@_ATTEMPT
+@_TARGET
+@click.pass_obj
+def tail(session: CliSession, target: ids.Target, last: int, follow: bool, stderr: bool, attempt: int | None) -> None:
+    """Print the last lines of a task, or of each task of a job."""
+    output = _JobOutput(session, target, "stderr" if stderr else _default_stream(session), attempt)
+    if follow:
+        output.follow(last, None)
+    else:
+        output.print_lines(last, None, with_task=target[1] is None)
+
+
+@command("grep", examples=("depalmactl grep 'out of memory' 42 --stderr", "depalmactl grep --case NaN 42.7"))
+@_CASE
+@_STDERR
+@_ATTEMPT
+@click.argument("text", metavar="TEXT")
+@_TARGET
+@click.pass_obj
+def grep(
+    session: CliSession, text: str, target: ids.Target, match_case: bool, stderr: bool, attempt: int | None
+) -> None:
+    """Print the lines of output that contain a text. The exit code is 1 if there are none."""
+    output = _JobOutput(session, target, "stderr" if stderr else _default_stream(session), attempt)
+    output.print_lines(None, Search(text, match_case), with_task=target[1] is None)
+
+
+def _default_stream(session: CliSession) -> str:
+    """Scripts rely on `logs 42 > data.csv` to be stdout alone."""
+    return BOTH if is_read_by_person(session) else "stdout"
+
+
+def _search(text: str, match_case: bool) -> Search:
+    if not text or "\n" in text:
+        raise click.BadParameter("give a text of one line", param_hint="'--grep'")
+    return Search(text, match_case)
+
+
+class _JobOutput:
+    """Prints one stream of a job or of a task, and remembers what it could not print."""
+
+    def __init__(self, session: CliSession, target: ids.Target, stream: str, attempt: int | None) -> None:
+        self._session = session
+        self._job = ids.job_id(session, target[0])
+        self._index = target[1]
+        self._stream = stream
+        self._attempt = attempt
+        self._has_printed = False
+        self._first_readable: str | None = None
+        self._not_started = 0
+        self._unavailable: list[str] = []
+
+    def has_several_tasks(self) -> bool:
+        return self._index is None and self._session.get(f"/v1/jobs/{self._job}")["tasks"]["total"] > 1
+
+    def follow(self, last: int | None, search: Search | None) -> None:
+        if self._attempt:
+            raise click.UsageError("-f always follows the latest attempt: leave out -f or --attempt")
+        for task in ids.tasks(self._session, self._job, self._index):
+            if not task["attempt"] and self._first_readable is None:
+                say_why_it_waits(self._session, self._job)
+            self._first_readable = self._first_readable or task["id"]
+            tail = last if task["attempt"] else None  # all output of a task that starts later is new
+            for chunk in follow_task(self._session, task["id"], self._stream, tail=tail, search=search):
+                self._write(task["id"], chunk.attempt, chunk.data)
+
+    def print_all(self) -> None:
+        session, documents = self._session, []
+        for task, output in self._started_tasks():
+            pieces = self._unless_unavailable(task, _until_empty(session, output.read))
+            if session.output in ("json", "yaml"):
+                documents.append(self._document(task, output.attempt, b"".join(pieces)))
+            else:
+                for data in pieces:
+                    self._write(task, output.attempt, data)
+        if session.output in ("json", "yaml") and (documents or self._index is None):
+            print_document(session, documents if self._index is None else documents[0])
+
+    def print_lines(self, last: int | None, search: Search | None, *, with_task: bool) -> None:
+        """Errors: Failure if a search finds nothing."""
+        session, documents = self._session, []
+        for task, output in self._started_tasks():
+            for line in self._unless_unavailable(task, self._lines(output, last, search)):
+                self._has_printed = True
+                document = {"task": task, "offset": line.offset, "text": line.text}
+                if session.output == "jsonl":
+                    print_json(document)
+                elif session.structured:
+                    documents.append(document)
+                else:
+                    click.echo(f"{task}: {line.text}" if with_task else line.text)
+        if session.output in ("json", "yaml"):
+            print_document(session, documents)
+        if search and not self._has_printed:
+            hint = " in stdout; `logs --grep` searches stderr too" if self._stream == "stdout" else ""
+            raise Failure(f"no line has {search.text!r}{hint}", code="not_found")
+
+    def report_missing(self) -> None:
+        """Errors: Failure if the one task has not started, or if the output of all tasks is gone."""
+        advice = f"-f waits for the output, and `depalmactl why {self._job}` gives the reason"
+        if self._not_started and self._index is not None:
+            raise Failure(f"{self._job}.{self._index} has not started; {advice}", code="not_started")
+        if self._not_started:
+            self._session.narrate(f"{count(self._not_started, 'task')} not started yet; {advice}")
+        if self._unavailable and self._first_readable is None:
+            raise Failure(f"no output of {listed(self._unavailable, limit=5)} is available", code="log_unavailable")
+
+    def mention_stderr(self) -> None:
+        """Explains an empty stdout, if the output went to stderr."""
+        session, task = self._session, self._first_readable
+        if self._has_printed or task is None or session.quiet or session.structured:
+            return
+        with suppress(Rejected):
+            if session.ask(f"/v1/tasks/{task}/logs", stream="stderr", attempt=self._attempt, limit=1).body:
+                session.narrate(f"task {task} wrote only to stderr; add --both or --stderr to print that")
+
+    def _started_tasks(self) -> Iterator[tuple[str, AttemptOutput]]:
+        warn = cleaned(self._session.warn)
+        for task in ids.tasks(self._session, self._job, self._index):
+            if task["attempt"]:
+                yield task["id"], AttemptOutput(task["id"], self._stream, self._attempt or task["attempt"], warn)
+            else:
+                self._not_started += 1
+
+    def _lines(self, output: AttemptOutput, last: int | None, search: Search | None) -> Iterator[Line]:
+        if last is not None:
+            yield from self._session.run(output.tail(last, search))
+        elif search is not None:
+            for lines in _until_empty(self._session, lambda: output.find(search)):
+                yield from lines
+
+    def _unless_unavailable(self, task: str, items: Iterable[T]) -> Iterator[T]:
+        """Yields the items. In a job, one task whose output is gone must not hide the output of the others."""
+        try:
+            yield from items
+            self._first_readable = self._first_readable or task
+        except Rejected as error:
+            if self._index is not None or error.code != "log_unavailable":
+                raise
+            self._unavailable.append(task)
+            self._session.warn(f"{task}: {clean(str(error))}")
+
+    def _document(self, task: str, attempt: int | None, data: bytes) -> Row:
+        return {"task": task, "attempt": attempt, "stream": self._stream, "text": data.decode("utf-8", "replace")}
+
+    def _write(self, task: str, attempt: int | None, data: bytes) -> None:
+        self._has_printed = True
+        if self._session.structured:
+            print_json(self._document(task, attempt, data))
         else:
-            for chunk in chunks:
-                _write(chunk.data)
-    if waiting:
-        session.narrate(f"{count(waiting, 'task')} not started yet (-f waits for them)")
-    if session.output in ("json", "yaml"):
-        print_document(session, values if many else values[0])
-    if gone and len(gone) == asked:
-        raise Failure(f"there is nothing of what {listed(gone, limit=5)} wrote", code="log_unavailable")
+            sys.stdout.buffer.write(data)
+            sys.stdout.buffer.flush()
 
 
-def _chunks(
-    session: CliSession, task: str, stream: str, attempt: int | None, gone: list[str] | None
-) -> Iterator[OutputChunk]:
-    """Yields the output. Of several tasks, one whose output is unavailable does not hide that of the others: it is
-    added to `gone`."""
-    try:
-        yield from read_attempt(session, task, stream, attempt)
-    except Rejected as error:
-        if gone is None or error.code != "log_unavailable":
-            raise
-        gone.append(task)
-        session.warn(f"{task}: {clean(str(error))}")
-
-
-def _value(task: str, stream: str, attempt: int, data: bytes) -> dict[str, Any]:
-    return {"task": task, "attempt": attempt, "stream": stream, "text": data.decode("utf-8", "replace")}
-
-
-def _write(data: bytes) -> None:
-    sys.stdout.buffer.write(data)
-    sys.stdout.buffer.flush()
+def _until_empty(session: CliSession, read: Callable[[], ApiCall[T]]) -> Iterator[T]:
+    while piece := session.run(read()):
+        yield piece

@@ -9,8 +9,8 @@ import click
 
 from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import DURATION, Number
-from depalma.ctl.render.output import Column, show_rows, show_value
-from depalma.ctl.render.text_format import count, size
+from depalma.ctl.render.output import Column, is_read_by_person, show_rows, show_value
+from depalma.ctl.render.text_format import count, duration, size
 from depalma.ctl.session import CliSession
 from depalma.model.quantities import parse_size
 
@@ -36,6 +36,14 @@ _USERS = (
     Column("TASKS", lambda row: row["tasks"], right=True),
     Column("WAITING", lambda row: row["waiting"], right=True),
 )
+_USERS_AT_TERMINAL = (
+    Column("USER", lambda row: row["user"]),
+    Column("CPUS NOW", lambda row: f"{row['slots']:g}", right=True),
+    Column("RUNNING TASKS", lambda row: row["tasks"], right=True),
+    Column("WAITING JOBS", lambda row: row["waiting"], right=True),
+    Column("RECENT USE", lambda row: duration(row["usage_s"]), right=True),
+    Column("WEIGHT", lambda row: f"{row['weight']:g}", right=True),
+)
 
 
 def _listed(amounts: dict[str, float]) -> str:
@@ -45,7 +53,7 @@ def _listed(amounts: dict[str, float]) -> str:
     return ", ".join(parts) or "-"
 
 
-@click.group("order", cls=SubGroup, examples=("depalmactl order users", "depalmactl order limit tag db 4"))
+@click.group("order", cls=SubGroup, examples=("depalmactl order show", "depalmactl order limit tag db 4"))
 def order() -> None:
     """The order of jobs, and how many tasks run at once."""
 
@@ -66,11 +74,12 @@ def order_show(session: CliSession) -> None:
     show_value(session, view, lines, key="half_life_s")
 
 
-@order.command("users", examples=("depalmactl order users", "depalmactl order users -o json"))
+@order.command("users", hidden=True, examples=("depalmactl order users", "depalmactl order users -o json"))
 @click.pass_obj
 def order_users(session: CliSession) -> None:
     """List the users: weight, usage in slot seconds (older usage counts less), running tasks and waiting jobs."""
-    show_rows(session, session.get("/v1/order")["users"], _USERS, key="user")
+    columns = _USERS_AT_TERMINAL if is_read_by_person(session) else _USERS
+    show_rows(session, session.get("/v1/order")["users"], columns, key="user")
 
 
 @order.command("limits", examples=("depalmactl order limits",))

@@ -1,4 +1,4 @@
-"""`report`: all tasks of a job at a glance, however many they are."""
+"""Tables about all tasks of a job: `show --report`, and its older form `report`."""
 
 from __future__ import annotations
 
@@ -15,14 +15,17 @@ from depalma.ctl.render.text_format import count, duration, listed, moment, size
 from depalma.ctl.session import CliSession
 
 _JOB = click.argument("job", type=ids.JOB, metavar="JOB")
+MOST_ROWS = 4_000
 _ROWS = click.option(
-    "--rows", type=Whole(2, 4_000), default=20, show_default=True, metavar="N", help="At most so many."
+    "--rows", type=Whole(2, MOST_ROWS), default=20, show_default=True, metavar="N", help="Print at most N rows."
 )
+FIRST = click.option("--first", type=Whole(0), metavar="INDEX", help="Begin the map with this task.")
+COUNT = click.option("--count", "most", type=Whole(1), metavar="N", help="Limit the map to N tasks.")
 
 
 @click.group("report", cls=SubGroup, examples=("depalmactl report failures 42", "depalmactl report usage last"))
 def report() -> None:
-    """All tasks of a job at a glance: failures, measured use, states, times and files."""
+    """Summarise all tasks of a job: failures, usage, states, times and files."""
 
 
 def _field(name: str, shown: Callable[[Any], object] = str, heading: str = "", *, right: bool = True) -> Column:
@@ -80,8 +83,8 @@ def usage(session: CliSession, job: str) -> None:
 
 
 @report.command("map", examples=("depalmactl report map 42", "depalmactl report map 42 --rows 100"))
-@click.option("--first", type=Whole(0), metavar="INDEX", help="Begin with this task.")
-@click.option("--count", "most", type=Whole(1), metavar="N", help="Only so many tasks.")
+@FIRST
+@COUNT
 @_ROWS
 @_JOB
 @click.pass_obj

@@ -1,23 +1,56 @@
-"""`search`: find, count and sort any number of jobs, and act on all of them."""
+"""Searches jobs and acts on all that are found: for `jobs`, and for its older forms `search` and `queue`."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
 from depalma.ctl.command import command
-from depalma.ctl.commands.jobs import JOB_COLUMNS
+from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.output import show_rows, show_value
+from depalma.ctl.render.job_table import show_job_rows
+from depalma.ctl.render.output import is_read_by_person, show_value
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
+from depalma.errors import Rejected
 
-_ACTIONS = ("cancel", "hold", "release", "suspend", "resume", "retry")
+_ACTIONS = {
+    "cancel": "cancelled",
+    "hold": "held",
+    "release": "released",
+    "suspend": "suspended",
+    "resume": "resumed",
+    "retry": "retried",
+}
 _PAGE = 1_000
-LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, metavar="N", help="List so many.")
+LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, metavar="N", help="List at most N.")
+GROUP = click.option("--group", metavar="GROUP", help="List only jobs that asked for this group of hosts.")
+HOST = click.option("--host", metavar="HOST", help="List only jobs that run on this host now.")
+SORT = click.option(
+    "--sort",
+    metavar="[-]FIELD",
+    help="Sort by id, name, user, state, priority, tasks, started or finished. A minus reverses the order.",
+)
+DO = click.option(
+    "--do",
+    "action",
+    type=click.Choice(list(_ACTIONS)),
+    metavar="ACTION",
+    help=f"Act on all these jobs: {', '.join(_ACTIONS)}.",
+)
+YES = click.option("-y", "--yes", is_flag=True, help="Do not ask before --do.")
+
+
+@command("queue", examples=("depalmactl queue", "depalmactl queue --limit 500 -o wide"))
+@LIMIT
+@click.pass_obj
+def queue(session: CliSession, limit: int) -> None:
+    """List the jobs that wait for a host: by priority, then by the fair share of their users, then by age."""
+    show_jobs(session, "/v1/queue", limit)
 
 
 @command(
@@ -28,60 +61,84 @@ LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, me
         "depalmactl search --tag sweep-7 --state queued --do cancel",
     ),
 )
-@click.option("--state", metavar="STATE,…", help="Only jobs in these states.")
-@click.option("--user", metavar="NAME", help="Only jobs of this user.")
-@click.option("--tag", metavar="TAG", help="Only jobs with this tag.")
-@click.option("--group", metavar="GROUP", help="Only jobs for this group of hosts.")
-@click.option("--host", metavar="HOST", help="Only jobs that have tasks there now.")
-@click.option("--since", type=PAST, help="Only jobs submitted then or later.")
-@click.option("--until", type=PAST, help="Only jobs submitted before.")
+@click.option("--state", metavar="STATE,…", help="List only jobs in these states.")
+@click.option("--user", metavar="NAME", help="List only the jobs of this user.")
+@click.option("--tag", metavar="TAG", help="List only jobs with this tag.")
+@GROUP
+@HOST
+@click.option("--since", type=PAST, help="Leave out jobs that were submitted before this time.")
+@click.option("--until", type=PAST, help="Leave out jobs that were submitted after this time.")
 @click.option("--archive", is_flag=True, help="Search the archive too.")
-@click.option("--sort", metavar="[-]FIELD", help="id, name, user, state, priority, tasks, started or finished (-id).")
+@SORT
 @LIMIT
-@click.option("--do", "action", type=click.Choice(_ACTIONS), help="Do this with all jobs that are found.")
-@click.option("-y", "--yes", is_flag=True, help="Do not ask before --do.")
+@DO
+@YES
 @click.argument("words", nargs=-1, metavar="[WORD…]")
 @click.pass_context
 def search(
     ctx: click.Context, /, words: tuple[str, ...], limit: int, action: str | None, yes: bool, **filters: Any
 ) -> None:
     """Find the jobs that have all the words in their id, name, user, tags or command."""
-    session: CliSession = ctx.obj
-    filters["q"] = " ".join(words) or None
+    filters["q"] = " ".join(words) if words else None
     if action is None:
-        show_jobs(session, "/v1/search/jobs", limit, **filters)
-        return
+        show_jobs(ctx.obj, "/v1/search/jobs", limit, **filters)
+    else:
+        act_on_all(ctx, action, filters, yes=yes)
+
+
+def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, yes: bool) -> None:
+    """Acts on all jobs of a search. Errors: click.UsageError, Failure if all of them belong to others."""
+    from depalma.ctl.spec.job_options import login_name
+
+    session: CliSession = ctx.obj
     if ctx.get_parameter_source("limit") is click.core.ParameterSource.COMMANDLINE:
         raise click.UsageError("--do acts on all jobs that are found; leave out --limit")
     wanted = {name: str(value) for name, value in filters.items() if value is not None and name != "archive"}
-    if blank := [name for name, value in wanted.items() if not value.strip()] + ["q"] * (words == ("",)):
-        what = "a word" if blank[0] == "q" else f"--{blank[0]}"
-        raise click.UsageError(f"{what} is empty and would match every job; leave it out if that is meant")
-    _act(session, action, wanted, ask=not yes and sys.stdin.isatty())
-
-
-def _act(session: CliSession, action: str, wanted: dict[str, str], *, ask: bool) -> None:
-    from depalma.ctl.spec.job_options import login_name
-
-    found = session.get("/v1/search/jobs", limit=1, **wanted)
-    if found["total"] and ask:
+    for name, value in wanted.items():
+        if not value.strip():  # most likely a variable of the shell that is not set
+            what = "a word" if name == "q" else f"--{name}"
+            raise click.UsageError(f"{what} is empty and would match every job; leave it out if you mean that")
+    found = _page(session, "/v1/search/jobs", limit=1, **wanted)
+    if found["total"] and not yes and sys.stdin.isatty():
         click.confirm(f"{action.capitalize()} {count(found['total'], 'job')}?", abort=True, err=True)
     body = {"action": action, "search": wanted, "newest": found["newest"], "by": login_name()}
     done = session.post("/v1/jobs/bulk", body)
-    lines = [("Found", done["matched"]), ("Changed", done["changed"]), ("Not yours", done["not_allowed"])]
-    show_value(session, done, lines if done["not_allowed"] else lines[:2], key="changed")
+    matched, refused = done["matched"], done["not_allowed"]
+    if not is_read_by_person(session):
+        lines = [("Found", matched), ("Changed", done["changed"]), ("Not yours", refused)]
+        show_value(session, done, lines if refused else lines[:2], key="changed")
+    elif not refused or refused < matched:
+        others = f"; skipped {count(refused, 'job')} of other users" if refused else ""
+        session.narrate(f"{_ACTIONS[action]} {done['changed']:,} of {count(matched, 'job')}{others}")
+    if refused and refused == matched:
+        message = f"found {count(matched, 'job')}, but you may not {action} the jobs of other users"
+        raise Failure(message, exit_code=REFUSED, code="forbidden")
 
 
-def show_jobs(session: CliSession, path: str, limit: int, **filters: Any) -> None:
-    """Prints the first jobs of a list that comes in pages, and says how many there are."""
-    rows: dict[int, Any] = {}
-    for offset in range(0, limit, _PAGE):
-        page = session.get(path, offset=offset, limit=min(_PAGE, limit - offset), **filters)
-        rows |= {job["id"]: job for job in page["jobs"]}
-        if offset + _PAGE >= page["total"]:
+def show_jobs(session: CliSession, path: str, limit: int, *, only_of: str | None = None, **filters: Any) -> None:
+    """Prints the first jobs of a list that comes in pages, perhaps only those of one user."""
+    rows: dict[int, Any] = {}  # by id, because a job may move to the next page while we read
+    offset = 0
+    while True:
+        page_size = _PAGE if only_of else min(_PAGE, limit - len(rows))
+        page = _page(session, path, offset=offset, limit=page_size, **filters)
+        rows |= {job["id"]: job for job in page["jobs"] if only_of in (None, job["user"])}
+        offset += page_size
+        if offset >= page["total"] or len(rows) >= limit:
             break
-    show_rows(session, list(rows.values()), JOB_COLUMNS, key="id")
-    if page["total"] > len(rows):
-        session.narrate(f"{len(rows):,} of {count(page['total'], 'job')}; more with --limit")
+    show_job_rows(session, list(rows.values())[:limit])
+    if offset < page["total"] or len(rows) > limit:
+        session.narrate(f"these are {limit:,} of {count(page['total'], 'job')}; --limit shows more")
     for note in page.get("notes", ()):
         session.warn(clean(note))
+
+
+def _page(session: CliSession, path: str, **query: Any) -> Any:
+    try:
+        return session.get(path, **query)
+    except Rejected as error:
+        is_new_key = any(query.get(key) is not None and key in str(error) for key in ("ended_since", "name"))
+        if not is_new_key or session.get("/v1/masters").get("feature_level"):
+            raise
+        message = "masters before 0.4 cannot search like this; add --all, and leave out --since and --name"
+        raise Failure(message, exit_code=REFUSED, code=error.code) from error

@@ -1,20 +1,24 @@
-"""`top`: the live view. A thread asks, the main thread draws and listens to keys."""
+"""`top`: the live view. A thread asks the cluster, while the main thread draws and listens to keys."""
 
 from __future__ import annotations
 
 import sys
 import threading
 import time
-from collections.abc import Callable
+from contextlib import suppress
 
 import click
 
 from depalma.client.ctrl_c import plain_ctrl_c
+from depalma.client.task_output import BOTH, AttemptOutput
 from depalma.ctl.command import command
-from depalma.ctl.render.output import show_value
-from depalma.ctl.render.top_view import ClusterPicture, render
+from depalma.ctl.interruptions import signals_raise
+from depalma.ctl.render.output import Row, show_value
+from depalma.ctl.render.top_screen import Screen, TaskOutput, press, with_selection
+from depalma.ctl.render.top_view import FRAME_LINES, ClusterPicture, render
 from depalma.ctl.session import CliSession
-from depalma.errors import DepalmaError
+from depalma.ctl.spec.job_options import login_name
+from depalma.errors import DepalmaError, Rejected
 
 #: Three updates a second; a leader that does not answer within a second is not waited for.
 PERIOD_S = 1 / 3
@@ -22,21 +26,25 @@ _PATIENCE_S = 1.0
 #: An answer older than this means that nobody leads, or nobody is reached.
 _OVERDUE_S = 0.8
 _JOBS = 60
+_OUTPUT_LINES = 200
+#: So many tasks before and after the shown one are fetched, for the arrow keys.
+_NEIGHBOURS = 10
 
 
 @command(
     "top",
     examples=(
         "depalmactl top",
-        "depalmactl top | cat                      # one picture as plain text",
-        "depalmactl top -o json | jq .rates        # what the view is drawn from, once",
+        "depalmactl top | cat  # print it once, as plain text",
+        "depalmactl top -o json | jq .rates",
     ),
 )
 @click.pass_obj
 def top(session: CliSession) -> None:
-    """Live view of the whole cluster: masters, hosts, queue, jobs, events. q leaves it.
+    """Watch jobs, users and hosts live.
 
-    When the leader is lost the view says for how long, shows what the other masters know, and goes on by itself.
+    The arrow keys select a job, Enter shows its output, c cancels it, and q quits. A large terminal also shows the
+    masters and the latest events. If the cluster loses its leader, the view says so and recovers by itself.
     """
     if session.structured or session.output == "name":
         overview = session.get("/v1/overview")
@@ -47,90 +55,169 @@ def top(session: CliSession) -> None:
         _print_once(session)
 
 
-class Poller(threading.Thread):
-    """Keeps the latest picture. A failed request is shown in it and does not end the thread."""
+def _fetch_picture(session: CliSession, **params: str) -> ClusterPicture:
+    overview = session.get("/v1/overview", **params)
+    newest = session.get("/v1/jobs", limit=_JOBS, **params)
+    jobs = {job["id"]: job for job in newest["jobs"]}
+    # A job that runs or waits for days must not be pushed out by newer, short ones.
+    for states in ("running,assigned,suspended", "queued,held,blocked") if newest["more"] else ():
+        wanted = states.split(",")
+        listed = sum(job["state"] in wanted for job in jobs.values())
+        if listed < min(_JOBS, sum(overview["jobs"].get(state, 0) for state in wanted)):
+            jobs |= {job["id"]: job for job in session.get("/v1/jobs", state=states, limit=_JOBS, **params)["jobs"]}
+    users = session.get("/v1/order", **params)["users"]
+    return ClusterPicture(overview, list(jobs.values()), time.time(), users=users)
 
-    def __init__(self, session: CliSession, *, clock: Callable[[], float] = time.time) -> None:
+
+def _interesting_task(session: CliSession, job: int) -> int:
+    """Returns the index of a task that runs, else of one that has failed, else of the first."""
+    for state in ("running", "failed", None):
+        for task in session.get(f"/v1/jobs/{job}/tasks", state=state, limit=1)["tasks"]:
+            return int(task["index"])
+    return 0
+
+
+def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
+    task: Row = session.get(f"/v1/tasks/{job}.{index}")
+    near = session.get(f"/v1/jobs/{job}/tasks", after=max(-1, index - _NEIGHBOURS), limit=2 * _NEIGHBOURS)["tasks"]
+    lines: list[str] = []
+    if task["attempt"]:
+        try:
+            found = session.run(AttemptOutput(task["id"], BOTH, task["attempt"], lines.append).tail(_OUTPUT_LINES))
+            lines += [line.text for line in found]
+        except Rejected as error:  # its host is gone, or it belongs to another user
+            lines.append(str(error))
+    else:
+        lines.append(session.get(f"/v1/jobs/{job}").get("verdict") or "This task has not started.")
+    title = f"task {task['id']}, {task['state']}" + (f" on {task['host']}" if task["host"] else "")
+    return TaskOutput(job, [other["index"] for other in near], index, title, lines or ["There is no output."])
+
+
+class _Poller(threading.Thread):
+    """Calls `poll` again and again, with connections of its own, until it is stopped."""
+
+    def __init__(self, session: CliSession, timeout_s: float) -> None:
         super().__init__(name="top-poller", daemon=True)
-        connection = session.connection
-        self._session = CliSession(timeout_s=_PATIENCE_S, quiet=True)
-        self._session.connect_to(connection)
-        self._clock = clock
-        self._stop = threading.Event()
-        self._last_good = clock()
-        self._answered = False
-        self._latest = ClusterPicture(None, (), clock())
+        self._session = CliSession(timeout_s=timeout_s, quiet=True)
+        self._session.connect_to(session.connection)
+        self.stopping = threading.Event()
 
     def run(self) -> None:
-        while not self._stop.is_set():
+        while not self.stopping.is_set():
             started = time.monotonic()
             self.poll()
-            self._stop.wait(max(0.05, PERIOD_S - (time.monotonic() - started)))
+            self.stopping.wait(max(0.05, PERIOD_S - (time.monotonic() - started)))
         self._session.close()
 
-    def stop(self) -> None:
-        """Ends the thread after the call that is under way."""
-        self._stop.set()
+    def poll(self) -> None:
+        raise NotImplementedError
+
+
+class _ClusterPoller(_Poller):
+    """Keeps the latest picture. A failed request is shown in it and does not end the thread."""
+
+    def __init__(self, session: CliSession) -> None:
+        super().__init__(session, _PATIENCE_S)
+        self._last_good = time.time()
+        self._took_s = _PATIENCE_S
+        self._latest = ClusterPicture(None, (), time.time())
 
     def poll(self) -> None:
         """Asks once: the leader, or when there is none, any master for what it knows."""
+        started = time.time()
         try:
-            self._take(trouble="")
-            self._last_good = self._clock()
-            self._answered = True
+            self._latest = _fetch_picture(self._session)
+            self._last_good = time.time()
+            self._took_s = self._last_good - started
         except DepalmaError as error:
-            try:
-                self._take(trouble=str(error), consistency="stale")
-            except DepalmaError:
-                self._latest = self._latest._replace(trouble=str(error))
-
-    def _take(self, *, trouble: str, **params: str) -> None:
-        overview = self._session.get("/v1/overview", **params)
-        jobs = self._session.get("/v1/jobs", limit=_JOBS, **params)["jobs"]
-        self._latest = ClusterPicture(overview, jobs, self._clock(), trouble=trouble)
+            with suppress(DepalmaError):
+                self._latest = _fetch_picture(self._session, consistency="stale")
+            self._latest = self._latest._replace(trouble=str(error))
 
     def picture(self) -> ClusterPicture:
         """Returns the latest picture, with how long no leader has answered."""
-        now = self._clock()
-        latest = self._latest
+        now, latest = time.time(), self._latest
         age_s = now - self._last_good
-        missing = latest.trouble or age_s > _OVERDUE_S
+        missing = latest.trouble or age_s > _OVERDUE_S + self._took_s  # a slow link is no lost leader
         return latest._replace(now=now, without_leader_s=age_s if missing else None)
 
 
-def show(session: CliSession, *, until: Callable[[], bool] = lambda: False) -> None:
-    """Draws on the whole terminal until a key ends it, or `until` says so."""
+class _OutputPoller(_Poller):
+    """Keeps the output that the `screen` shows. It has its own thread, because a host may be slow to answer."""
+
+    screen = Screen()
+    _latest: TaskOutput | None = None
+
+    def poll(self) -> None:
+        screen, job = self.screen, self.screen.selected
+        if not screen.shows_output or job is None:
+            self._latest = None
+            return
+        shown = self.output()
+        try:
+            if screen.task is not None:
+                index = screen.task
+            else:
+                index = shown.index if shown and shown.indices else _interesting_task(self._session, job)
+            self._latest = _fetch_output(self._session, job, index)
+        except DepalmaError as error:
+            self._latest = TaskOutput(job, lines=[str(error)])
+
+    def output(self) -> TaskOutput | None:
+        """Returns the output, or None while there is only that of another job."""
+        latest = self._latest
+        return latest if latest and latest.job == self.screen.selected else None
+
+
+def show(session: CliSession) -> None:
+    """Draws on the whole terminal until a key ends it."""
     from rich.console import Console
     from rich.live import Live
 
     from depalma.ctl.key_presses import KeyPresses
 
     console = Console(no_color=not session.color, highlight=False)
-    poller = Poller(session)
-    poller.start()
-    view = poller.picture()
-    helping = paused = False
+    cluster, outputs = _ClusterPoller(session), _OutputPoller(session, session.timeout_s)
+    cluster.start()
+    outputs.start()
+    picture, screen = cluster.picture(), Screen()
+    live = Live(console=console, screen=True, auto_refresh=False)
     try:
-        with plain_ctrl_c(), KeyPresses() as keys, Live(console=console, screen=True, auto_refresh=False) as live:
-            while not until():
-                view = (view if paused else poller.picture())._replace(paused=paused, help=helping)
-                live.update(render(view, *console.size), refresh=True)
+        with suppress(KeyboardInterrupt), signals_raise(), plain_ctrl_c(), KeyPresses() as keys, live:
+            while True:
+                outputs.screen = screen
+                if not (screen.paused or screen.scrolled):
+                    picture = cluster.picture()._replace(output=outputs.output())
+                screen = with_selection(screen, picture.jobs)
+                live.update(render(picture._replace(screen=screen), *console.size), refresh=True)
                 key = keys.wait(PERIOD_S)
-                if key in ("q", "Q", "ctrl-c"):
+                if not key:
+                    continue
+                reaction = press(screen, key, picture.jobs, picture.output, console.height - FRAME_LINES)
+                screen = reaction.screen
+                if reaction.quit:
                     return
-                helping ^= key in ("?", "h")
-                paused ^= key in (" ", "p")
-    except KeyboardInterrupt:
-        return
+                if reaction.cancel is not None:
+                    screen = screen._replace(message=_cancel(session, reaction.cancel))
     finally:
-        poller.stop()
+        cluster.stopping.set()
+        outputs.stopping.set()
+
+
+def _cancel(session: CliSession, job: int) -> str:
+    """Cancels a job, and returns what to tell the user."""
+    try:
+        cancelled = session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})["cancelled"]
+    except DepalmaError as error:
+        return f"error: {error}"
+    return f"Cancelled job {job}." if cancelled else f"Job {job} has already ended."
 
 
 def _print_once(session: CliSession) -> None:
     from rich.console import Console
 
-    overview = session.get("/v1/overview")
-    jobs = session.get("/v1/jobs", limit=_JOBS)["jobs"]
     console = Console(no_color=True, highlight=False, width=100)
-    rows = len(overview["masters"]) + len(overview["hosts"]) + len(jobs) + len(overview["events"])
-    console.print(render(ClusterPicture(overview, jobs, time.time()), 100, min(200, rows + 12)))
+    with console.capture() as captured:
+        console.print(render(_fetch_picture(session), 100, 200))
+    without_keys = captured.get().splitlines()[:-1]
+    click.echo("\n".join(line.rstrip() for line in without_keys).rstrip())

@@ -1,4 +1,4 @@
-"""`usage`: what past jobs of a name have used, and what to ask for next time."""
+"""`usage`: what jobs and users have used, and what to ask for next time."""
 
 from __future__ import annotations
 
@@ -8,10 +8,13 @@ from typing import Any
 
 import click
 
-from depalma.ctl.command import command
+from depalma.ctl.command import command, refuse_other_options, refuse_without
+from depalma.ctl.commands import accounting
+from depalma.ctl.commands.order import order_users
+from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.output import Column, show_rows
+from depalma.ctl.render.output import Column, is_read_by_person, show_rows
 from depalma.ctl.render.text_format import clean, duration, size
 from depalma.ctl.session import CliSession
 
@@ -26,26 +29,64 @@ _LIMITS = {
 _NAMES = 20
 _COLUMNS = (
     Column("NAME", lambda row: row["name"], cut=True),
-    Column("JOBS", lambda row: len(row["jobs"]), right=True),
+    Column("JOBS", lambda row: len(row["jobs"]), right=True, optional=True),
     Column("TIME", lambda row: duration(row["run_s"]), right=True),
-    Column("CPU TIME", lambda row: duration(row["cpu_s"]), right=True),
+    Column("CPU TIME", lambda row: duration(row["cpu_s"]), right=True, optional=True),
     Column("MEMORY", lambda row: size(row["peak_memory_bytes"]), right=True),
-    Column("DISK", lambda row: size(row["disk_bytes"]), right=True),
+    Column("DISK", lambda row: size(row["disk_bytes"]), right=True, optional=True),
     Column("ASK FOR", lambda row: " ".join(f"--{name} {value}" for name, value in row["ask_for"].items())),
 )
 
 
-@command("usage", examples=("depalmactl usage", "depalmactl usage train.sh", "depalmactl usage last --runs 3"))
-@click.option("--user", metavar="USER", help="Only jobs of this user.")
-@click.option("--runs", type=Whole(1, 1000), default=10, metavar="N", help="The newest N jobs of each name (10).")
+@command(
+    "usage",
+    option_groups={
+        "Options": ("--users", "--by", "--user", "--runs"),
+        "With --by": ("--since", "--until", "--tag", "--unfinished", "--output"),
+    },
+    examples=(
+        "depalmactl usage train.sh  # what to ask for next time",
+        "depalmactl usage --users  # who uses the cluster now",
+        "depalmactl usage --by user --since 30d  # who has used it",
+        "depalmactl usage --by job --since 30d -o csv > november.csv",
+    ),
+)
+@click.option("--users", "of_users", is_flag=True, help="Show who uses the cluster now.")
+@click.option(
+    "--by", type=click.Choice(accounting.GROUPS), metavar="WHAT", help="Add up past use by job, user, tag, host or day."
+)
+@accounting.USER
+@click.option(
+    "--runs", type=Whole(1, 1000), default=10, show_default=True, metavar="N", help="Base the advice on N jobs."
+)
+@accounting.SINCE
+@accounting.UNTIL
+@accounting.TAG
+@accounting.UNFINISHED
+@OUTPUT_WITH_CSV
 @click.argument("name", required=False, metavar="[NAME | JOB]")
-@click.pass_obj
-def usage(session: CliSession, name: str | None, user: str | None, runs: int) -> None:
-    """Show the most that a task of past jobs has used, by name, and what to ask for next time.
+@click.pass_context
+def usage(ctx: click.Context, /, of_users: bool, by: str | None, runs: int, **filters: Any) -> None:
+    """Show what jobs and users have used, and what to ask for next time.
 
-    NAME may have * and ?; a job stands for its name. Without one: the 20 names that ran last. Archived jobs count too.
+    By default, each line is one job name, with the most that any of its tasks has used. NAME may contain * and ?.
     """
+    if by:
+        refuse_other_options(ctx, "--by", "--user", "--since", "--until", "--tag", "--unfinished", "--output")
+        ctx.invoke(accounting.accounting, group_by=by, **filters)
+        return
+    refuse_csv(ctx.obj, "--by")
+    refuse_without(ctx, "--by, for example --by user", "--since", "--until", "--tag", "--unfinished")
+    if not of_users:
+        _show_advice(ctx.obj, filters["name"], filters["user"], runs)
+    elif filters["name"]:
+        raise click.UsageError("--users lists all users and takes no name")
+    else:
+        refuse_other_options(ctx, "--users", "--output")
+        ctx.invoke(order_users)
 
+
+def _show_advice(session: CliSession, name: str | None, user: str | None, runs: int) -> None:
     def ended(pattern: str | None) -> list[Row]:
         states = "succeeded,failed,timed_out"
         return list(session.get("/v1/jobs", all="1", name=pattern, user=user, state=states, limit=1000)["jobs"])
@@ -67,6 +108,9 @@ def usage(session: CliSession, name: str | None, user: str | None, runs: int) ->
     for row in rows:
         for option in row["too_low"]:
             session.narrate(f"{clean(row['name'])}: --{option} ended a task of the last job; twice as much is a guess")
+    if len(rows) == 1 and is_read_by_person(session):
+        options = _COLUMNS[-1].cell(rows[0])
+        session.narrate(f"to run it again so: depalmactl submit --like {rows[0]['jobs'][0]} {options}")
     if len(by_name) > len(rows):
         session.narrate(f"the last {_NAMES} names; for more: depalmactl usage '*'")
 

@@ -11,6 +11,7 @@ from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
 from depalma.ctl.render.text_format import ago, count, listed, moment
 from depalma.ctl.session import CliSession
+from depalma.ctl.standard_streams import protect_stdout
 
 
 def _names(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> list[str] | None:
@@ -54,6 +55,7 @@ def _path(name: str, rest: str = "") -> str:
 
 
 def _show_token(session: CliSession, made: Row) -> None:
+    protect_stdout(session.warn)
     if session.structured:
         print_document(session, made)
     else:

@@ -22,7 +22,7 @@ from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import duration
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
-from depalma.ctl.waiting import wait_for
+from depalma.ctl.waiting import WaitingNotice, wait_for
 
 
 @command(
@@ -65,8 +65,6 @@ def wait_and_print(
     deadline = None if limit_s is None else time.monotonic() + limit_s
     views = []
     unfinished = deque(jobs)
-    if sys.stderr.isatty() and len(jobs) == 1:  # said now, as nobody reads a terminal that is closed
-        session.narrate(f"job {jobs[0]} goes on if you leave; to get back: depalmactl wait {jobs[0]}")
     for job in jobs:
         with watching(unfinished), watcher_for(session, eta=eta) as watcher:
             view = wait_for(session, job, deadline=deadline, watcher=watcher)
@@ -110,7 +108,7 @@ def watcher_for(
         return
     from depalma.ctl.render.progress import JobProgress
 
-    progress = JobProgress(color=session.color, eta=eta)
+    progress = JobProgress(WaitingNotice(session).text, color=session.color)
     try:
         yield progress
     finally:

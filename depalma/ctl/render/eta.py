@@ -1,16 +1,17 @@
-"""`--eta` in lines on stderr, where no bar can be drawn."""
+"""How far a job is and when it may end: as numbers, as a bar, and as the lines of `--eta`."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from depalma.ctl.render.text_format import duration
 
 _EVERY_S = 2.0
+_EIGHTHS = " ▏▎▍▌▋▊▉█"
 
 
 def tasks_over(view: Mapping[str, Any]) -> int:
@@ -18,12 +19,53 @@ def tasks_over(view: Mapping[str, Any]) -> int:
     return sum(view["tasks"][state] for state in ("succeeded", "failed", "cancelled", "lost"))
 
 
+class Estimate(NamedTuple):
+    """How much of a job or task is done (0 to 1), and how long the rest may take."""
+
+    fraction: float
+    left_s: float | None
+
+    def text(self) -> str:
+        """Returns `40% 3m20s left`."""
+        percent = f"{int(round(self.fraction * 100, 6)):2}%"  # rounded down, since 100% says that it is done
+        return percent if self.left_s is None else f"{percent} {duration(self.left_s)} left"
+
+
+def estimate(view: Mapping[str, Any], now: float) -> Estimate | None:
+    """Goes by what the tasks have reported, otherwise by how many have ended. None: neither says anything."""
+    is_running = view["state"] in ("running", "assigned")
+    reported = view.get("progress") or {}
+    if reported.get("fraction") is not None:
+        ends_at = reported.get("ends_at")
+        is_ahead = is_running and ends_at is not None and ends_at > now
+        return Estimate(reported["fraction"], reported["ends_at"] - now if is_ahead else None)
+    if "tasks" not in view or view["tasks"]["total"] < 2 or view["started_at"] is None:
+        return None
+    fraction = tasks_over(view) / view["tasks"]["total"]
+    if not is_running or not fraction or view.get("open"):
+        return Estimate(fraction, None)
+    return Estimate(fraction, (now - view["started_at"]) * (1 - fraction) / fraction)
+
+
+def filled_part(fraction: float, width: int) -> str:
+    """Returns the filled part of a bar. Anything above 0 is visible."""
+    eighths = max(int(min(1.0, fraction) * width * 8 + 0.5), 1 if fraction > 0 else 0)
+    full, part = divmod(eighths, 8)
+    return "█" * full + _EIGHTHS[part].strip()
+
+
+def progress_bar(view: Mapping[str, Any], width: int = 6) -> str:
+    """Returns `██▍··· 40% 3m20s left`, or nothing if that is unknown."""
+    ahead = estimate(view, time.time())
+    return f"{filled_part(ahead.fraction, width):·<{width}} {ahead.text()}" if ahead else ""
+
+
 def time_left(view: Mapping[str, Any]) -> str:
-    """Returns `ETA: 3m20s`, by the job's pace since its start."""
-    done = tasks_over(view)
-    if not done or view["started_at"] is None:
-        return "ETA: unknown"
-    return f"ETA: {duration((time.time() - view['started_at']) * (view['tasks']['total'] - done) / done)}"
+    """Returns `ETA: 3m20s`."""
+    if view["finished_at"]:
+        return f"ETA: {duration(0)}"
+    ahead = estimate(view, time.time())
+    return "ETA: unknown" if ahead is None or ahead.left_s is None else f"ETA: {duration(ahead.left_s)}"
 
 
 class EtaLines:

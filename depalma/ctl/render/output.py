@@ -18,8 +18,6 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]
-#: A column that may be shortened keeps so many characters.
-_NARROWEST = 8
 
 #: Colours of states on a terminal; everything else is the terminal's own colour.
 STATE_STYLES = {
@@ -40,6 +38,13 @@ class Column(NamedTuple):
     right: bool = False
     wide: bool = False  #: only with `-o wide`
     cut: bool = False  #: may be shortened to fit a terminal
+    narrowest: int = 8  #: when it is shortened, it keeps so many characters
+    optional: bool = False  #: is left out if the terminal is too narrow
+
+
+def is_read_by_person(session: CliSession) -> bool:
+    """Returns whether the output may be shortened and arranged for the eye, which would mislead a script."""
+    return session.output in ("table", "wide") and sys.stdout.isatty()
 
 
 def show_rows(session: CliSession, rows: Sequence[Row], columns: Sequence[Column], *, key: str) -> None:
@@ -139,6 +144,9 @@ def _filled(text: str, width: int, to_right: bool) -> str:
 
 
 def _print_table(session: CliSession, columns: Sequence[Column], cells: Sequence[Sequence[str]]) -> None:
+    if session.output == "table" and sys.stdout.isatty():
+        kept = _columns_that_fit(columns, cells)
+        columns, cells = [columns[place] for place in kept], [[row[place] for place in kept] for row in cells]
     headings, right = [column.heading for column in columns], [column.right for column in columns]
     if not sys.stdout.isatty():
         _print_lines(plain_table(headings, cells, right))
@@ -151,11 +159,23 @@ def _print_table(session: CliSession, columns: Sequence[Column], cells: Sequence
     _print_lines(plain_table(headings, short, right, styles if session.color else None))
 
 
+def _columns_that_fit(columns: Sequence[Column], cells: Sequence[Sequence[str]]) -> list[int]:
+    """Returns the places of the columns to print. Optional ones go, from the right, until the others can be read."""
+    needs = {}
+    for place, column in enumerate(columns):
+        width = max([len(column.heading), *(cell_width(row[place]) for row in cells)])
+        needs[place] = min(width, max(column.narrowest, 14)) if column.cut else width
+    for place in reversed(range(len(columns))):
+        if columns[place].optional and sum(needs.values()) + 2 * (len(needs) - 1) > _terminal_width():
+            del needs[place]
+    return list(needs)
+
+
 def _terminal_width() -> int:
     """Returns the width of the terminal."""
     wanted = os.environ.get("COLUMNS", "")
     try:
-        return int(wanted) if wanted.isdigit() else os.get_terminal_size(sys.stdout.fileno()).columns
+        return int(wanted) if wanted.isdigit() else os.get_terminal_size(sys.stdout.fileno()).columns or 80
     except (OSError, ValueError):
         return 80
 
@@ -168,7 +188,7 @@ def fitted(widths: Sequence[int], columns: Sequence[Column], width: int) -> list
     found = list(widths)
     excess = sum(found) + 2 * (len(found) - 1) - width
     while excess > 0:
-        cuttable = [place for place, column in enumerate(columns) if column.cut and found[place] > _NARROWEST]
+        cuttable = [place for place, column in enumerate(columns) if column.cut and found[place] > column.narrowest]
         if not cuttable:
             break
         found[max(cuttable, key=found.__getitem__)] -= 1

@@ -7,25 +7,42 @@ every section to its share of the height, so nothing overflows; what does not fi
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
-from rich.cells import cell_len, set_cell_size
+import click
+from rich.cells import cell_len, chop_cells, set_cell_size
 from rich.console import Group, RenderableType
 from rich.text import Text
 
 from depalma.ctl.commands.events import event_text
+from depalma.ctl.render.eta import estimate, filled_part, tasks_over
+from depalma.ctl.render.job_details import reported_numbers
+from depalma.ctl.render.job_ending import FINAL
+from depalma.ctl.render.job_table import remark, running_time
 from depalma.ctl.render.output import STATE_STYLES
-from depalma.ctl.render.text_format import clean, duration
+from depalma.ctl.render.text_format import clean, count, duration
 from depalma.ctl.render.text_format import slots as slots_text
+from depalma.ctl.render.top_screen import Screen, TaskOutput, in_order
 
 Row = Mapping[str, Any]
 #: From this width on, machines stand beside jobs.
-TWO_COLUMNS = 120
+TWO_COLUMNS = 150
 _GAP = 3
-_EIGHTHS = " ▏▎▍▌▋▊▉█"
-_LIVE = ("running", "assigned", "queued", "held", "blocked", "suspended")
-HELP = ("q      leave", "space  hold the picture still, and go on", "?      this help, and back")
+#: From this height on there is room for masters and events.
+_TALL = 36
+#: The header, the heading and the footer around a task's output.
+FRAME_LINES = 3
+_HELP = (
+    "↑ ↓ or k j   Select a job, or scroll its output. Home and End work too.",
+    "Enter        Show the output of the job, or why it waits. Esc goes back.",
+    "← →          Show the output of the previous or the next task.",
+    "c            Cancel the job. You are asked first.",
+    "Space        Freeze the screen, or let it update again.",
+    "?            Show or hide this help.",
+    "q            Quit.",
+)
 
 
 class ClusterPicture(NamedTuple):
@@ -36,8 +53,9 @@ class ClusterPicture(NamedTuple):
     now: float
     without_leader_s: float | None = None  #: since when no leader has answered; None = all is well
     trouble: str = ""  #: what the last try said
-    paused: bool = False
-    help: bool = False
+    users: Sequence[Row] = ()
+    output: TaskOutput | None = None
+    screen: Screen = Screen()
 
 
 class Section(NamedTuple):
@@ -45,16 +63,20 @@ class Section(NamedTuple):
 
     title: str
     rows: Sequence[Row]
-    line: Any  #: (row, width) → Text
+    line: Callable[[Row, int], Text]  #: of a row, for a width
     note: str = ""
+    focus: int = 0  #: the section scrolls so that this row is visible
+    weight: int = 1  #: its share of the height
 
 
 def render(picture: ClusterPicture, width: int, height: int) -> RenderableType:
     """Returns at most `height` lines of at most `width` cells."""
     width, height = max(width, 1), max(height, 1)
     lines = [_header(picture, width)]
-    if picture.help:
-        lines += [_plain(f"  {line}", width) for line in HELP]
+    if picture.screen.help:
+        lines += [_plain(f"  {line}", width) for line in _HELP]
+    elif picture.screen.shows_output:
+        lines += _output(picture, width, height - FRAME_LINES)
     elif picture.overview is None:
         words = picture.trouble or "asking the masters …"
         lines += [_plain("", width), *_wrapped(words, width, max(1, height - 3))]
@@ -81,12 +103,7 @@ def fit(text: object, width: int, *, right: bool = False) -> str:
 
 def bar(done: float, total: float, width: int, style: str, *, bad: float = 0) -> Text:
     """Returns a bar of `width` cells; the part `bad` of `done` is red."""
-    share = min(1.0, done / total) if total > 0 else 0.0
-    eighths = int(share * width * 8 + 0.5)
-    if share > 0 and eighths == 0:
-        eighths = 1
-    full, part = divmod(eighths, 8)
-    drawn = "█" * full + (_EIGHTHS[part] if part else "")
+    drawn = filled_part(done / total if total > 0 else 0.0, width)
     bad_cells = min(len(drawn), max(1, int(bad / total * width + 0.5))) if bad and total else 0
     text = Text(no_wrap=True)
     text.append(drawn[: len(drawn) - bad_cells], style)
@@ -132,12 +149,35 @@ def _header(picture: ClusterPicture, width: int) -> Text:
 
 
 def _footer(picture: ClusterPicture, width: int) -> Text:
-    keys = " q quit   space pause   ? help"
-    if picture.paused:
-        keys = " PAUSED: space goes on"
-    if picture.trouble:
-        keys += f"   {picture.trouble}"
-    return _plain(keys, width, "yellow" if picture.trouble or picture.paused else "bright_black")
+    screen = picture.screen
+    if screen.asks_to_cancel is not None:
+        job = next((job for job in picture.jobs if job["id"] == screen.asks_to_cancel), None)
+        which = f" ({fit(job['name'], 24).rstrip()}, of {job['user']})" if job else ""
+        return _plain(f" Cancel job {screen.asks_to_cancel}{which}? [y/N]", width, "bold reverse")
+    if screen.message or picture.trouble:
+        return _plain(f" {screen.message or picture.trouble}", width, "yellow")
+    if screen.paused or screen.scrolled:
+        return _plain(f" PAUSED: press {'Space' if screen.paused else 'End'} to continue", width, "yellow")
+    if screen.shows_output:
+        return _plain(" ↑↓ scroll   ←→ other task   c cancel   Esc back", width, "bright_black")
+    return _plain(" ↑↓ select   Enter output   c cancel   Space pause   ? help   q quit", width, "bright_black")
+
+
+def _output(picture: ClusterPicture, width: int, height: int) -> list[Text]:
+    """Returns a heading and the end of a task's output, with long lines wrapped."""
+    output = picture.output
+    if output is None:
+        return [_plain(" loading …", width, "bright_black")]
+    job = next((job for job in picture.jobs if job["id"] == output.job), {})
+    heading = Text.assemble(("OUTPUT", "bold cyan"), clean(f"  {output.title}  {reported_numbers(job)}"))
+    end = len(output.lines) - picture.screen.scrolled
+    rows: list[str] = []
+    for line in output.lines[max(0, end - height) : end]:
+        last_state = line.rstrip("\r").rpartition("\r")[2]  # progress bars redraw their line
+        text = clean(click.unstyle(last_state).expandtabs())
+        rows += chop_cells(text[: width * height], max(2, width)) or [""]
+    is_at_top = picture.screen.scrolled and end <= height
+    return [_cut(heading, width), *(_plain(row, width) for row in (rows[:height] if is_at_top else rows[-height:]))]
 
 
 # ---------------------------------------------------------------- sections
@@ -146,13 +186,16 @@ def _footer(picture: ClusterPicture, width: int) -> Text:
 def _body(picture: ClusterPicture, overview: Row, width: int, height: int) -> list[Text]:
     queue = [_queue(overview, width)]
     space = height - len(queue)
-    machines = [_masters(overview), _hosts(overview)]
-    work = [_jobs(picture), _events(overview)]
+    work, machines, masters = [_jobs(picture), _users(picture, overview)], [_hosts(overview)], _masters(overview)
+    if width >= TWO_COLUMNS or height >= _TALL:
+        machines += [masters, _events(overview)]
+    elif masters.note:
+        machines.append(masters._replace(rows=[row for row in masters.rows if row["role"] == "unreachable"]))
     if width < TWO_COLUMNS:
-        return queue + _stack([*machines, *work], width, space)
-    left_width = (width - _GAP) // 2
-    left = _stack(machines, left_width, space)
-    right = _stack(work, width - _GAP - left_width, space)
+        return queue + _stack([*work, *machines], width, space)
+    left_width = max(80, (width - _GAP) // 2)
+    left = _stack(work, left_width, space)
+    right = _stack(machines, width - _GAP - left_width, space)
     empty_left, empty_right = Text(" " * left_width), Text(" " * (width - _GAP - left_width))
     lines = []
     for number in range(max(len(left), len(right))):
@@ -166,7 +209,8 @@ def _body(picture: ClusterPicture, overview: Row, width: int, height: int) -> li
 
 def _stack(sections: Sequence[Section], width: int, space: int) -> list[Text]:
     """Returns the sections one below the other; each gets rows in turn until the room is used up."""
-    shares = share_rows([len(section.rows) for section in sections], space - len(sections))
+    weights = [section.weight for section in sections]
+    shares = share_rows([len(section.rows) for section in sections], space - len(sections), weights)
     lines = []
     for section, share in zip(sections, shares, strict=True):
         if share <= 0 and section.rows and space < 2 * len(sections):
@@ -176,18 +220,19 @@ def _stack(sections: Sequence[Section], width: int, space: int) -> list[Text]:
         title.append(section.title, "bold cyan")
         title.append(f"{hidden}  {clean(section.note)}".rstrip(), "bright_black")
         lines.append(_cut(title, width))
-        lines += [_cut(section.line(row, width), width) for row in section.rows[: max(0, share)]]
+        first = max(0, min(section.focus - share // 2, len(section.rows) - share))
+        lines += [_cut(section.line(row, width), width) for row in section.rows[first : first + share]]
     return lines[: max(0, space)]
 
 
-def share_rows(wanted: Sequence[int], space: int) -> list[int]:
-    """Returns how many rows each section gets: in turn one each, until it has what it wants or the room is out."""
+def share_rows(wanted: Sequence[int], space: int, weights: Sequence[int] = ()) -> list[int]:
+    """Returns how many rows each section gets: they take their weights (1) in turn, while there is space."""
     shares = [0] * len(wanted)
     while space > 0 and any(share < want for share, want in zip(shares, wanted, strict=True)):
         for number, want in enumerate(wanted):
-            if space > 0 and shares[number] < want:
-                shares[number] += 1
-                space -= 1
+            taken = min(weights[number] if weights else 1, want - shares[number], space)
+            shares[number] += taken
+            space -= taken
     return shares
 
 
@@ -238,8 +283,8 @@ def _hosts(overview: Row) -> Section:
 
 def _host_line(host: Row, width: int) -> Text:
     text = Text()
-    name_width = max(8, min(24, width - 62))
-    bar_width = max(6, min(24, (width - name_width - 46) if width >= 60 else 6))
+    name_width = max(8, min(24, width - 68))
+    bar_width = max(6, min(24, (width - name_width - 50) if width >= 60 else 6))
     load = host["load"]
     text.append(f" {fit(host['name'], name_width)} ")
     text.append(fit(host["state"], 9), STATE_STYLES.get(host["state"], ""))
@@ -250,7 +295,8 @@ def _host_line(host: Row, width: int) -> Text:
     gpus = [gpu["busy_percent"] for gpu in load.get("gpus", ())]
     if gpus:
         text.append(f" gpu {sum(gpus) / len(gpus):3.0f}%")
-    text.append(f"  code {host['code_index']}", "bright_black")
+    if host["code_index"]:
+        text.append(f"  code {host['code_index']}", "bright_black")
     return text
 
 
@@ -260,34 +306,50 @@ def _heat(percent: float) -> str:
     return "yellow" if percent >= 70 else ""
 
 
+def _users(picture: ClusterPicture, overview: Row) -> Section:
+    users = [user for user in picture.users if user["tasks"] or user["waiting"]]
+    users.sort(key=lambda user: (-user["slots"], user["user"]))
+    slots = sum(host["slots"] for host in overview["hosts"] if host["state"] == "up" or host["running"])
+    return Section("USERS", users, partial(_user_line, slots), "" if users else "nobody uses the cluster now")
+
+
+def _user_line(all_slots: int, user: Row, width: int) -> Text:
+    text = Text(f" {fit(user['user'] or '-', 12)} ")
+    text.append_text(bar(user["slots"], all_slots, 12, "cyan"))
+    # Short tasks that are sent ahead to a host count as slots too.
+    text.append(f" {min(user['slots'], all_slots):g} of {count(all_slots, 'slot')}, {count(user['tasks'], 'task')}")
+    if user["waiting"]:
+        text.append(f", {count(user['waiting'], 'job')} waiting", "blue")
+    return text
+
+
 def _jobs(picture: ClusterPicture) -> Section:
-    order = {state: place for place, state in enumerate(_LIVE)}
-    jobs = sorted(picture.jobs, key=lambda job: (order.get(job["state"], len(order)), -job["id"]))
-    live = sum(job["state"] in _LIVE for job in jobs)
-
-    def line(job: Row, width: int) -> Text:
-        return _job_line(job, width, picture.now)
-
-    return Section("JOBS", jobs, line, f"{live} live" if jobs else "none")
+    jobs = in_order(picture.jobs)
+    focus = next((place for place, job in enumerate(jobs) if job["id"] == picture.screen.selected), 0)
+    id_width = max((len(str(job["id"])) for job in jobs), default=1)
+    line = partial(_job_line, picture, id_width)
+    return Section("JOBS", jobs, line, "" if jobs else "none", focus, weight=3)
 
 
-def _job_line(job: Row, width: int, now: float) -> Text:
+def _job_line(picture: ClusterPicture, id_width: int, job: Row, width: int) -> Text:
+    is_selected = job["id"] == picture.screen.selected
+    text = Text(style="bold" if is_selected else "")
+    text.append(f"{'>' if is_selected else ' '}{job['id']:>{id_width}}", "reverse" if is_selected else "")
+    text.append(f" {fit(job['state'], 10)}", STATE_STYLES.get(job["state"], ""))
+    text.append(f"{fit(job['user'], 8)} {fit(job['name'], max(8, min(32, (width - 54) // 2)))} ")
+    text.append(f"{running_time(job, picture.now):>6} ", "bright_black")
     tasks = job["tasks"]
-    over = tasks["total"] - tasks["queued"] - tasks["running"]
-    bad = tasks["failed"] + tasks["lost"]
-    name_width = max(8, min(32, width - 58))
-    bar_width = max(6, min(24, (width - name_width - 42) if width >= 60 else 6))
-    started = job["started_at"]
-    took = None if started is None else (job["finished_at"] or now) - started
-    text = Text()
-    text.append(f"{fit(job['id'], 6, right=True)} ")
-    text.append(fit(job["state"], 10), STATE_STYLES.get(job["state"], ""))
-    text.append(f"{fit(job['name'], name_width)} ")
-    text.append_text(bar(over, tasks["total"], bar_width, "green", bad=bad))
-    text.append(f" {over:,}/{tasks['total']:,}")
-    if bad:
-        text.append(f" {bad:,} bad", "red")
-    text.append(f" {duration(took)}", "bright_black")
+    failed = tasks["failed"] + tasks["lost"]
+    if tasks["total"] > 1:
+        text.append(f"{tasks_over(job):,}/{tasks['total']:,} ")
+    ahead = None if job["state"] in FINAL or job.get("never_starts") else estimate(job, picture.now)
+    if ahead:
+        text.append_text(bar(ahead.fraction, 1, max(6, width // 10), "green", bad=failed / tasks["total"]))
+        text.append(f" {ahead.text()} ")
+        text.append(f"{failed:,} failed " if failed else "", "red")
+    elif remark(job):
+        text.append(f"{remark(job)} ", "red" if failed or job.get("never_starts") else "")
+    text.append(clean(reported_numbers(job)), "bright_black")
     return text
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -180,7 +181,7 @@ def test_examples_are_understood(name: str) -> None:
 
 def commands_of(example: str) -> Iterator[list[str]]:
     """Yields the calls of depalmactl in a line of shell, each as its arguments."""
-    text = example.replace("$(depalmactl jobs --state queued -o name)", "1").replace("$(seq 100)", "1 2")
+    text = re.sub(r"\$\(depalmactl jobs [^)]*\)", "1", example).replace("$(seq 100)", "1 2")
     text = text.replace("id=$(", "").replace('eval "$(', "").replace(')"', "").rstrip(")")
     words: list[str] = []
     quoted = False

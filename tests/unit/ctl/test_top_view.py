@@ -9,6 +9,8 @@ import pytest
 from rich.cells import cell_len
 from rich.console import Console
 
+from depalma.ctl.key_presses import key_names
+from depalma.ctl.render.top_screen import Reaction, Screen, TaskOutput, press, with_selection
 from depalma.ctl.render.top_view import ClusterPicture, bar, fit, render, share_rows
 
 SIZES = [(60, 15), (80, 24), (200, 60), (120, 30), (119, 10), (40, 8), (20, 5), (10, 3), (1, 1)]
@@ -27,7 +29,8 @@ def job(number: int, state: str = "running", **changes: Any) -> dict[str, Any]:
         "total": 1600, "queued": 600, "running": 10, "succeeded": 980, "failed": 7, "cancelled": 0, "lost": 3,
     }  # fmt: skip
     return {
-        "id": number, "state": state, "name": "words", "tasks": tasks, "started_at": 1000.0, "finished_at": None,
+        "id": number, "state": state, "name": "words", "user": "ann",
+        "tasks": tasks, "started_at": 1000.0, "finished_at": None,
         **changes,
     }  # fmt: skip
 
@@ -63,8 +66,15 @@ SNAPSHOTS = {
     "empty": ClusterPicture(overview(0, 1, 0), [], 2000.0),
     "waiting": ClusterPicture(None, [], 2000.0, trouble="no master answers: " + "x" * 500),
     "leaderless": ClusterPicture(overview(), [job(1)], 2000.0, without_leader_s=0.4, trouble="m2 refused " * 30),
-    "nasty": ClusterPicture(overview(), [NASTY], 2000.0, paused=True),
-    "help": ClusterPicture(overview(), [], 2000.0, help=True),
+    "nasty": ClusterPicture(overview(), [NASTY], 2000.0, screen=Screen(9, asks_to_cancel=9)),
+    "help": ClusterPicture(overview(), [], 2000.0, screen=Screen(help=True)),
+    "output": ClusterPicture(
+        overview(),
+        [NASTY],
+        2000.0,
+        output=TaskOutput(9, lines=[NASTY["name"]] * 99),
+        screen=Screen(9, shows_output=True),
+    ),
 }
 
 
@@ -109,15 +119,16 @@ def test_what_matters_is_on_it(width: int, height: int) -> None:
         "MASTERS",
         "HOSTS",
         "JOBS",
-        "EVENTS",
+        "USERS",
     ):
         assert words in text
-    for words in ("m1", "h0", "words", "990/1,600", "task.finished 42.19"):
+    for words in ("m1", "h0", "words", "990/1,600", "ann"):
         assert words in text
+    assert ("task.finished 42.19" in text) == (height == 60)
 
 
 def test_wide_terminals_show_machines_beside_jobs() -> None:
-    line = next(line for line in lines_of(SNAPSHOTS["full"], 200, 60) if "MASTERS" in line)
+    line = next(line for line in lines_of(SNAPSHOTS["full"], 200, 60) if "HOSTS" in line)
     assert "JOBS" in line
 
 
@@ -179,3 +190,47 @@ def test_fit_is_exact_in_cells(width: int) -> None:
 )
 def test_bar(done: int, total: int, expected: str) -> None:
     assert bar(done, total, 8, "green").plain == expected
+
+
+def test_a_small_terminal_shows_masters_only_when_one_is_out_of_reach() -> None:
+    assert "MASTERS" not in "".join(lines_of(ClusterPicture(overview(masters=2), [], 2000.0), 80, 24))
+    assert "unreachable" in "".join(lines_of(ClusterPicture(overview(masters=3), [], 2000.0), 80, 24))
+
+
+def test_the_bar_follows_what_a_job_reports_and_otherwise_its_tasks() -> None:
+    reporting = job(2, progress={"fraction": 0.29, "ends_at": 2200.0, "values": {}})
+    lines = lines_of(ClusterPicture(overview(), [job(1), reporting], 2000.0), 80, 24)
+    assert "29% 3m20s left" in lines[3]
+    assert "61% 10m16s left" in lines[4]
+
+
+def after_typing(typed: str, jobs: list[dict[str, Any]], output: TaskOutput | None = None) -> Reaction:
+    reaction = Reaction(with_selection(Screen(), jobs))
+    for key in key_names(typed):
+        reaction = press(reaction.screen, key, jobs, output, 20)
+    return reaction
+
+
+def test_the_list_scrolls_to_the_selected_job() -> None:
+    jobs = [job(number) for number in range(1, 51)]
+    screen = after_typing("\x1b[F\x1bOAk", jobs).screen
+    lines = lines_of(ClusterPicture(overview(), jobs, 2000.0, screen=screen), 80, 24)
+    assert [line[:11] for line in lines if line.startswith(">")] == ["> 3 running"]
+
+
+@pytest.mark.parametrize(("typed", "cancelled"), [("cy", 3), ("jcy", 2), ("cn", None), ("c\r", None), ("jjcy", None)])
+def test_only_a_yes_cancels_the_selected_job(typed: str, cancelled: int | None) -> None:
+    assert after_typing(typed, [job(1, "succeeded"), job(2), job(3)]).cancel == cancelled
+
+
+def test_a_yes_cancels_the_job_of_the_question_even_if_the_list_has_changed() -> None:
+    asking = with_selection(after_typing("c", [job(1)]).screen, [job(2)])
+    assert press(asking, "y", [job(2)], None, 20).cancel == 1
+
+
+def test_keys_stay_within_the_tasks_and_the_lines_of_the_output() -> None:
+    output = TaskOutput(1, [3, 7], 3, lines=["x"] * 25)
+    assert after_typing("\r\x1b[C\x1b[C", [job(1)], output).screen.task == 7
+    assert after_typing("\r\x1b[H", [job(1)], output).screen.scrolled == 5
+    assert after_typing("\rq", [job(1)], output) == Reaction(Screen(1))
+    assert after_typing("\rjcy", []) == Reaction(Screen())

@@ -1,0 +1,291 @@
+"""Reads the output of tasks, for the Python client and `depalmactl`: all of it, its end, some lines, or as it comes.
+
+The stream `both` is stdout and stderr in the order of writing. Masters and agents before 0.4 do not know that order;
+from them the two streams are read separately.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from depalma.client.api_call import ApiCall
+from depalma.client.http.transport import Request, Response, with_query
+from depalma.errors import Rejected
+
+Say = Callable[[str], None]
+BOTH = "both"
+#: How long one read may block. It is short, because a frozen leader looks like a long wait.
+_WAIT_S = 3.0
+_RETRY_S = 0.3
+#: After an attempt has ended, a host that does not answer is asked for so long.
+_UNREACHABLE_S = 5.0
+#: The same if the attempt was lost. If only the agent had died, the next one has the output.
+_LOST_S = 2.0
+_WINDOW_BYTES = 32 * 1024
+_MOST_BYTES = 1024 * 1024
+_FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
+#: What a host writes in the place of output beyond its limit.
+_CUT = re.compile(rb"\[depalma: (\d{1,20}) bytes are missing here")
+
+
+class Line(NamedTuple):
+    """A line of output without its line break, and where it begins in its stream."""
+
+    stream: str
+    offset: int
+    text: str
+
+
+class Search(NamedTuple):
+    """A plain text to look for. As on the hosts, only the case of ASCII letters can be ignored."""
+
+    text: str
+    match_case: bool = False
+
+    def is_in(self, line: bytes) -> bool:
+        """Returns whether a line has the text."""
+        wanted = self.text.encode(errors="replace")
+        return wanted in line if self.match_case else wanted.lower() in line.lower()
+
+
+def tell_missing(answer: Response, warn: Say) -> None:
+    """Warns if the answer says that some output is no longer kept."""
+    if "depalma-note" in answer.headers:
+        warn(answer.headers["depalma-note"])
+    cut = _CUT.search(answer.body)
+    if cut:
+        warn(f"{int(cut[1]):,} bytes in the middle of the output are missing; --stdout FILE has no limit")
+
+
+def _get(path: str, wait_s: float = 0.0, **query: Any) -> Request:
+    query["wait"] = f"{wait_s:g}s" if wait_s else None
+    return Request("GET", with_query(f"/v1/tasks/{path}", query), wait_s=wait_s)
+
+
+def _attempt_of(view: dict[str, Any], number: int | None) -> dict[str, Any]:
+    """Returns what a task's view says about one attempt; nothing if that is forgotten."""
+    return next((attempt for attempt in view.get("attempts", ()) if attempt["number"] == number), {})
+
+
+class AttemptOutput:
+    """A position in the output of one attempt (None: the latest). All methods may raise Rejected."""
+
+    def __init__(self, task: str, stream: str, attempt: int | None, warn: Say, offset: int = 0) -> None:
+        self._task = task
+        self.attempt = attempt
+        self._warn = warn
+        self._offsets = {stream: offset}  #: of the streams that are not read to their end
+        self._give_up_at: float | None = None
+
+    def _split_streams(self, error: Rejected) -> bool:
+        """Changes to reading two streams if `both` was refused, and returns whether it did."""
+        if BOTH not in self._offsets or error.code != "bad_field":
+            return False
+        self._offsets = {"stdout": 0, "stderr": 0}
+        return True
+
+    def _piece(self, stream: str, wait_s: float) -> ApiCall[bytes]:
+        query = {"stream": stream, "attempt": self.attempt, "offset": self._offsets[stream], "limit": _MOST_BYTES}
+        answer = yield _get(f"{self._task}/logs", wait_s, **query)
+        self.attempt = int(answer.headers.get("depalma-attempt", 0)) or self.attempt
+        tell_missing(answer, self._warn)
+        if answer.headers.get("depalma-ended") == "true" or not (answer.body or wait_s):
+            del self._offsets[stream]
+        elif answer.body:
+            self._offsets[stream] = int(answer.headers["depalma-next-offset"])
+        return answer.body
+
+    def read(self) -> ApiCall[bytes]:
+        """Returns the next piece of what is written so far; nothing at the end."""
+        while self._offsets:
+            try:
+                data = yield from self._piece(next(iter(self._offsets)), 0.0)
+                if data:
+                    return data
+            except Rejected as error:
+                if not self._split_streams(error):
+                    raise
+        return b""
+
+    def follow(self) -> ApiCall[bytes]:
+        """Waits for the next piece and returns it; nothing when the attempt has ended."""
+        while self._offsets:
+            stream = next(iter(self._offsets))
+            self._offsets[stream] = self._offsets.pop(stream)  # two streams take turns
+            try:
+                data = yield from self._piece(stream, _WAIT_S if len(self._offsets) == 1 else _RETRY_S)
+                self._give_up_at = None
+                if data:
+                    return data
+            except Rejected as error:
+                if error.code == "log_unavailable":
+                    yield from self._wait_for_host(error)
+                elif not self._split_streams(error):
+                    raise
+        return b""
+
+    def _wait_for_host(self, error: Rejected) -> ApiCall[None]:
+        """Waits a moment, since the host may be on its way to a new leader. Raises the error if it stays away."""
+        answer = yield _get(self._task)
+        view = answer.json()
+        has_ended = view["attempt"] != self.attempt or view["state"] in _FINAL
+        if has_ended and self._give_up_at is None:
+            is_lost = _attempt_of(view, self.attempt).get("state") == "lost"
+            self._give_up_at = time.monotonic() + (_LOST_S if is_lost else _UNREACHABLE_S)
+        if self._give_up_at is not None and time.monotonic() >= self._give_up_at:
+            raise error
+        yield _get(self._task, _RETRY_S, index=answer.headers.get("depalma-index"))
+
+    def _view(self, path: str, **query: Any) -> ApiCall[dict[str, Any]]:
+        found: dict[str, Any] = (yield _get(f"{self._task}/{path}", attempt=self.attempt, **query)).json()
+        self.attempt = self.attempt or found.get("attempt") or None
+        if found["note"] and "before" not in query:
+            self._warn(found["note"])
+        return found
+
+    def find(self, search: Search) -> ApiCall[list[Line]]:
+        """Returns the next lines that have a text; none at the end. The host searches, so only these are sent."""
+        while self._offsets:
+            stream, offset = next(iter(self._offsets.items()))
+            try:
+                found = yield from self._view(
+                    "output/search", stream=stream, q=search.text, case=search.match_case, offset=offset, limit=1000
+                )
+            except Rejected as error:
+                if self._split_streams(error):
+                    continue
+                raise
+            if found["next"] is None:
+                del self._offsets[stream]
+            else:
+                self._offsets[stream] = found["next"]
+            if found["hits"]:
+                return [Line(stream, *hit) for hit in found["hits"]]
+        return []
+
+    def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
+        """Returns the last lines, or the last ones that have a text. Reading continues at the first of them."""
+        try:
+            lines: deque[Line] = deque(maxlen=count)
+            ends = {}
+            for stream in self._offsets:
+                last, ends[stream] = yield from self._last_lines(stream, 0 if search else count)
+                lines.extend(() if search else last)
+        except Rejected as error:
+            if not self._split_streams(error):
+                raise
+            return (yield from self.tail(count, search))
+        while search and self._offsets:
+            lines.extend((yield from self.find(search)))
+        self._offsets = ends | {line.stream: line.offset for line in reversed(lines)}
+        return list(lines)
+
+    def _last_lines(self, stream: str, count: int) -> ApiCall[tuple[list[Line], int]]:
+        """Returns at least so many lines if the stream has them, and the offset of its end."""
+        limit_bytes = _WINDOW_BYTES
+        window = yield from self._view("output", stream=stream, limit=limit_bytes)
+        lines, end = window["lines"], window["end"]
+        while len(lines) < count and window["offset"] > window["first"]:
+            limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
+            window = yield from self._view("output", stream=stream, before=window["offset"], limit=limit_bytes)
+            lines[:0] = window["lines"]
+        return [Line(stream, *line) for line in lines], end
+
+
+class OutputFollower:
+    """What a task writes until it ends: each byte once, across retries and changes of the leader.
+
+    It begins with the present attempt (with its last `tail` lines), or with the first. `note` is told when one attempt
+    follows another, and `warn` when output is missing.
+    """
+
+    def __init__(
+        self,
+        task: str,
+        stream: str,
+        *,
+        note: Say,
+        warn: Say,
+        from_the_first: bool = False,
+        tail: int | None = None,
+        search: Search | None = None,
+    ) -> None:
+        self._task, self._stream = task, stream
+        self._note, self._warn = note, warn
+        self._from_the_first = from_the_first
+        self._tail, self._search = tail, search
+        self.attempt = 0  #: that wrote the last piece
+        self._output: AttemptOutput | None = None
+        self._is_last_attempt = False
+        self._open_line = b""
+
+    def read(self) -> ApiCall[bytes]:
+        """Waits for the next piece and returns it; nothing when the task has ended. Errors: Rejected."""
+        while self._output is not None or (yield from self._begin_next_attempt()):
+            data = yield from self._next_piece()
+            if not data:
+                self._output = None
+            if self._search is not None:
+                data = self._matching_lines(data, self._search)
+            if data:
+                return data
+        return b""
+
+    def _next_piece(self) -> ApiCall[bytes]:
+        if self._output is None:
+            return b""
+        try:
+            return (yield from self._output.follow())
+        except Rejected as error:
+            if error.code != "log_unavailable":
+                raise
+            self._warn(f"the rest is missing: {error}")
+            return b""
+
+    def _matching_lines(self, data: bytes, search: Search) -> bytes:
+        """Keeps an unfinished line for the next call, unless the attempt has ended or the line is very long."""
+        lines = (self._open_line + data).splitlines(keepends=True)
+        is_open = data and not data.endswith(b"\n") and len(lines[-1]) < _MOST_BYTES
+        self._open_line = lines.pop() if is_open else b""
+        return b"".join(line.rstrip(b"\r\n") + b"\n" for line in lines if search.is_in(line))
+
+    def _begin_next_attempt(self) -> ApiCall[bool]:
+        """Waits for a further attempt, and returns whether there is one."""
+        if self._is_last_attempt:
+            return False
+        answer = yield _get(self._task)
+        view = answer.json()
+        is_joining = not self.attempt and view["attempt"] > 0
+        while view["attempt"] <= self.attempt:
+            if view["state"] in _FINAL:
+                return False
+            answer = yield _get(self._task, _WAIT_S, index=answer.headers.get("depalma-index"))
+            view = answer.json()
+        if self.attempt:
+            how = _how_it_ended(_attempt_of(view, self.attempt))
+            self._note(f"{self._task}: attempt {self.attempt} has ended ({how}); attempt {self.attempt + 1} follows")
+        self.attempt = view["attempt"] if is_joining and not self._from_the_first else self.attempt + 1
+        self._is_last_attempt = view["state"] in _FINAL and view["attempt"] == self.attempt
+        if _attempt_of(view, self.attempt).get("state") != "returned":  # otherwise it never began, and wrote nothing
+            self._output = AttemptOutput(self._task, self._stream, self.attempt, self._warn)
+            if is_joining and self._tail is not None:
+                yield from self._skip_to_tail(self._output, self._tail)
+        return True
+
+    def _skip_to_tail(self, output: AttemptOutput, count: int) -> ApiCall[None]:
+        try:
+            yield from output.tail(count, self._search)
+        except Rejected as error:
+            if error.code != "log_unavailable":  # following waits for the host, and then begins at the start
+                raise
+
+
+def _how_it_ended(attempt: dict[str, Any]) -> str:
+    if not attempt:
+        return "the details are no longer kept"
+    reason = f": {attempt['reason']}" if attempt.get("reason") else ""
+    return f"{attempt['state']} on {attempt['host']}{reason}"

@@ -1,0 +1,287 @@
+"""`show`: one job or one task."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from functools import partial
+from itertools import islice
+from typing import Any
+
+import click
+
+from depalma.ctl import ids
+from depalma.ctl.command import command, refuse_other_options, refuse_without
+from depalma.ctl.commands import report
+from depalma.ctl.commands.checkpoint import checkpoint_text
+from depalma.ctl.option_values import Whole
+from depalma.ctl.render import working_directories
+from depalma.ctl.render.eta import progress_bar
+from depalma.ctl.render.failed_tasks import failure_details, failure_line, failure_report, with_failure_groups
+from depalma.ctl.render.job_details import Lines, asked_lines, progress_lines, reported_number, use_lines
+from depalma.ctl.render.job_table import STATES, running_time
+from depalma.ctl.render.output import Column, Row, is_read_by_person, plain_table, show_rows, show_value
+from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
+from depalma.ctl.session import CliSession
+from depalma.model.exit_words import cause_of
+from depalma.model.gpu_fractions import given
+
+_ROWS = 20
+_PAGE = 1000
+_REPORTS = ("progress", "failures", "usage", "map", "timeline", "files", "argument")
+_USED = (("CPU time", "cpu_s", duration), ("Peak memory", "peak_memory_bytes", size), ("Disk", "disk_bytes", size))
+_TASK_COLUMNS = (
+    Column("TASK", lambda task: task["id"], right=True),
+    Column("STATE", lambda task: task["state"]),
+    Column("HOST", lambda task: task["host"]),
+    Column("ATTEMPT", lambda task: task["attempt"] or None, right=True),
+    Column("EXIT", lambda task: _how(task), right=True),
+    Column("TIME", running_time, right=True),
+    Column("REASON", lambda task: _reason(task), cut=True),
+)
+_FILTERED_TASK_COLUMNS = (
+    *_TASK_COLUMNS[:-1],
+    Column("REASON", lambda task: failure_line(task["failure"]) if task.get("failure") else _reason(task), cut=True),
+)
+
+
+@command(
+    "show",
+    examples=(
+        "depalmactl show 42",
+        "depalmactl show 42.7  # task 7, with its attempts",
+        "depalmactl show 42 --tasks failed  # which tasks failed, and why",
+        "depalmactl show 42 --sort loss  # the best tasks of a sweep",
+        "depalmactl show last --report usage",
+    ),
+)
+@click.option("--tasks", "state", metavar="STATE", type=click.Choice(STATES), help="List only the tasks in this state.")
+@click.option("--sort", metavar="[-]NAME", help="List the tasks by a number that they reported. A minus reverses it.")
+@click.option("--limit", type=Whole(1), metavar="N", help="Print at most N rows (default: 20).")
+@click.option(
+    "--report",
+    "topic",
+    type=click.Choice(_REPORTS),
+    metavar="TOPIC",
+    help="Print one table: progress (reported numbers), failures (by message), usage (time, memory, disk), "
+    "map (states by index), timeline, files, or a task's argument.",
+)
+@report.FIRST
+@report.COUNT
+@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
+@click.pass_context
+def show(
+    ctx: click.Context,
+    /,
+    target: ids.Target,
+    state: str | None,
+    sort: str | None,
+    limit: int | None,
+    topic: str | None,
+    **range_of_map: int | None,
+) -> None:
+    """Show a job or a task: what it asked for, what it uses, and why it waits or failed."""
+    session: CliSession = ctx.obj
+    job, index = target
+    if topic != "map":
+        refuse_without(ctx, "--report map", "--first", "--count")
+    if topic not in (None, "progress"):
+        refuse_without(ctx, "--report progress", "--sort")
+    if topic or sort:
+        refuse_other_options(ctx, "--report" if topic else "--sort", "--sort", "--limit", "--first", "--count")
+        _show_report(ctx, topic or "progress", target, sort, limit, range_of_map)
+    elif index is not None:
+        _show_task(session, session.get(f"/v1/tasks/{ids.job_id(session, job)}.{index}"))
+    else:
+        _show_job(session, session.get(f"/v1/jobs/{job}"), state, limit)
+
+
+def _show_report(
+    ctx: click.Context, topic: str, target: ids.Target, sort: str | None, limit: int | None, range_of_map: Row
+) -> None:
+    job, index = target
+    if topic in ("files", "argument"):
+        ctx.invoke(report.report.commands[topic], target=target)
+    elif index is not None:
+        raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")
+    elif topic == "progress":
+        default = _ROWS if is_read_by_person(ctx.obj) else sys.maxsize
+        _show_reported_numbers(ctx.obj, ids.job_id(ctx.obj, job), sort, limit or default)
+    elif topic in ("failures", "usage"):
+        ctx.invoke(report.report.commands[topic], job=job)
+    else:
+        rows = min(max(2, limit or _ROWS), report.MOST_ROWS)
+        ctx.invoke(report.report.commands[topic], job=job, rows=rows, **(range_of_map if topic == "map" else {}))
+
+
+def _show_job(session: CliSession, view: Row, state: str | None, limit: int | None) -> None:
+    """Scripts get the job alone, or with a `state` the list of its tasks alone."""
+    if (session.structured and state is None) or session.output == "name":
+        show_value(session, with_failure_groups(session, view), [], key="id")
+        return
+    limit = limit or (_ROWS if state is None or is_read_by_person(session) else view["tasks"]["total"])
+    tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
+    if not session.structured:
+        where = working_directories.directories_of(session, view["id"])
+        show_value(session, view, _filled([*_job_lines(view, where), *_most_used(session, view)]), key="id")
+        notes = [*failure_report(session, view), *working_directories.notes(view, where)]
+        if notes:
+            click.echo("\n".join(["", *notes]))
+        if not tasks:
+            return
+        click.echo("")
+    *columns, reason = _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS
+    reported = _reported_columns(tasks) if view["tasks"]["total"] > 1 else []
+    if reported and state is None:  # the numbers say more than why a task was placed where it is
+        reason = reason._replace(optional=True)
+        columns[3:5] = [column._replace(wide=True) for column in columns[3:5]]
+    show_rows(session, tasks[:limit], [*columns, *reported, reason], key="id")
+    if len(tasks) > limit:
+        session.narrate(f"these are the first {limit} tasks; --limit and --tasks STATE show others")
+
+
+def _show_reported_numbers(session: CliSession, job: int, sort: str | None, limit: int) -> None:
+    tasks: list[Row] = []
+    while True:
+        page_size = min(_PAGE, limit - len(tasks))
+        page = session.get(f"/v1/jobs/{job}/progress", sort=sort, offset=len(tasks), limit=page_size)
+        tasks += page["tasks"]
+        if not page["tasks"] or len(tasks) >= min(limit, page["total"]):
+            break
+    name = (sort or "index").removeprefix("-")
+    if tasks and name not in ("index", *page["names"]):
+        raise click.UsageError(f"job {job} has not reported {name!r}; choose from: {clean(listed(page['names']))}")
+    columns = [
+        Column("TASK", lambda task: task["task"], right=True),
+        Column("STATE", lambda task: task["state"]),
+        Column("HOST", lambda task: task["host"], wide=True),
+        Column("ARGUMENT", lambda task: task["argument"], cut=True, wide=not any(one["argument"] for one in tasks)),
+        *_reported_columns(tasks, first=name),
+    ]
+    show_rows(session, tasks, columns, key="task")
+    if not tasks:
+        session.narrate(f"job {job} has reported no numbers; a task does that with depalma.report(loss=0.3)")
+    elif page["total"] > len(tasks):
+        session.narrate(f"these are {len(tasks):,} of {page['total']:,} tasks; --limit shows more")
+
+
+def _reported_columns(tasks: Sequence[Row], first: str = "") -> list[Column]:
+    """Returns a column for the progress, and one for each number that any of the tasks has reported."""
+    reports = [task["progress"] for task in tasks if task.get("progress")]
+    names = list(dict.fromkeys(name for each in reports for name in each.get("values", ())))
+    names.sort(key=lambda name: name != first)
+    columns = [
+        Column(clean(name).upper(), partial(reported_number, name), right=True, optional=name != names[0])
+        for name in names
+    ]
+    has_fraction = any(each.get("fraction") is not None for each in reports)
+    return [Column("PROGRESS", progress_bar), *columns] if has_fraction else columns
+
+
+def _filled(lines: Lines) -> Lines:
+    return [(heading, text) for heading, text in lines if text not in (None, "", "-")]
+
+
+def _job_lines(job: Row, directories: Row | None) -> Lines:
+    tasks = job["tasks"]
+    counts = [f"{tasks[state]:,} {state}" for state in tasks if state != "total" and tasks[state]]
+    submitter = job.get("submitted_by")
+    return [
+        ("Job", job["id"]),
+        ("Name", job["name"]),
+        ("State", job["state"]),
+        ("Reason", job.get("verdict") or job.get("reason")),
+        ("Exit code", job.get("exit_code")),
+        ("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else "")),
+        *progress_lines(job),
+        ("User", job["user"]),
+        ("Submitted by", submitter if submitter != job["user"] else None),
+        ("Command" if job["kind"] == "command" else "Function", job.get("command_line") or job.get("command")),
+        ("Directory", directories and working_directories.place(directories["cwd"], directories["submit_dir"])),
+        *asked_lines(job),
+        *use_lines(job),
+        ("Priority", job["priority"] or None),
+        ("Group", job["group"]),
+        ("Tags", listed(job["tags"])),
+        ("Code index", job["code_index"] or None),
+        ("Submitted", f"{moment(job['submitted_at'])} ({ago(job['submitted_at'])})"),
+        ("Started", moment(job["started_at"])),
+        ("Finished", moment(job["finished_at"])),
+        ("Time", running_time(job)),
+        ("Checkpoint" if tasks["total"] == 1 else "First task's checkpoint", checkpoint_text(job)),
+        ("Archived", "yes: its results and its output are no longer kept" if job.get("archived") else None),
+    ]
+
+
+def _most_used(session: CliSession, job: Row) -> Lines:
+    answer = session.ask(f"/v1/jobs/{job['id']}/usage", raw=True)  # older masters do not know it
+    found = answer.json() if answer.status == 200 else {}
+    of = "" if job["tasks"]["total"] == 1 else " at most, in task {max_task}"
+    return [(title, text(one["max"]) + of.format(**one)) for title, name, text in _USED if (one := found.get(name))]
+
+
+def _show_task(session: CliSession, task: dict[str, Any]) -> None:
+    lines: Lines = [
+        ("Task", task["id"]),
+        ("State", task["state"]),
+        ("Reason", _reason(task)),
+        *(failure_details(task["failure"]) if task.get("failure") else ()),
+        *progress_lines(task),
+        ("Host", task["host"]),
+        ("Alternative", task.get("alternative") or None),
+        ("GPUs", given(task["gpus"], task.get("gpu_share", 0.0)) if task.get("gpus") else None),
+        ("Attempt", task["attempt"] or None),
+        ("Exit", _how(task)),
+        ("Outputs", _outputs(task)),
+        ("Checkpoint", checkpoint_text(task)),
+        ("Memory limit", size(task.get("memory_bytes"))),
+        ("Code index", f"{task['code_index']} {task['code_digest'][:12]}".strip() if task["code_index"] else None),
+        ("Started", moment(task["started_at"])),
+        ("Finished", moment(task["finished_at"])),
+        ("Time", running_time(task)),
+        *((title, text(task.get(name))) for title, name, text in _USED),
+        ("Directory", task["folder"] or working_directories.SCRATCH if "folder" in task and _how(task) else None),
+        ("Leftover files", _left_files(task)),
+    ]
+    show_value(session, task, _filled(lines), key="id")
+    if session.structured or session.output == "name":
+        return
+    if task.get("attempts"):
+        click.echo("")
+        cells = [
+            [str(a["number"]), a["state"], clean(a["host"]) or "-", moment(a["started_at"]), running_time(a),
+             clean(a.get("reason", "")) or "-"]
+            for a in task["attempts"]
+        ]  # fmt: skip
+        headings = ("ATTEMPT", "STATE", "HOST", "STARTED", "TIME", "REASON")
+        click.echo("\n".join(plain_table(headings, cells, (True, False, False, False, True, False))))
+    if "\n" in task.get("error", "").strip():
+        click.echo("")
+        click.echo("\n".join(clean(line) for line in task["error"].splitlines()))
+
+
+def _outputs(task: Row) -> str | None:
+    if not task.get("outputs"):
+        return None
+    return f"{size(task['outputs']['size_bytes'])} packed; get them with: depalmactl result {task['id']} --output DIR"
+
+
+def _left_files(task: Row) -> str | None:
+    if not task.get("left_files"):
+        return None
+    files = working_directories.files_text(task["left_files"])
+    return f"{files}; get them with: depalmactl result {task['id']} --all --output DIR"
+
+
+def _how(task: Row) -> str | None:
+    if task.get("signal"):
+        return f"signal {task['signal']}"
+    code = task.get("exit_code")
+    return None if code is None else str(code)
+
+
+def _reason(task: Row) -> str:
+    """Returns what ended a task badly, else why it waits or was placed where it is."""
+    if task.get("outage"):
+        return outage_text(task["outage"], "this task")
+    return cause_of(task.get("exit_code"), task.get("signal"), task.get("error", "")) or task.get("reason", "")

@@ -1,0 +1,106 @@
+"""The lines of `show` about what a job asked for, uses and has reported. Masters before 0.4 tell none of it."""
+
+from __future__ import annotations
+
+import shlex
+
+from depalma.ctl.render.eta import progress_bar
+from depalma.ctl.render.output import Row
+from depalma.ctl.render.text_format import count, duration, listed, size
+
+#: Headings and texts. A line without a text is not printed.
+Lines = list[tuple[str, object]]
+
+
+def asked_lines(job: Row) -> Lines:
+    """Returns what the job asked for."""
+    asked = job.get("asked")
+    if not asked:
+        return []
+    each = " for each task" if job["tasks"]["total"] > 1 else ""
+    inputs = listed(asked.get("inputs", ()), limit=5)
+    if asked.get("inputs_bytes"):
+        inputs = f"{inputs} ({size(asked['inputs_bytes'])})" if inputs else size(asked["inputs_bytes"])
+    return [
+        ("Asked for", _request(asked) + each),
+        *(("Or for", _request(other)) for other in asked.get("alternatives", ())),
+        ("Time limit", _time_limit(asked.get("timeout_s"), job.get("time_left_s"))),
+        ("Only on", listed(filter(None, [asked.get("on_host"), *asked.get("labels", ())]))),
+        ("At once", f"at most {count(asked['max_running'], 'task')}" if asked.get("max_running") else None),
+        ("Gang", _gang(asked.get("gang", 0))),
+        ("Retries", asked.get("retries") or None),
+        ("Inputs", inputs),
+        ("Outputs", shlex.join(asked.get("outputs", ()))),
+        ("Runs after", listed(map(_dependency, job.get("after") or ()), limit=10)),
+        ("Needed by", listed((f"job {other}" for other in job.get("dependents") or ()), limit=10)),
+    ]
+
+
+def _request(asked: Row) -> str:
+    parts = [_amount(asked[name], noun) for name, noun in (("cpus", "CPU"), ("gpus", "GPU")) if asked.get(name)]
+    if asked.get("memory_bytes"):
+        most = f" (up to {size(asked['memory_max_bytes'])})" if asked.get("memory_max_bytes") else ""
+        parts.append(f"{size(asked['memory_bytes'])} of memory{most}")
+    parts += [f"{name}={number}" for name, number in (asked.get("resources") or {}).items()]
+    return listed(parts)
+
+
+def _amount(number: float, noun: str) -> str:
+    return f"{number:g} {noun}" + ("" if number == 1 else "s")
+
+
+def _time_limit(limit_s: float | None, left_s: float | None) -> str:
+    if not limit_s:
+        return "none"
+    return duration(limit_s) if left_s is None else f"{duration(limit_s)} ({duration(left_s)} left)"
+
+
+def _gang(tasks: int) -> str | None:
+    if not tasks:
+        return None
+    return f"{'all' if tasks < 0 else tasks} tasks start together"
+
+
+def _dependency(after: Row) -> str:
+    when = after.get("when", "ok")
+    return f"job {after['job']}" + ("" if when == "ok" else f" ({when})")
+
+
+def use_lines(job: Row) -> Lines:
+    """Returns what the running tasks use now."""
+    uses = job.get("uses")
+    if not uses:
+        return []
+    text = f"{uses['cpus']:.1f} CPUs, {size(uses['memory_bytes'])} of memory"
+    if uses["tasks"] > 1:
+        text += f" in {uses['tasks']:,} tasks (largest: {size(uses['max_memory_bytes'])})"
+    return [("Uses now", text)]
+
+
+def progress_lines(view: Row) -> Lines:
+    """Returns how far a job or a task is, and the last numbers that it has reported."""
+    reported = view.get("progress") or {}
+    needs_bar = view["finished_at"] is None or (reported and view["state"] != "succeeded")
+    return [
+        ("Progress", progress_bar(view, 20) if needs_bar else None),
+        ("Reported", reported_numbers(view)),
+    ]
+
+
+def reported_numbers(view: Row) -> str:
+    """Returns `loss=0.31, epoch=4`."""
+    return listed(f"{name}={reported_number(name, view)}" for name in _values(view))
+
+
+def reported_number(name: str, view: Row) -> str | None:
+    """Returns the last value of one number, or None if the task has not reported it."""
+    if name not in _values(view):
+        return None
+    value = _values(view)[name]
+    if value is None:  # JSON has neither NaN nor infinity
+        return "nan"
+    return f"{value:.0f}" if value == int(value) and abs(value) < 1e12 else f"{value:.5g}"
+
+
+def _values(view: Row) -> Row:
+    return (view.get("progress") or {}).get("values") or {}

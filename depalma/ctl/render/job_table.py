@@ -1,0 +1,88 @@
+"""Lists of jobs as tables."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from depalma.ctl.render.eta import progress_bar, tasks_over
+from depalma.ctl.render.job_ending import FINAL, cause
+from depalma.ctl.render.output import Column, Row, is_read_by_person, show_rows
+from depalma.ctl.render.text_format import ago, duration, listed
+from depalma.ctl.session import CliSession
+
+STATES = (
+    "held", "blocked", "queued", "assigned", "running", "suspended",
+    "succeeded", "failed", "cancelled", "timed_out", "lost",
+)  # fmt: skip
+
+
+def progress(job: Row) -> str:
+    """Returns `12/100`, with what went wrong: `12/100 (3 failed)`."""
+    tasks = job["tasks"]
+    done = tasks["total"] - tasks["queued"] - tasks["running"]
+    bad = [f"{tasks[state]} {state}" for state in ("failed", "lost") if tasks[state]]
+    return f"{done}/{tasks['total']}" + (f" ({', '.join(bad)})" if bad and tasks["total"] > 1 else "")
+
+
+def running_time(job: Row, now: float | None = None) -> str:
+    """Returns how long the job has run, or ran."""
+    if job["started_at"] is None:
+        return "-"
+    end = job["finished_at"] if job["finished_at"] is not None else (now or time.time())
+    return duration(end - job["started_at"])
+
+
+def remark(job: Row) -> str:
+    """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
+    if job.get("never_starts"):
+        return "no host can run it"
+    return cause(job) if job.get("reason") else ""
+
+
+def _status(job: Row) -> str:
+    if job["state"] in FINAL or job.get("never_starts"):
+        return remark(job)
+    failed = job["tasks"]["failed"] + job["tasks"]["lost"]
+    return (progress_bar(job) or remark(job)) + (f", {failed} failed" if failed else "")
+
+
+#: Scripts read these by their place.
+JOB_COLUMNS = (
+    Column("ID", lambda job: job["id"], right=True),
+    Column("STATE", lambda job: job["state"]),
+    Column("NAME", lambda job: job["name"], cut=True),
+    Column("USER", lambda job: job["user"]),
+    Column("TASKS", progress),
+    Column("SUBMITTED", lambda job: ago(job["submitted_at"])),
+    Column("TIME", running_time, right=True),
+    Column("EXIT", lambda job: job["exit_code"], right=True),
+    Column("PRIORITY", lambda job: job["priority"], right=True, wide=True),
+    Column("GROUP", lambda job: job["group"], wide=True, cut=True),
+    Column("TAGS", lambda job: listed(job["tags"]), wide=True, cut=True),
+    Column("CODE", lambda job: job["code_index"], right=True, wide=True),
+    Column("COMMAND", lambda job: job.get("command", ""), wide=True, cut=True),
+    Column("REASON", lambda job: job.get("reason", ""), wide=True, cut=True),
+)
+
+
+_TERMINAL_COLUMNS = (
+    *JOB_COLUMNS[:3],
+    Column("USER", lambda job: job["user"], cut=True),
+    Column("TASKS", lambda job: f"{tasks_over(job)}/{job['tasks']['total']}"),
+    Column("AGE", lambda job: duration(time.time() - job["submitted_at"]), right=True),
+    Column("TIME", running_time, right=True, optional=True),
+    Column("EXIT", lambda job: job["exit_code"], right=True, optional=True),
+    Column("STATUS", _status, cut=True, narrowest=22),
+)
+_PROGRESS = Column("PROGRESS", progress_bar, wide=True)
+
+
+def show_job_rows(session: CliSession, jobs: Sequence[Row]) -> None:
+    """Prints jobs. A terminal gets a bar for each running one, and a reason for those that wait or have failed."""
+    columns: Sequence[Column] = JOB_COLUMNS
+    if session.output == "table" and is_read_by_person(session):
+        columns = _TERMINAL_COLUMNS
+    elif any(job.get("progress") for job in jobs):
+        columns = (*JOB_COLUMNS, _PROGRESS)
+    show_rows(session, jobs, columns, key="id")
