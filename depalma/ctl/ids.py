@@ -69,7 +69,7 @@ class JobsType(JobType):
         names = entries(value)
         for name in names:
             if re.match(_TASK, name):
-                self.fail(f"{name!r} is a task; this takes whole jobs", param, ctx)
+                self.fail(f"{name!r} is a task, but this command takes whole jobs", param, ctx)
             if not re.match(_JOB, name):
                 self.fail(f"{name!r} is not a job (such as 42, 40-45, 3,4,5 or last)", param, ctx)
         return names

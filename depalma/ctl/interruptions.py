@@ -47,7 +47,7 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Itera
     with signals_raise():
         try:
             # Said now, as nobody reads a terminal that is closed.
-            then = "so does closing the terminal" if needs_us else f"after a closed terminal: depalmactl logs -f {job}"
+            then = "so does closing the terminal" if needs_us else f"to get back later: depalmactl logs -f {job}"
             session.narrate(f"job {job} (Ctrl-C cancels it; {then})" if sys.stderr.isatty() else f"job {job}")
             with plain_ctrl_c():
                 yield
@@ -77,13 +77,13 @@ def _cancel(session: CliSession, job: int) -> None:
     taken = False
     try:
         if not session.quiet:
-            _say(f"cancelling job {job} (Ctrl-C again: do not wait for its end)")
+            _say(f"cancelling job {job} (press Ctrl-C again to stop waiting)")
         with plain_ctrl_c():
             session.post("/v1/jobs/cancel", {"jobs": [job], "by": login_name()})
             taken = True
             wait_for(session, job)
     except KeyboardInterrupt:
-        how = "is being cancelled" if taken else "may go on: no master has said that it is cancelled"
+        how = "is being cancelled" if taken else "may still be running, because no master has confirmed the cancellation"
         _say(f"job {job} {how}; see: depalmactl show {job}")
 
 

@@ -58,7 +58,7 @@ def fetch(session: CliSession, task: str, attempt: int, directory: Path) -> None
             try:
                 links.make(directory, _relative(left.path).as_posix(), _decoded(left.link))
             except OSError as error:
-                session.warn(clean(f"{task}: {unquote(left.path)} was not made: {error}"))
+                session.warn(clean(f"{task}: {unquote(left.path)} could not be created: {error}"))
 
 
 def _decoded(encoded: str) -> str:

@@ -156,7 +156,7 @@ class CliSession:
         left_s = max(PATIENCE_S, self.timeout_s) if self._patient_until is None else self._patient_until - now
         if left_s > 0 and not self._without:
             self._without = True
-            self.narrate(f"no master answers; asking for up to {left_s:.0f} s")
+            self.narrate(f"no master answers; trying for up to {left_s:.0f} s")
         return left_s
 
     def run(self, call: ApiCall[T]) -> T:

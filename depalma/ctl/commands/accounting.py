@@ -70,21 +70,20 @@ UNFINISHED = click.option("--unfinished", is_flag=True, help="Also count jobs th
 @UNTIL
 @USER
 @TAG
-@click.option("--name", metavar="NAME", help="Only of this name; *, ? and [...] stand for others.")
+@click.option("--name", metavar="NAME", help="Count only jobs with this name. It may contain * and ?.")
 @UNFINISHED
 @click.option(
-    "--group-by", type=click.Choice(GROUPS), default="job", show_default=True, help="Sum up by user, tag, host or day."
+    "--group-by", type=click.Choice(GROUPS), default="job", show_default=True, help="Add up by user, tag, host or day."
 )
 @OUTPUT_WITH_CSV
 @click.pass_obj
 def accounting(session: CliSession, /, group_by: str, **filters: Any) -> None:
-    """Export what jobs used: tasks and their outcomes, attempts, waiting and running time, slots, memory, GPUs.
+    """Export what jobs have used: tasks, attempts, time, slots, memory and GPUs.
 
-    Live and archived jobs alike, newest first, printed as they come. A job counts for the time in which it ended.
-    The columns are described in docs/accounting.md.
+    Archived jobs are included. A job belongs to the period in which it ended. docs/accounting.md describes the columns.
     """
     if filters["unfinished"] and filters["until"] is not None:
-        raise click.UsageError("--unfinished is for the time up to now, not with --until")
+        raise click.UsageError("--unfinished counts up to now, so it cannot be used with --until")
     notes: list[str] = []
     found = _pages(session, filters, notes)
     if group_by == "job":

@@ -35,16 +35,16 @@ _COLUMNS = (
     "audit",
     examples=("depalmactl audit --since 7d -o csv > week.csv", "depalmactl audit --person bob --action task.exec"),
 )
-@click.option("--since", type=PAST, metavar="TIME", help="From then on: 7d, 03:00, 2026-11-27.")
+@click.option("--since", type=PAST, metavar="TIME", help="Start at this time: 7d, 03:00, 2026-11-27.")
 @click.option("--until", type=PAST, metavar="TIME", help="Before then.")
-@click.option("--person", metavar="NAME", help="Only what this user did.")
-@click.option("--action", metavar="TEXT", help="Only actions that begin so: job.cancel, host, user.")
+@click.option("--person", metavar="NAME", help="Show only what this user did.")
+@click.option("--action", metavar="TEXT", help="Show only actions that start with this: job.cancel, host, user.")
 @OUTPUT_WITH_CSV
 @click.pass_obj
 def audit(session: CliSession, /, **filters: Any) -> None:
-    """Print every change, exec and snapshot of the last year, with time, user, token and address; oldest first.
+    """Print the audit log of the last year, oldest first.
 
-    For administrators. The columns are described in docs/operations/users.md.
+    Only administrators may read it. docs/operations/users.md describes the columns.
     """
     show_audit_log(session, filters)
 

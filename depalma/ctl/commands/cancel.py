@@ -41,9 +41,10 @@ class _Targets(ids.TargetType):
 @click.argument("jobs", nargs=-1, required=True, type=_Targets(), metavar="JOB[.TASK]…")
 @click.pass_obj
 def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
-    """Cancel jobs or single tasks: waiting tasks never start, running ones get SIGTERM, then SIGKILL.
+    """Cancel jobs or single tasks.
 
-    The rest of a task's job goes on, except its gang. When one of them does not exist, none is cancelled.
+    Waiting tasks never start. Running tasks get SIGTERM, and later SIGKILL. If you cancel one task, the other tasks of
+    its job continue, unless they are in the same gang. If any id does not exist, nothing is cancelled.
     """
     targets = [target for argument in jobs for target in argument]
     numbers = {name: ids.job_id(session, name) for name in dict(targets)}

@@ -28,7 +28,7 @@ _COLUMNS = (
     "cluster", cls=SubGroup, examples=("depalmactl cluster init -f lab.yaml", "depalmactl cluster up -f lab.yaml")
 )
 def cluster() -> None:
-    """A cluster of several machines: its secrets, and starting and stopping it over ssh."""
+    """Install, start, upgrade and stop a cluster of several machines over ssh."""
 
 
 for _command in (cluster_machines.up, cluster_machines.down, cluster_machines.status, recovery.restore):
@@ -51,20 +51,20 @@ cluster.add_command(rotate)
     required=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="The cluster file.",
+    help="Read this cluster file.",
 )
 @click.option("--renew", is_flag=True, help="Give every master a new certificate and key.")
 @click.option("--new-ca", is_flag=True, help="Make a new CA; the old one stays trusted until --drop-old-ca.")
 @click.option("--drop-old-ca", is_flag=True, help="Trust the newest CA only.")
 @click.pass_obj
 def init(session: CliSession, file: Path, renew: bool, new_ca: bool, drop_old_ca: bool) -> None:
-    """Make the directory of secrets that the cluster file names: tokens, CA, a certificate for each master.
+    """Create the tokens and certificates of a new cluster.
 
-    What exists is never overwritten without one of the flags. Running masters notice new certificates by themselves,
-    within seconds, and use them for new connections.
+    They are written to the directory that the cluster file names. Existing files are replaced only if an option asks
+    for that. Running masters notice new certificates within seconds, and use them for new connections.
     """
     if renew + new_ca + drop_old_ca > 1:
-        raise click.UsageError("--renew, --new-ca and --drop-old-ca are steps of their own; give one of them")
+        raise click.UsageError("--renew, --new-ca and --drop-old-ca are separate steps; give one of them")
     from depalma import config
     from depalma.security import secret_files
 
@@ -110,5 +110,5 @@ def _advise(session: CliSession, file: Path, *, made: bool, new_ca: bool, speaks
         session.narrate(f"  depalmactl cluster init -f {file} --drop-old-ca      # when every master has its new file")
     elif made:
         session.narrate("A master needs token, agent.token, raft.secret, ca.crt, hosts.*, and its own master-ID.pem;")
-        more = " and ca.crt, as does whoever uses the cluster" if speaks_tls else ""
+        more = " and ca.crt, which every user needs too" if speaks_tls else ""
         session.narrate(f"a host needs agent.token{more}. Keep ca.key where no master can read it.")

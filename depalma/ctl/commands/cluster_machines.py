@@ -27,14 +27,14 @@ FILE = click.option(
     required=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="The cluster file.",
+    help="Read this cluster file.",
 )
 SSH_CONFIG = click.option(
     "-F",
     "--ssh-config",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="A configuration file for ssh, instead of your own.",
+    help="Use this ssh configuration file instead of your own.",
 )
 _COLUMNS = (
     Column("MACHINE", lambda row: row["machine"]),
@@ -62,31 +62,31 @@ _COLUMNS = (
     "--wheelhouse",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Directory with wheels of all dependencies, for machines without access to a package index.",
+    help="Take all dependencies from the wheels in this directory, for machines without a package index.",
 )
 @click.option("--offline", is_flag=True, help="Send all dependencies from here; no machine uses a package index.")
-@click.option("--python", default="", metavar="PATH", help="The Python to try first on the machines (3.11 or newer).")
+@click.option("--python", default="", metavar="PATH", help="Try this Python first on the machines (3.11 or newer).")
 @click.option(
     "--wait", "wait_s", type=Seconds(min=0), default=60.0, metavar="S", show_default=True,
-    help="Seconds to wait until the cluster sees what was started.",
+    help="Wait this many seconds for masters and agents to join.",
 )  # fmt: skip
 @click.option(
     "--drain", "drain_s", type=Seconds(min=0), default=300.0, metavar="S", show_default=True,
-    help="Seconds that an upgrade waits for the tasks of each host. A host that is still busy keeps its release.",
+    help="In an upgrade, wait this many seconds for the tasks of each host. A host that is still busy is not upgraded.",
 )  # fmt: skip
-@click.option("--move-tasks", is_flag=True, help="End the tasks that still run after --drain; they run again.")
+@click.option("--move-tasks", is_flag=True, help="Stop the tasks that still run after --drain. They will run again.")
 @click.option("--no-autostart", is_flag=True, help="Do not start the daemons when their machines boot.")
 @click.pass_obj
 def up(
     session: CliSession, /, file: Path, ssh_config: Path | None, dry_run: bool, no_autostart: bool, **settings: Any
 ) -> None:
-    """Install this release on all machines of the cluster file and start its masters and agents.
+    """Install this release on all machines, and start the cluster.
 
-    It works where `ssh MACHINE` works. What is as the file says is left alone, what has changed is restarted, masters
-    one after the other. A machine that fails is named, and the others go on; the exit code is then 1.
+    `ssh MACHINE` must work for each machine in the cluster file. Only masters and agents that have changed are
+    restarted, and masters one at a time. If a machine fails, the others continue, and the exit code is 1.
 
-    With a new release this is a rolling upgrade: masters first, then each agent when its tasks have ended, and back
-    again if the release does not come up.
+    With a new release this is a rolling upgrade: first the masters, then each agent when its tasks have ended. If the
+    new release does not start, the old one is put back.
     """
     with deployment_of(session, file, ssh_config, autostart=not no_autostart, **settings) as deployment:
         outcomes = deployment.plan() if dry_run else deployment.up()
@@ -121,13 +121,14 @@ def up(
 @SSH_CONFIG
 @click.option(
     "--patience", "patience_s", type=Seconds(min=0), default=30.0, metavar="S", show_default=True,
-    help="Seconds that each daemon has to stop by itself.",
+    help="Give each daemon this many seconds to stop before it is killed.",
 )  # fmt: skip
 @click.pass_obj
 def down(session: CliSession, file: Path, ssh_config: Path | None, patience_s: float) -> None:
-    """Stop all agents, then all masters, also those that the cluster file does not name. Tasks that run are ended.
+    """Stop all agents and masters.
 
-    What the masters have stored stays: `cluster up` goes on with it.
+    Running tasks are stopped too, and so are daemons that the cluster file does not list. The masters keep their data,
+    and `cluster up` starts them again.
     """
     with deployment_of(session, file, ssh_config, patience_s=patience_s) as deployment:
         outcomes = deployment.down()
@@ -141,9 +142,10 @@ def down(session: CliSession, file: Path, ssh_config: Path | None, patience_s: f
 @SSH_CONFIG
 @click.pass_obj
 def status(session: CliSession, file: Path, ssh_config: Path | None) -> None:
-    """Show what runs on the cluster's machines. The exit code is 1 unless everything in the cluster file does.
+    """Show which masters and agents are running.
 
-    This asks the machines, over ssh, and the masters for hosts that are not in the file.
+    This asks the machines over ssh. It asks the masters about hosts that are not in the cluster file. The exit code is
+    1 if anything in the file is not running.
     """
     with deployment_of(session, file, ssh_config) as deployment:
         outcomes = deployment.status()

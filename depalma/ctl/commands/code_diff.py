@@ -14,11 +14,11 @@ _COLORS = {"+": "green", "-": "red", "@": "cyan"}
 
 
 @command("diff", examples=("depalmactl code diff 12", "depalmactl code diff 12 --from 7 -o name"))
-@click.option("--from", "earlier", type=Whole(0), metavar="INDEX", help="Compare with this entry (the one before).")
+@click.option("--from", "earlier", type=Whole(0), metavar="INDEX", help="Compare with this entry (default: the previous one).")
 @click.argument("index", type=Whole(1), metavar="INDEX")
 @click.pass_obj
 def code_diff(session: CliSession, index: int, earlier: int | None) -> None:
-    """Show how the code at an index differs from that at another, as a unified diff."""
+    """Show the difference between two versions of the code."""
     found = session.get(f"/v1/code/{index}/diff", **{"from": earlier})
     if session.structured:
         print_document(session, found)

@@ -14,14 +14,17 @@ from depalma.ctl.session import CliSession
 
 @click.group("config", cls=SubGroup, examples=("depalmactl config check cluster.yaml",))
 def config() -> None:
-    """The cluster file."""
+    """Work with the cluster file."""
 
 
 @config.command("check", examples=("depalmactl config check cluster.yaml", "depalmactl config check cluster.yaml -q"))
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE")
 @click.pass_obj
 def config_check(session: CliSession, file: Path) -> None:
-    """Check a cluster file; exit code 1 and the field's name when something is wrong."""
+    """Check a cluster file.
+
+    If a field is wrong, its name is printed and the exit code is 1.
+    """
     from depalma.config import load
 
     checked = load(file)

@@ -32,9 +32,10 @@ _COLUMNS = (
     ),
 )
 def context() -> None:
-    """Named clusters: their masters and a token file, kept in one file of the user.
+    """Choose which cluster to use.
 
-    An option wins over the environment (DEPALMA_MASTERS, DEPALMA_CONTEXT), and that over the current context.
+    A context is a saved cluster: the addresses of its masters, and your token file. The variables DEPALMA_MASTERS and
+    DEPALMA_CONTEXT override the current context, and options override both.
     """
 
 
@@ -45,8 +46,8 @@ def context() -> None:
         "depalmactl context add home http://127.0.0.1:7070 --token-file ./token --use",
     ),
 )
-@click.option("--token-file", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="The access token.")
-@click.option("--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="The cluster's CA, for https.")
+@click.option("--token-file", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Read your token from this file.")
+@click.option("--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Trust this CA certificate for https.")
 @click.option("--use", is_flag=True, help="Make it the current context.")
 @click.argument("name", type=normalised, metavar="NAME")
 @click.argument("masters", metavar="URL,URL,…")
@@ -54,7 +55,7 @@ def context() -> None:
 def context_add(
     session: CliSession, name: str, masters: str, token_file: str | None, ca: str | None, use: bool
 ) -> None:
-    """Add a context, or replace the one of that name."""
+    """Save a cluster under a name, or replace the one with that name."""
     from depalma.client import context_file, contexts
 
     token_path = str(Path(token_file).resolve()) if token_file else ""
@@ -84,7 +85,10 @@ def context_use(session: CliSession, name: str) -> None:
 @click.argument("name", type=normalised, metavar="NAME")
 @click.pass_obj
 def context_rm(session: CliSession, name: str) -> None:
-    """Remove a context. The cluster itself and the token file stay as they are."""
+    """Remove a context.
+
+    The cluster and the token file are not changed.
+    """
     from depalma.client import context_file
 
     context_file.save(context_file.load().removing(name))

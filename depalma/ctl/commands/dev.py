@@ -47,28 +47,27 @@ _PREVIOUS = "previous-context"
     metavar="N",
     help="1, 3 or 5.",
 )
-@click.option("--agents", type=Whole(0, 1000), default=2, show_default=True, metavar="N", help="How many hosts.")
+@click.option("--agents", type=Whole(0, 1000), default=2, show_default=True, metavar="N", help="Start this many hosts.")
 @click.option(
-    "--slots", type=Whole(1), metavar="N", help="Slots of each host (default: the CPUs, divided by the agents)."
+    "--slots", type=Whole(1), metavar="N", help="Give each host this many slots (default: the hosts share this machine's CPUs)."
 )
 @click.option(
     "--dir",
     "directory",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Directory for its files.",
+    help="Keep the cluster's files here (default: ~/.local/state/depalma/dev).",
 )
-@click.option("--detach", is_flag=True, help="Leave it running, and make it the current context.")
-@click.option("--stop", is_flag=True, help="Stop the cluster of this directory.")
+@click.option("--detach", is_flag=True, help="Run it in the background, and make it the current context.")
+@click.option("--stop", is_flag=True, help="Stop the cluster that --detach has started.")
 @click.pass_obj
 def dev(
     session: CliSession, masters: str, agents: int, slots: int | None, directory: Path | None, detach: bool, stop: bool
 ) -> None:
-    """Start a local cluster on loopback: masters and agents as real processes, with a token of their own.
+    """Start a small cluster on this machine, to try things out.
 
-    In the foreground it shows the live view on a terminal (elsewhere, what it is) until q, Ctrl-C or SIGTERM stop
-    it. Its files are in DIR (default: $XDG_STATE_HOME/depalma/dev), `DIR/cluster.json` says what runs; jobs are
-    kept for the next start there.
+    It has real masters and agents, and only this machine can reach it. Without --detach it shows the live view until
+    you press q or Ctrl-C. Jobs are kept for the next start. DIR/cluster.json lists its processes.
     """
     if detach and stop:
         raise click.UsageError("--detach starts a cluster and --stop ends it; give one of them")

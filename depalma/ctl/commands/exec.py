@@ -57,21 +57,22 @@ class UserLeft(Exception):
     "--tty/--no-tty",
     "wants_tty",
     default=None,
-    help="Use a terminal also for a command; -T, --no-tty: use none also for a shell.",
+    help="Use a terminal, or use none (default: only a shell gets one).",
 )
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.argument("words", nargs=-1, metavar="[-- CMD ARG…]", type=click.UNPROCESSED)
 @click.pass_obj
 def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, ...], wants_tty: bool | None) -> None:
-    """Run a command, or a shell, on the host of a running task: in its directory, with its variables and its limits.
+    """Run a command or a shell inside a running task.
 
-    Without a command, at a terminal, it is an interactive shell (Enter, then ~. leaves one that hangs); otherwise
-    /bin/sh reads the commands from stdin. TASK may be left out if only one task of the job runs.
+    It has the task's directory, variables and limits, and it ends when the task ends or you leave. You can leave out
+    TASK if only one task of the job is running.
 
-    The command belongs to the attempt: it ends with it, counts against its limits, and does not affect how it ends. It
-    ends, too, when you leave. Ctrl-C goes to the command; twice, without a terminal, leaves. Exit codes: the command's
-    own, 128+n for signal n, 126 and 127 when it cannot be started, 125 when Depalma itself failed, the task ended, or
-    its host or the leader was lost.
+    Without a command you get a shell. If it hangs, press Enter and type ~. to leave. Ctrl-C goes to the command.
+    Without a terminal, /bin/sh reads commands from stdin, and a second Ctrl-C leaves.
+
+    The exit code is the command's, or 128+n after signal n. It is 126 or 127 if the command cannot start. It is 125 if
+    the task ended, the connection was lost, or Depalma itself failed.
     """
     session.passes_job_code = True
     name, task = target

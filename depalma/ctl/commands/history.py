@@ -39,18 +39,18 @@ _TASK_COLUMNS = (
         "depalmactl history --counts --since 1d",
     ),
 )
-@click.option("--counts", is_flag=True, help="Count tasks, slots and hosts over time instead; by default of an hour.")
-@click.option("--host", metavar="NAME", help="Only of this host or master.")
-@click.option("--kind", metavar="PREFIX", help="Only kinds that begin so: host.lost, leader., master.snapshot, code.")
-@click.option("--since", type=PAST, help="Only from then on.")
-@click.option("--until", type=PAST, help="Only up to then.")
-@click.option("--limit", type=Whole(1, 1_000), default=50, show_default=True, metavar="N", help="List so many.")
+@click.option("--counts", is_flag=True, help="Count tasks, slots and hosts over time (default: the last hour).")
+@click.option("--host", metavar="NAME", help="Show only this host or master.")
+@click.option("--kind", metavar="PREFIX", help="Show only kinds that start with this: host.lost, leader., code.")
+@click.option("--since", type=PAST, help="Start at this time.")
+@click.option("--until", type=PAST, help="Stop at this time.")
+@click.option("--limit", type=Whole(1, 1_000), default=50, show_default=True, metavar="N", help="List at most N.")
 @click.pass_obj
 def history(session: CliSession, /, counts: bool, **filters: Any) -> None:
-    """List what happened to hosts, masters and the code, newest first; kept as long as the archive."""
+    """List what happened to hosts, masters and the code, newest first."""
     if counts:
         if any([filters.pop("host"), filters.pop("kind")]):
-            raise click.UsageError("--counts is of the whole cluster: leave out --host and --kind")
+            raise click.UsageError("--counts is about the whole cluster: leave out --host and --kind")
         _show_counts(session, **filters)
         return
     found = session.get("/v1/history/marks", **filters)
@@ -68,15 +68,15 @@ def _show_counts(session: CliSession, since: float | None, until: float | None, 
     ]
     columns = [Column(name.upper().replace("_", " "), itemgetter(name), right=True) for name in _COUNTS]
     show_rows(session, rows[::-1][:limit], [_MARK_COLUMNS[0], *columns], key="at")
-    session.narrate(f"a row is {duration(found['step_s'])}: finished and failed are sums, the others means")
+    session.narrate(f"each row covers {duration(found['step_s'])}; FINISHED and FAILED are totals, the rest averages")
 
 
 @command("rewind", examples=("depalmactl rewind 03:12", "depalmactl rewind 2026-11-27T03:12:40 --host ws17"))
-@click.option("--host", metavar="HOST", help="Only the tasks that ran there.")
+@click.option("--host", metavar="HOST", help="Show only the tasks that ran on this host.")
 @click.argument("at", type=PAST, metavar="TIME")
 @click.pass_obj
 def rewind(session: CliSession, at: float, host: str | None) -> None:
-    """Show the cluster as it was: who led, how the hosts were, what ran where."""
+    """Show the leader, the hosts and the running tasks at a time in the past."""
     found = session.get("/v1/history/moment", at=at, host=host)
     states = Counter(each["state"] for each in found["hosts"])
     lines = [
@@ -92,6 +92,6 @@ def rewind(session: CliSession, at: float, host: str | None) -> None:
         click.echo()
         show_rows(session, found["tasks"], _TASK_COLUMNS, key="id")
         if host is None and found["running"] > len(found["tasks"]):
-            session.narrate(f"{len(found['tasks'])} of {count(found['running'], 'task')}; see --host")
+            session.narrate(f"these are {len(found['tasks'])} of {count(found['running'], 'task')}; --host shows others")
     for note in found["notes"]:
         session.warn(clean(note))

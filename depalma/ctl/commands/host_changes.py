@@ -36,18 +36,18 @@ def _labels(_ctx: click.Context, _parameter: click.Parameter, entries: Sequence[
     return labels
 
 
-_GROUPS = click.option("--group", "groups", multiple=True, metavar="GROUP", help="A group to put it in; repeatable.")
+_GROUPS = click.option("--group", "groups", multiple=True, metavar="GROUP", help="Put it in this group. May be repeated.")
 _LABELS = click.option("--label", "labels", multiple=True, metavar="K=V", callback=_labels, help="A label; repeatable.")
 _PRIORITY = click.option("--priority", type=int, metavar="N", help="Tasks go to hosts of the highest priority first.")
-_SLOTS = click.option("--slots", type=Whole(0), metavar="N", help="Tasks at once (0: what its agent reports).")
-_GPUS = click.option("--gpus", type=Whole(0), metavar="N", help="GPUs (0: what its agent reports).")
+_SLOTS = click.option("--slots", type=Whole(0), metavar="N", help="Run this many tasks at once (0: let the agent decide).")
+_GPUS = click.option("--gpus", type=Whole(0), metavar="N", help="Offer this many GPUs (0: let the agent count them).")
 _RESOURCES = click.option(
     "--resource",
     "resources",
     multiple=True,
     metavar="NAME=N",
     callback=parse_counts,
-    help="A countable resource, such as licences (0 removes it); repeatable.",
+    help="Offer a countable resource, such as licences. 0 removes it. May be repeated.",
 )
 _NAME = click.argument("name", metavar="HOST")
 
@@ -93,8 +93,8 @@ def host_add(
 ) -> None:
     """Add a host to the cluster.
 
-    Its agent may start afterwards, with any cluster file that names the masters: depalma-agent --config FILE --name
-    HOST. Until it has connected the host is `down`.
+    The host is `down` until its agent connects. Start that on the machine with `depalma-agent --config FILE --name
+    HOST`. Any cluster file that lists the masters will do.
     """
     body = {
         "name": name, "groups": groups, "labels": labels, "priority": priority or 0, "slots": slots or 0,
@@ -117,7 +117,7 @@ def host_add(
 @_GROUPS
 @click.option("--no-groups", is_flag=True, help="Remove it from all groups.")
 @_LABELS
-@click.option("--remove-label", "dropped", multiple=True, metavar="K", help="Remove this label; repeatable.")
+@click.option("--remove-label", "dropped", multiple=True, metavar="K", help="Remove this label. May be repeated.")
 @_PRIORITY
 @_SLOTS
 @_GPUS
@@ -127,9 +127,9 @@ def host_add(
     multiple=True,
     metavar="FIELD=VALUE",
     callback=owner_fields,
-    help="A field of its owner policy (docs/configuration.md); repeatable.",
+    help="Set a field of its owner policy (see docs/configuration.md). May be repeated.",
 )
-@click.option("--person", metavar="NAME", help="Who may drain and pause it and set its owner policy ('': nobody).")
+@click.option("--person", metavar="NAME", help="Let this user drain and pause it, and set its owner policy. '' means nobody.")
 @click.option("--no-owner", is_flag=True, help="Remove its owner policy.")
 @_RESOURCES
 @_NAME
@@ -149,10 +149,10 @@ def host_set(
     person: str | None,
     resources: dict[str, int],
 ) -> None:
-    """Change the given settings of a host; the others stay.
+    """Change the settings of a host.
 
-    They apply from the next placement on. Running tasks are not affected, also when there are fewer slots or other
-    groups now.
+    Only the settings that you give are changed. Running tasks continue, even if the host now has fewer slots or other
+    groups.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -171,13 +171,13 @@ def host_set(
         body["resources"] = resources
     if owner or no_owner:
         if body or (owner and no_owner):
-            raise click.UsageError("--owner and --no-owner are changes of their own: give nothing else with one", ctx)
+            raise click.UsageError("--owner and --no-owner cannot be combined with other options", ctx)
         view = (
             session.send("PATCH", _path(name, "owner"), owner)
             if owner
             else session.send("DELETE", _path(name, "owner"))
         )
-        _show(session, view, f"set {listed(owner)}" if owner else "has no owner to look after")
+        _show(session, view, f"set {listed(owner)}" if owner else "has no owner policy now")
         return
     if not body:
         raise click.UsageError("nothing to change: give one of the options", ctx)
@@ -192,15 +192,17 @@ def host_set(
         "depalmactl host remove h9 --force          # the machine is gone, or must be free now",
     ),
 )
-@click.option("--force", is_flag=True, help="Also when tasks run there: they are stopped and run again elsewhere.")
+@click.option("--force", is_flag=True, help="Remove it even if tasks run there. They are stopped and run again elsewhere.")
 @_NAME
 @click.pass_obj
 def host_remove(session: CliSession, name: str, force: bool) -> None:
-    """Remove a host; its agent is told, and ends with exit code 3.
+    """Remove a host for good.
 
-    Refused while tasks run there. With --force it gets no more tasks; those that it has run elsewhere as soon as they
-    are surely dead: when its agent has said so, or when it was silent for longer than its lease. A host of the cluster
-    file does not come back by itself: `host add` brings it back.
+    To take it out only for a while, use `host drain`. The agent of a removed host exits with code 3, and only `host
+    add` brings the host back.
+
+    A busy host needs --force. Its tasks start elsewhere when its agent has stopped them, or when their lease has
+    expired.
     """
     answer = session.send("DELETE", _path(name), force=force, by=login_name())
     if session.structured:
@@ -210,7 +212,7 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
     if answer["removed"]:
         session.narrate(f"host {clean(name)}: removed")
     else:
-        session.narrate(f"host {clean(name)}: is removed when {count(answer['waits_for'], 'task')} of it cannot live")
+        session.narrate(f"host {clean(name)} will be removed after the end of {count(answer['waits_for'], 'task')}")
 
 
 @host.command(
@@ -226,19 +228,18 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
     "deadline_s",
     type=DURATION,
     metavar="TIME",
-    help="After this time, stop what still runs; it runs again elsewhere (default: no limit).",
+    help="After this time, stop the remaining tasks and run them elsewhere (default: let them finish).",
 )
-@click.option("--reason", default="", metavar="TEXT", help="Reason, shown with the host.")
-@click.option("--wait", is_flag=True, help="Return when no task is left there.")
+@click.option("--reason", default="", metavar="TEXT", help="Show this reason with the host.")
+@click.option("--wait", is_flag=True, help="Wait until no task runs on the host.")
 @_NAME
 @click.pass_obj
 def host_drain(session: CliSession, name: str, deadline_s: float | None, reason: str, wait: bool) -> None:
-    """Place no new tasks on a host, until `host undrain`.
+    """Take a host out of service, for example for maintenance.
 
-    Tasks that have not started are moved at once. Running tasks may finish; at the deadline they get SIGTERM, then the
-    job's grace time, then SIGKILL, and run elsewhere as a new attempt (a task that is not restartable ends as lost).
-    The host is `draining`, then `drained`, also across restarts of its agent and changes of the leader. Repeating the
-    command changes deadline and reason.
+    It gets no new tasks until `host undrain`, even after a reboot. Its state is `draining` while tasks still run, and
+    then `drained`. At the deadline, tasks get SIGTERM and later SIGKILL. Those that are not restartable end as lost.
+    Repeat the command to change the deadline.
     """
     body = {"deadline_s": deadline_s, "reason": reason, "by": login_name()}
     view = session.send("POST", _path(name, "drain"), body)
@@ -253,7 +254,7 @@ def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, 
     while view["state"] == "draining" or view["running"]:
         view = session.get(_path(name), wait=f"{_SLICE_S:.3f}s", until="drained")
         if view["state"] == "up":
-            raise failures.Failure(f"host {name} is up again: its drain was taken back", code="undrained")
+            raise failures.Failure(f"host {name} is up again: somebody has ended the drain", code="undrained")
     return view
 
 
@@ -261,7 +262,7 @@ def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, 
 @_NAME
 @click.pass_obj
 def host_undrain(session: CliSession, name: str) -> None:
-    """Let tasks be placed on a host again."""
+    """Put a drained host back into service."""
     view = session.send("POST", _path(name, "undrain"))
     _show(session, view, view["state"])
 
@@ -270,10 +271,10 @@ def host_undrain(session: CliSession, name: str) -> None:
 @_NAME
 @click.pass_obj
 def host_lost(session: CliSession, name: str) -> None:
-    """Say that a silent host is off, so that its tasks move at once.
+    """Declare that a silent host is off, so that its tasks move now.
 
-    Otherwise a long task moves only after its deadline, because it may still run there. If the machine is merely cut
-    off, its tasks run twice until that deadline.
+    Normally a long task moves only after its deadline, because it may still be running. Be sure that the machine is
+    off: if it has only lost its network, its tasks run twice until that deadline.
     """
     session.send("POST", _path(name, "lost"))
     if session.structured or session.output == "name":
@@ -313,9 +314,9 @@ def group_set(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
 @_HOSTS
 @click.pass_obj
 def group_add(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
-    """Add hosts to a group; the first one creates it.
+    """Add hosts to a group, and create the group if it is new.
 
-    A job may name a group that does not exist yet: it waits, and `explain` says so.
+    A job that asks for a group that does not exist yet waits for it.
     """
     _show_group(session, name, session.send("POST", _group_path(name, "hosts"), {"hosts": hosts}))
 
@@ -328,14 +329,15 @@ def group_add(session: CliSession, name: str, hosts: tuple[str, ...]) -> None:
         "depalmactl group remove render --force    # although jobs wait for it",
     ),
 )
-@click.option("--force", is_flag=True, help="Also when queued jobs name it: they wait.")
+@click.option("--force", is_flag=True, help="Do it even if queued jobs need the group. They keep waiting.")
 @_GROUP
 @click.argument("hosts", nargs=-1, metavar="[HOST…]")
 @click.pass_obj
 def group_remove(session: CliSession, name: str, hosts: tuple[str, ...], force: bool) -> None:
-    """Remove hosts from a group, or all of them: then the group is gone.
+    """Remove hosts from a group, or remove the whole group.
 
-    Refused when no host would be left and queued jobs name the group. Running tasks are not affected.
+    Without HOST the group is removed. If queued jobs need the group, its last host is removed only with --force.
+    Running tasks continue.
     """
     named = ",".join(hosts) or None
     _show_group(session, name, session.send("DELETE", _group_path(name), force=force, hosts=named))

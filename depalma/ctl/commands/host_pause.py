@@ -46,10 +46,10 @@ def _value(name: str, text: str) -> object:
         try:
             return float(text.removesuffix("%"))
         except ValueError:
-            raise ValueError(f"{text!r} is not a number of percent") from None
+            raise ValueError(f"{text!r} is not a percentage") from None
     if name == "requeue_all":
         if text not in _BOOLEANS:
-            raise ValueError(f"{text!r} is none of {', '.join(_BOOLEANS)}")
+            raise ValueError(f"{text!r} is not one of {', '.join(_BOOLEANS)}")
         return _BOOLEANS[text]
     return text
 
@@ -59,9 +59,9 @@ _DIR = click.option(
     "folder",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIR",
-    help="The agent's directory (default: every agent that is found here).",
+    help="Use the agent in this directory (default: every agent on this machine).",
 )
-_REMOTE = click.option("--remote", is_flag=True, help="Ask the masters, even if the agent of HOST is yours and here.")
+_REMOTE = click.option("--remote", is_flag=True, help="Go through the masters, even if HOST is this machine.")
 _HERE = click.argument("name", metavar="[HOST]", required=False)
 
 
@@ -83,7 +83,7 @@ def _remote_host(session: CliSession, name: str | None, directory: Path | None, 
     from depalma.files import pause_file
 
     if remote and (name is None or directory is not None):
-        raise click.UsageError("--remote needs HOST, and no --dir")
+        raise click.UsageError("--remote needs a HOST and cannot be used with --dir")
     if remote or name is None or directory is not None:
         return name if remote else None
     if any(agent.host == name and os.access(agent.folder, os.W_OK) for agent in pause_file.local_agents()):
@@ -113,7 +113,7 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
     if session.structured or session.output == "name":
         show_rows(session, rows, (), key="host")
     for agent in agents:
-        late = "" if agent.runs else "; its agent does not run: it holds when it starts"
+        late = "" if agent.runs else "; its agent is not running, and will apply this when it starts"
         ends = f" until {moment(until)}" if until is not None else ""
         session.narrate(f"host {clean(agent.host)}: {state}{ends}{late}")
 
@@ -123,19 +123,20 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
     examples=("depalmactl host pause", "depalmactl host pause --for 2h", "depalmactl host pause h1 --dir /srv/agent"),
 )
 @click.option(
-    "--for", "for_s", type=DURATION, metavar="TIME", help="End the pause after this time (default: with `unpause`)."
+    "--for", "for_s", type=DURATION, metavar="TIME", help="End the pause after this time (default: wait for `host unpause`)."
 )
 @_DIR
 @_REMOTE
 @_HERE
 @click.pass_obj
 def pause(session: CliSession, name: str | None, for_s: float | None, folder: Path | None, remote: bool) -> None:
-    """Have the agent on THIS machine evict its tasks at once: you need the machine for yourself.
+    """Free your workstation from cluster tasks now.
 
-    It works without any master. Tasks get the lowest CPU priority, are suspended, and move elsewhere, when and as the
-    owner policy of the host says (`host show`). The pause survives restarts of the agent and of the machine.
+    Its tasks get the lowest CPU priority, are suspended, and move elsewhere, as its owner policy says (see `host
+    show`). This works without a master, and the pause survives a reboot.
 
-    A HOST elsewhere, or under another account, is paused through the masters: by its user or an administrator.
+    If HOST is another machine, or its agent runs under another account, the request goes through the masters. Only the
+    host's user and administrators may do that.
     """
     from depalma.files import pause_file
     from depalma.model.owner_policy import HostPause
@@ -160,9 +161,9 @@ def pause(session: CliSession, name: str | None, for_s: float | None, folder: Pa
 @_HERE
 @click.pass_obj
 def unpause(session: CliSession, name: str | None, folder: Path | None, remote: bool) -> None:
-    """End `host pause`: the agent on THIS machine works again, as far as the owner policy of the host allows.
+    """Let the cluster use your workstation again.
 
-    A pause that came through the masters is ended through them, as in `host pause`.
+    Its owner policy still applies. A pause that was set through the masters is also ended through them.
     """
     from depalma.files import pause_file
 
@@ -180,5 +181,5 @@ def unpause(session: CliSession, name: str | None, folder: Path | None, remote: 
 
 def _denied(agent: LocalAgent, error: OSError) -> failures.Failure:
     return failures.Failure(
-        f"{agent.folder}: {error.strerror}; give the command as the user of the agent, or name HOST", code="denied"
+        f"{agent.folder}: {error.strerror}; run this as the user of the agent, or give a HOST", code="denied"
     )

@@ -25,15 +25,15 @@ _COLUMNS = (
 
 
 @command("search", examples=("depalmactl host search --state lost,down", "depalmactl host search disk=ssd --sort -cpu"))
-@click.option("--state", metavar="STATES", help="Only in these states, with commas between them.")
-@click.option("--group", metavar="GROUP", help="Only of this group.")
-@click.option("--person", metavar="NAME", help="Only the workstations of this user.")
-@click.option("--sort", metavar="KEY", help="name, state, slots, running, cpu or memory; a minus before it reverses.")
-@click.option("--limit", type=Whole(1, 1_000), default=1_000, show_default=True, metavar="N", help="List so many.")
+@click.option("--state", metavar="STATES", help="List only hosts in these states, separated by commas.")
+@click.option("--group", metavar="GROUP", help="List only the hosts of this group.")
+@click.option("--person", metavar="NAME", help="List only the workstations of this user.")
+@click.option("--sort", metavar="KEY", help="Sort by name, state, slots, running, cpu or memory. A minus reverses the order.")
+@click.option("--limit", type=Whole(1, 1_000), default=1_000, show_default=True, metavar="N", help="List at most N.")
 @click.argument("words", nargs=-1, metavar="[WORD]...")
 @click.pass_obj
 def host_search(session: CliSession, /, words: tuple[str, ...], **filters: Any) -> None:
-    """Find the hosts that have all these words in their name, user, groups or labels."""
+    """Find hosts by words in their name, user, groups or labels."""
     found = session.get("/v1/search/hosts", q=" ".join(words) or None, **filters)
     show_rows(session, found["hosts"], _COLUMNS, key="name")
     if found["total"] > len(found["hosts"]):

@@ -24,7 +24,7 @@ _COLUMNS = (
 @click.argument("name", metavar="HOST")
 @click.pass_obj
 def host_tasks(session: CliSession, name: str) -> None:
-    """List the tasks on a host, with whose they are and what they asked for."""
+    """List the tasks on a host, with their users and requests."""
     from depalma.client.http.transport import segment
 
     found = session.get(f"/v1/hosts/{segment(name)}/tasks")

@@ -68,7 +68,7 @@ _PROCESS_COLUMNS = (
     examples=("depalmactl host ls", "depalmactl host drain h1 --deadline 10m", "depalmactl host add h9 --slots 4"),
 )
 def host() -> None:
-    """The machines that run tasks."""
+    """List and manage the machines that run tasks."""
 
 
 @host.command(
@@ -76,7 +76,7 @@ def host() -> None:
 )
 @click.pass_obj
 def host_ls(session: CliSession) -> None:
-    """List the hosts: state, slots in use, measured load, code index."""
+    """List the hosts with their state and load."""
     show_rows(session, session.get("/v1/hosts")["hosts"], _HOST_COLUMNS, key="name")
 
 
@@ -143,13 +143,13 @@ def _resources(view: Row) -> str:
 
 @click.group("group", cls=SubGroup, examples=("depalmactl group ls", "depalmactl group add render h3"))
 def group() -> None:
-    """Named sets of hosts."""
+    """Manage groups of hosts. A job can ask for a group with --group."""
 
 
 @group.command("ls", examples=("depalmactl group ls", "depalmactl group ls -o json"))
 @click.pass_obj
 def group_ls(session: CliSession) -> None:
-    """List the groups, their hosts, and how many of their slots are free."""
+    """List the groups with their hosts and free slots."""
     columns = (
         Column("NAME", lambda row: row["name"]),
         Column("SIZE", lambda row: len(row["hosts"]), right=True),
@@ -165,7 +165,10 @@ def group_ls(session: CliSession) -> None:
 @click.argument("job", metavar="[JOB]", required=False, type=ids.JOB)
 @click.pass_obj
 def ps(session: CliSession, job: str | None) -> None:
-    """List the processes of running tasks, of all jobs or of one, as the operating system sees them now."""
+    """List the processes of running tasks.
+
+    To list jobs, use `depalmactl jobs`.
+    """
     number = None if job is None else ids.job_id(session, job)
     if number is not None:
         session.get(f"/v1/jobs/{number}")  # an unknown job is an error, not an empty list

@@ -22,17 +22,17 @@ from depalma.ctl.spec.job_options import login_name
     ),
 )
 @click.option(
-    "--valid", "valid_s", type=DURATION, default=3600.0, metavar="T", help="How long the string is valid (1h)."
+    "--valid", "valid_s", type=DURATION, default=3600.0, metavar="T", help="Keep the invitation valid for this time (default: 1h)."
 )
 @click.argument("name", metavar="HOST")
 @click.pass_obj
 def host_invite(session: CliSession, name: str, valid_s: float) -> None:
-    """Print a string with which one machine can join as this host: once, and for a limited time.
+    """Print an invitation with which a new machine can join.
 
-    On that machine: depalma-agent --join STRING, or --join - and the string on its stdin, where no other user of the
-    machine sees it. It needs no other file: it gets the cluster file and the agents' token, and starts its agent.
-    Before it sends anything it checks that it talks to a master of this cluster. Whoever has the string can join as
-    that host: treat it like a password.
+    On that machine, run `depalma-agent --join STRING`. To hide the string from other users there, use `--join -` and
+    pass it on stdin. The agent checks that it has reached this cluster, fetches the files that it needs, and starts.
+
+    The invitation works once. Anybody who has it can join as this host, so treat it like a password.
     """
 
     from depalma.security.joining import JoinString, hash_of
@@ -48,4 +48,4 @@ def host_invite(session: CliSession, name: str, valid_s: float) -> None:
         show_value(session, value, [], key="join")
     else:
         click.echo(value["join"])
-    session.narrate(f"good once, until {moment(answer['expires_at'])}, for host {clean(name)}")
+    session.narrate(f"host {clean(name)} can use this invitation once, until {moment(answer['expires_at'])}")

@@ -111,15 +111,14 @@ _HISTORY_COLUMNS = (
 @click.argument("name", metavar="[HOST]", required=False)
 @click.option(
     "--history", "last_s", metavar="[DURATION]", type=DURATION, is_flag=False, flag_value="1h",
-    help="Show the last time too, up to an hour, which it is if none is given: what each agent remembers since its "
-    "start, in steps of 5 s for up to 5 minutes, else of a minute.",
+    help="Also show the load over this period (default and maximum: 1h). It reaches back only to the agent's start.",
 )  # fmt: skip
 @click.pass_obj
 def load(session: CliSession, name: str | None, last_s: float | None) -> None:
-    """Show the measured load of the hosts: everything that runs there, not only tasks.
+    """Show the load of the hosts, including programs that are not tasks.
 
-    CPU is of all CPUs together; FOREIGN is the part of it that no task of the cluster uses. FREE is the room on the
-    disk of the agent's directory.
+    CPU is 100% when all cores are busy. FOREIGN is the part of it that other programs use. FREE is the free space on
+    the agent's disk.
     """
     answer = session.get("/v1/load", host=name, history=None if last_s is None else f"{last_s:g}s")
     rows = answer["hosts"]
@@ -170,4 +169,4 @@ def _warn_of_gap(session: CliSession, row: Row, last_s: float) -> None:
     if history and history["began_at"] > time.time() - last_s:
         age = duration(time.time() - history["began_at"])
         host = clean(row["host"])
-        session.warn(f"{host}: nothing from before {moment(history['began_at'])}: its agent was started {age} ago")
+        session.warn(f"{host} has no data from before {moment(history['began_at'])}: its agent was started {age} ago")

@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 @click.argument("master_id", metavar="ID")
 @click.option("-f", "--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), metavar="FILE",
               help="Take address and ports from this cluster file.")  # fmt: skip
-@click.option("--host", metavar="HOST", help="Name or address at which the others reach it.")
-@click.option("--port", type=int, metavar="PORT", help="Port of its API (7070).")
-@click.option("--raft-port", type=int, metavar="PORT", help="Port for the other masters (7071).")
+@click.option("--host", metavar="HOST", help="The other masters reach it at this name or address.")
+@click.option("--port", type=int, metavar="PORT", help="Its API listens on this port (default: 7070).")
+@click.option("--raft-port", type=int, metavar="PORT", help="It listens for other masters on this port (default: 7071).")
 @click.option("--wait", "wait_s", type=DURATION, default="60s", metavar="TIME", show_default=True,
-              help="How long it may take to catch up; if it takes longer, nothing is changed.")  # fmt: skip
+              help="Give it this long to catch up. If it takes longer, nothing is changed.")  # fmt: skip
 @click.pass_obj
 def add(
     session: CliSession,
@@ -46,14 +46,13 @@ def add(
 ) -> None:
     """Add a master to the cluster.
 
-    It must be running, with `--join`, and receives the whole state before it becomes a voting member; writes do not
-    wait for it meanwhile. Add one at a time. An odd number of masters is best: four survive no more failures than
-    three.
+    First start it with `--join`. It receives the whole state before it may vote, and the cluster keeps working
+    meanwhile. Add one master at a time. An odd number is best: four masters survive no more failures than three.
     """
     from depalma.client.methods.cluster import ClusterMethods
 
     if (file is None) == (host is None):
-        raise click.UsageError("say where it is: by -f FILE, or by --host (and --port, --raft-port)")
+        raise click.UsageError("give its address with -f FILE, or with --host (and --port, --raft-port)")
     if file is not None:
         from depalma.config import load
 
@@ -61,7 +60,7 @@ def add(
         host, port, raft_port = known.host, port or known.port, raft_port or known.raft_port
     assert host is not None
     if sys.stderr.isatty():
-        session.narrate(f"{master_id} is to join; waiting for it to catch up")
+        session.narrate(f"waiting for {master_id} to catch up …")
     ports = {"port": port or 7070, "raft_port": raft_port or 7071}
     _do(session, ClusterMethods.add_master(master_id, host, **ports, timeout_s=wait_s))
 
@@ -70,12 +69,12 @@ def add(
     "set", examples=("depalmactl master set m2 --host 10.0.0.12       # then start it there, in its moved directory",)
 )
 @click.argument("master_id", metavar="ID")
-@click.option("--host", metavar="HOST", help="Its new name or address.")
-@click.option("--port", type=int, metavar="PORT", help="Its new port of the API.")
-@click.option("--raft-port", type=int, metavar="PORT", help="Its new port for the other masters.")
+@click.option("--host", metavar="HOST", help="Set its name or address.")
+@click.option("--port", type=int, metavar="PORT", help="Set the port of its API.")
+@click.option("--raft-port", type=int, metavar="PORT", help="Set its port for the other masters.")
 @click.pass_obj
 def set_(session: CliSession, master_id: str, host: str | None, port: int | None, raft_port: int | None) -> None:
-    """Change the address of a master, so that the others find it after its machine or address has changed."""
+    """Tell the cluster that a master has a new address."""
     from depalma.client.methods.cluster import move_master
 
     if host is None and port is None and raft_port is None:
@@ -87,9 +86,10 @@ def set_(session: CliSession, master_id: str, host: str | None, port: int | None
 @click.argument("master_id", metavar="ID")
 @click.pass_obj
 def remove(session: CliSession, master_id: str) -> None:
-    """Remove a master. It stops by itself if it runs, and cannot join again by itself.
+    """Remove a master from the cluster.
 
-    If it leads, it hands over first. Its directory is no longer needed.
+    If it is the leader, another master takes over first. It then stops and does not rejoin. You can delete its
+    directory.
     """
     from depalma.client.methods.cluster import ClusterMethods
 
@@ -100,7 +100,10 @@ def remove(session: CliSession, master_id: str) -> None:
 @click.argument("master_id", metavar="ID")
 @click.pass_obj
 def transfer(session: CliSession, master_id: str) -> None:
-    """Make this master the leader. Calls under way continue; writes wait for some milliseconds meanwhile."""
+    """Make a master the leader.
+
+    No request is lost, but writes wait for a few milliseconds.
+    """
     from depalma.client.methods.cluster import ClusterMethods
 
     session.run(ClusterMethods.transfer(master_id))

@@ -36,7 +36,7 @@ _COLUMNS = (
 
 @click.group("master", cls=SubGroup, examples=("depalmactl master ls", "depalmactl master recover -f lab.yaml --id m1"))
 def master() -> None:
-    """The masters: replicas of the queue, one of which leads."""
+    """Manage the masters. Each has a copy of the queue, and one is the leader."""
 
 
 @master.command(
@@ -49,7 +49,7 @@ def master() -> None:
 )
 @click.pass_obj
 def master_ls(session: CliSession) -> None:
-    """List the masters: which one leads, how far the log of each is, when each was last heard."""
+    """List the masters, their roles, and how up to date they are."""
     show_rows(session, session.get("/v1/masters", consistency="stale")["masters"], _COLUMNS, key="id")
 
 
@@ -74,17 +74,18 @@ master.add_command(recovery.replace)
     required=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="The cluster file, with the masters that the recovered cluster is to have.",
+    help="Read the masters of the recovered cluster from this cluster file.",
 )
-@click.option("--id", "master_id", required=True, metavar="ID", help="The master whose disk has survived.")
-@click.option("--force", is_flag=True, help="Confirm. Writes that only the lost masters had are gone afterwards.")
+@click.option("--id", "master_id", required=True, metavar="ID", help="Use the disk of this master.")
+@click.option("--force", is_flag=True, help="Confirm that writes which only the lost masters had may be dropped.")
 @click.pass_obj
 def recover_command(session: CliSession, file: Path, master_id: str, force: bool) -> None:
-    """Make a cluster from the disk of one master, after a majority of the disks is lost for good.
+    """Rebuild the cluster from one master, after most disks are lost.
 
-    Only when the others cannot come back: while their disks exist, start them instead. Run it on the machine of the
-    master with the longest log, while no master runs. Everything in its log is kept; what is lost is printed as a range
-    of command numbers. The former state is kept beside the new one.
+    Use this only if the other masters cannot come back. If their disks exist, start them instead.
+
+    Stop all masters, and run this on the one with the longest log. Everything in that log is kept, and the numbers of
+    the commands that may be lost are printed. The old state is saved beside the new one.
     """
     from depalma import config
     from depalma.backup.master_directories import examine, recover
@@ -100,7 +101,7 @@ def recover_command(session: CliSession, file: Path, master_id: str, force: bool
     show_value(session, _fields(done), _lines(done), key="id")
     if done.founded is None:
         raise failures.Failure(
-            "nothing was changed: --force does it, if the other masters' disks are lost for good",
+            "nothing was changed; add --force if the other masters' disks are lost for good",
             exit_code=failures.REFUSED,
             code="needs_force",
         )

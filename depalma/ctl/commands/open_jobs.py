@@ -29,15 +29,16 @@ class _Add(CliCommand):
         "find /data -name '*.png' | depalmactl add --close 42",
     ),
 )
-@click.option("-0", "--null", is_flag=True, help="Arguments of files and stdin end with NUL, as of find -print0.")
+@click.option("-0", "--null", is_flag=True, help="Split files and stdin at NUL bytes, as find -print0 writes them.")
 @click.option("--close", "closes", is_flag=True, help="Close the job afterwards.")
 @click.argument("job", type=ids.JOB, metavar="JOB")
 @click.argument("words", nargs=-1, metavar="[::: A B C | :::: FILE…]", type=click.UNPROCESSED)
 @click.pass_context
 def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool, null: bool) -> None:
-    """Add a task to an open job for each argument after `:::`, for each line of the files after `::::`, or of stdin.
+    """Add tasks to a job that was started with `map --open`.
 
-    Prints the ids of the first and the last one. An open job is made by `map --open`.
+    Each argument after `:::` becomes a task. So does each line of the files after `::::`, or of stdin. The ids of the
+    first and the last new task are printed.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -62,7 +63,7 @@ def add(ctx: click.Context, /, job: str, words: tuple[str, ...], closes: bool, n
 @click.argument("job", type=ids.JOB, metavar="JOB")
 @click.pass_obj
 def close(session: CliSession, job: str) -> None:
-    """Close an open job to further tasks: it ends when those that it has are over."""
+    """Say that an open job gets no more tasks. It ends after its last task."""
     number = ids.job_id(session, job)
     session.post(f"/v1/jobs/{number}/close", {})
     if session.structured or session.output == "name":

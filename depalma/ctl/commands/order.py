@@ -55,15 +55,18 @@ def _listed(amounts: dict[str, float]) -> str:
 
 @click.group("order", cls=SubGroup, examples=("depalmactl order show", "depalmactl order limit tag db 4"))
 def order() -> None:
-    """The order of jobs, and how many tasks run at once."""
+    """Set the scheduling policy: limits, quotas and fair shares.
+
+    To see who uses the cluster, use `depalmactl usage --users`.
+    """
 
 
 @order.command("show", examples=("depalmactl order show", "depalmactl order show -o json"))
 @click.pass_obj
 def order_show(session: CliSession) -> None:
-    """Show how fast past usage decays, and after how long without a task a priority gets one."""
+    """Show the settings of the scheduling policy."""
     view = session.get("/v1/order")
-    ageing = f"a priority that got nothing for {view['age_s']:g} s gets a task" if view["age_s"] else "off"
+    ageing = f"a low priority may start one task after it has waited for {view['age_s']:g} s" if view["age_s"] else "off"
     lines = [
         ("Half-life", f"usage halves every {view['half_life_s']:g} s"),
         ("Ageing", ageing),
@@ -77,7 +80,10 @@ def order_show(session: CliSession) -> None:
 @order.command("users", hidden=True, examples=("depalmactl order users", "depalmactl order users -o json"))
 @click.pass_obj
 def order_users(session: CliSession) -> None:
-    """List the users: weight, usage in slot seconds (older usage counts less), running tasks and waiting jobs."""
+    """Show who uses the cluster. This is the older form of `usage --users`.
+
+    USAGE is in slot seconds, and older use counts less.
+    """
     columns = _USERS_AT_TERMINAL if is_read_by_person(session) else _USERS
     show_rows(session, session.get("/v1/order")["users"], columns, key="user")
 
@@ -85,7 +91,7 @@ def order_users(session: CliSession) -> None:
 @order.command("limits", examples=("depalmactl order limits",))
 @click.pass_obj
 def order_limits(session: CliSession) -> None:
-    """List the limits, and how many tasks are under each now."""
+    """List the limits, and how many tasks count towards each."""
     show_rows(session, session.get("/v1/order")["limits"], _LIMITS, key="name")
 
 
@@ -102,10 +108,10 @@ def order_limits(session: CliSession) -> None:
 @click.argument("limit", metavar="N|none")
 @click.pass_obj
 def order_limit(session: CliSession, kind: str, name: str, limit: str) -> None:
-    """Let at most N tasks of a tag, a user or a group be on hosts at once.
+    """Limit how many tasks of a tag, user or group run at once.
 
-    Running tasks stay, also when there are more. `user '*'` is the limit of each user without a limit of their own; a
-    job counts for a group when it was submitted with `--group`.
+    Tasks that are already running continue. `user '*'` sets the default for each user. A job counts towards a group if
+    it was submitted with `--group`.
     """
     from depalma.client.http.transport import segment
 
@@ -127,7 +133,7 @@ def order_limit(session: CliSession, kind: str, name: str, limit: str) -> None:
 @order.command("quotas", examples=("depalmactl order quotas",))
 @click.pass_obj
 def order_quotas(session: CliSession) -> None:
-    """List the quotas, and what is in use under each now."""
+    """List the quotas, and how much of each is in use."""
     show_rows(session, session.get("/v1/order").get("quotas", []), _QUOTAS, key="name")
 
 
@@ -144,10 +150,10 @@ def order_quotas(session: CliSession) -> None:
 @click.argument("amounts", nargs=-1, required=True, metavar="WHAT=N…|none")
 @click.pass_obj
 def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, ...]) -> None:
-    """Limit what the tasks of a tag, a user or a group have at once, in the whole cluster.
+    """Limit the resources that a tag, user or group may use at once.
 
-    WHAT is slots, gpus, memory, or a resource of hosts. The given entries replace the former ones; what is not named is
-    not limited. Running tasks stay, also when they have more.
+    WHAT is slots, gpus, memory, or a resource of the hosts. The new quota replaces the old one, and anything that it
+    does not name is unlimited. Tasks that are already running continue.
     """
     from depalma.client.http.transport import segment
 
@@ -183,7 +189,10 @@ def _amounts(entries: tuple[str, ...]) -> dict[str, float]:
 @click.argument("weight", metavar="WEIGHT", type=Number(0, min_open=True))
 @click.pass_obj
 def order_share(session: CliSession, user: str, weight: float) -> None:
-    """Set the weight of a user: within a priority, users get slots in proportion to their weights (1)."""
+    """Set the fair share of a user.
+
+    Among jobs of equal priority, users get slots in proportion to their weights. The default weight is 1.
+    """
     from depalma.client.http.transport import segment
 
     session.send("PUT", f"/v1/shares/{segment(user)}", {"weight": weight})
@@ -193,11 +202,11 @@ def order_share(session: CliSession, user: str, weight: float) -> None:
 
 
 @order.command("set", examples=("depalmactl order set --half-life 6h", "depalmactl order set --age 0"))
-@click.option("--half-life", type=DURATION, metavar="TIME", help="Half-life of past usage (1 day).")
-@click.option("--age", type=DURATION, metavar="TIME", help="A priority gets a task after this time without one (1 h).")
+@click.option("--half-life", type=DURATION, metavar="TIME", help="Past use counts half after this time (default: 1d).")
+@click.option("--age", type=DURATION, metavar="TIME", help="Let a low priority start one task after waiting this long; 0 means never (default: 1h).")
 @click.pass_context
 def order_set(ctx: click.Context, half_life: float | None, age: float | None) -> None:
-    """Change how fast past usage decays, and ageing (0: always strict priority)."""
+    """Change how past use and waiting time affect the order of jobs."""
     session = ctx.find_object(CliSession)
     assert session is not None
     values: dict[str, Any] = {"half_life_s": half_life, "age_s": age}

@@ -43,7 +43,7 @@ def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequen
 @_JOB
 @click.pass_obj
 def failures(session: CliSession, job: str) -> None:
-    """Group the failed tasks by their message, with a task and its argument for each group."""
+    """Group the failed tasks by their error message."""
     path = f"/v1/jobs/{ids.job_id(session, job)}/failures"
     found = session.get(path)
     total = found["total"]
@@ -89,7 +89,7 @@ def usage(session: CliSession, job: str) -> None:
 @_JOB
 @click.pass_obj
 def task_map(session: CliSession, job: str, rows: int, first: int | None, most: int | None) -> None:
-    """Count the states of the tasks, by ranges of their indices."""
+    """Count the tasks in each state, by ranges of their indices."""
     found = session.get(f"/v1/jobs/{job}/map", cells=rows, first=first, count=most)
     end, step, states = found["first"] + found["count"], found["per_cell"], found["states"]
     cells = [
@@ -104,7 +104,7 @@ def task_map(session: CliSession, job: str, rows: int, first: int | None, most: 
 @_JOB
 @click.pass_obj
 def timeline(session: CliSession, job: str, rows: int) -> None:
-    """Show how many tasks waited and ran (means), and how many started and ended, over time."""
+    """Show over time how many tasks waited, ran and ended."""
     found = session.get(f"/v1/jobs/{job}/timeline", bins=rows)
     names = ("waiting", "running", "started", "succeeded", "failed")
     bins = [
@@ -118,7 +118,7 @@ def timeline(session: CliSession, job: str, rows: int) -> None:
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
 def files(session: CliSession, target: ids.Target) -> None:
-    """List the tasks of a job that have left files, or the files of one; `result` fetches them."""
+    """List the result files of a job or a task."""
     job, index = ids.job_id(session, target[0]), target[1]
     if index is not None:
         found = session.get(f"/v1/tasks/{job}.{index}/files")

@@ -19,22 +19,23 @@ if TYPE_CHECKING:
     from depalma.config import ClusterConfig
 
 _FILE = click.option("-f", "--file", required=True, type=click.Path(exists=True, dir_okay=False, path_type=Path),
-                     metavar="FILE", help="The cluster file.")  # fmt: skip
+                     metavar="FILE", help="Read this cluster file.")  # fmt: skip
 
 
 @command("revoke", examples=("depalmactl host revoke h9",))
-@click.option("--force", is_flag=True, help="Also if the cluster does not know the name any more.")
+@click.option("--force", is_flag=True, help="Do it even if the cluster no longer knows this name.")
 @click.argument("name", metavar="HOST")
 @click.pass_obj
 def host_revoke(session: CliSession, name: str, force: bool) -> None:
-    """Revoke a stolen host: its connections end at once, and its credentials are worthless for good.
+    """Lock out a stolen host.
 
-    The host is removed, and its tasks run elsewhere when its lease is over. If it had the agents' common token, that is
-    replaced; the other agents fetch the new one while their tasks go on.
+    Its connections are closed at once, and its credentials never work again. The host is removed, and its tasks run
+    elsewhere when its lease has expired. If it had the agents' shared token, that token is replaced, and the other
+    agents fetch the new one without stopping tasks.
     """
     answer = _revoke_host(session, name, force=force)
     if answer["keys"]:
-        advice = "replace these too; those of the cluster by: depalmactl cluster rotate -f FILE --secrets"
+        advice = "replace these too; for the cluster's own, run: depalmactl cluster rotate -f FILE --secrets"
         session.warn(f"its account could read {listed(answer['keys'])}; {advice}")
     if answer["jobs"]:
         jobs = " ".join(map(str, answer["jobs"]))
@@ -48,7 +49,7 @@ def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> Any:
     session.narrate(f"host {clean(name)}: revoked" + "; the agents' token is replaced" * answer["token_replaced"])
     _warn_left_behind(session, answer["left_behind"])
     if names := answer["changed_lately"]:
-        session.warn(f"another machine took over {listed(names)} in the last week; revoke what was not your doing")
+        session.warn(f"another machine took over {listed(names)} in the last week; revoke it if that was not you")
     return answer
 
 
@@ -57,9 +58,10 @@ def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> Any:
 @_FILE
 @click.pass_obj
 def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
-    """Shut a stolen master out: remove it, revoke the hosts on its machine, and replace every secret that it had.
+    """Lock out a stolen master.
 
-    Masters, agents and tasks go on. Personal tokens stay valid; who uses the shared token needs the new one.
+    This removes it, revokes the hosts on its machine, and replaces every secret that it had. The cluster keeps working.
+    Personal tokens stay valid, but users of the shared token need the new one.
     """
     from depalma.client.methods.cluster import ClusterMethods
     from depalma.deploy import rotation, secret_upkeep
@@ -83,7 +85,7 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
         away = rotation.carry_out(planned, directory, force=True)
     session.narrate(f"master {master_id}: revoked")
     _report(session, directory, sorted(planned.last), [*away, *(name for name in old_agents if name not in hosts)])
-    session.narrate("See what was done since the theft (depalmactl audit), and put another master in its place.")
+    session.narrate("Check what was done since the theft (depalmactl events --audit), and add another master.")
 
 
 @command(
@@ -95,12 +97,13 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
 )
 @_FILE
 @click.option("--secrets", "all_secrets", is_flag=True, help="Also replace the tokens and the CA of hosts.")
-@click.option("--force", is_flag=True, help="Also if a master is away or agents are too old: they need `cluster up`.")
+@click.option("--force", is_flag=True, help="Do it even if a master is down or agents are too old. They will need `cluster up`.")
 @click.pass_obj
 def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> None:
-    """Replace the CA and the masters' certificates while the cluster runs; the old key is not needed.
+    """Replace the CA and the masters' certificates in a running cluster.
 
-    Agents and clients follow by themselves, also those that are switched off now.
+    The old key is not needed. Agents and clients switch to the new CA by themselves, even those that are turned off
+    now.
     """
     from depalma.deploy import rotation
 
@@ -112,7 +115,7 @@ def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> N
         if not all_secrets and config.scheme == "http":
             old_agents = []  # they use no CA
         if old_agents and not force:
-            raise DepalmaError(f"the agents of {listed(old_agents)} are too old to follow; upgrade them, or --force")
+            raise DepalmaError(f"the agents of {listed(old_agents)} are too old for this; upgrade them, or add --force")
         planned = rotation.plan(config, directory, urls, all_secrets=all_secrets)
         away = rotation.carry_out(planned, directory, force=force)
     _report(session, directory, sorted(planned.last), [*away, *old_agents])
@@ -170,7 +173,7 @@ def _addresses(name: str) -> set[str]:
 def _report(session: CliSession, directory: Path, files: list[str], left_behind: list[str]) -> None:
     session.narrate(f"replaced on the masters and in {directory}: the masters' certificates, {', '.join(files)}")
     if "token" in files:
-        session.narrate(f"Who uses the shared token needs the new one: {directory / 'token'}")
+        session.narrate(f"Users of the shared token need the new one: {directory / 'token'}")
     _warn_left_behind(session, left_behind)
     if session.structured:
         show_value(session, {"replaced": files, "left_behind": left_behind}, [], key="replaced")
@@ -178,4 +181,4 @@ def _report(session: CliSession, directory: Path, files: list[str], left_behind:
 
 def _warn_left_behind(session: CliSession, names: list[str]) -> None:
     if names:
-        session.warn(f"out until they get the new secrets by `cluster up` or a new invitation: {', '.join(names)}")
+        session.warn(f"these are locked out until `cluster up` or a new invitation: {', '.join(names)}")

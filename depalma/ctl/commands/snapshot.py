@@ -50,7 +50,7 @@ _MASTER_COLUMNS = (
     "snapshot", cls=SubGroup, examples=("depalmactl snapshot save lab.snap", "depalmactl snapshot inspect lab.snap")
 )
 def snapshot() -> None:
-    """The whole state in one file: save it, inspect it, start a cluster from it."""
+    """Back up the state of the cluster to a file, and restore it."""
 
 
 # ---------------------------------------------------------------- save
@@ -65,14 +65,14 @@ def snapshot() -> None:
 )
 @click.argument("file", type=_FILE, metavar="FILE")
 @click.option("--blobs", is_flag=True, help="Include the blobs: code archives, large arguments and results.")
-@click.option("--for-others", is_flag=True, help="Leave out all that may be secret; it cannot be restored then.")
+@click.option("--for-others", is_flag=True, help="Leave out everything that may be secret. Such a file cannot be restored.")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.pass_obj
 def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: bool) -> None:
-    """Save everything that was acknowledged up to now, as the leader has it.
+    """Save the current state of the cluster to a file.
 
-    FILE gets its name once all of it is on the disk and checked; only you can read it, as it holds arguments and
-    environments of jobs. Without --blobs a restored cluster needs the masters' `blobs` directories.
+    FILE appears when it is complete and checked. Only you can read it, because it contains the arguments and variables
+    of jobs. Without --blobs, a restore also needs a master's `blobs` directory.
     """
     if file.exists() and not force:
         raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
@@ -133,7 +133,7 @@ def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) 
     finally:
         stream.close()
     if got != wanted:
-        raise failures.Failure(f"{path} broke off after {got} of {wanted} bytes; try again", code="broken_off")
+        raise failures.Failure(f"the download of {path} broke off after {got} of {wanted} bytes; try again", code="broken_off")
     return got
 
 
@@ -174,10 +174,10 @@ def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> No
 @click.argument("file", type=_FILE_OR_DIRECTORY, metavar="FILE")
 @click.pass_obj
 def inspect_command(session: CliSession, file: Path) -> None:
-    """Read a whole snapshot and print what it holds; exit code 1 and the reason if it is damaged.
+    """Check a snapshot, and show what it contains.
 
-    Also reads the snapshot files in a master's directory `raft`, and the backups that masters save by themselves: of a
-    directory, the newest. Needs no cluster.
+    This needs no cluster. It also reads automatic backups, and the snapshots in a master's `raft` directory. Given a
+    directory, it reads the newest one. The exit code is 1 if the snapshot is damaged.
     """
     from depalma.backup.choice import choose, is_backup
     from depalma.backup.snapshot_inspection import inspect
@@ -197,7 +197,10 @@ def inspect_command(session: CliSession, file: Path) -> None:
 @click.argument("folder", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="DIR")
 @click.pass_obj
 def list_command(session: CliSession, folder: Path) -> None:
-    """List the backups in `settings.backup_dir` or in a master's directory, newest first. Needs no cluster."""
+    """List the backups in a directory, newest first.
+
+    Give `settings.backup_dir` or a master's directory. This needs no cluster.
+    """
     from depalma.backup.choice import backups_in
 
     rows = [
@@ -271,18 +274,18 @@ def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
     required=True,
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="The cluster file: 1, 3 or 5 masters, whatever the saved cluster had.",
+    help="Read this cluster file. It may have 1, 3 or 5 masters, regardless of the saved cluster.",
 )
-@click.option("--id", "ids", multiple=True, metavar="ID", help="Only this master; may be repeated.")
-@click.option("--force", is_flag=True, help="Move the state that is in a directory aside.")
+@click.option("--id", "ids", multiple=True, metavar="ID", help="Prepare only this master. May be repeated.")
+@click.option("--force", is_flag=True, help="If a master already has data, move it aside.")
 @click.pass_obj
 def restore_command(session: CliSession, file: Path, cluster_file: Path, ids: tuple[str, ...], force: bool) -> None:
-    """Prepare the directories of masters so that they start from a saved state.
+    """Prepare masters to start from a snapshot.
 
-    Every master of the cluster file must be prepared, from the same FILE, before the first of them is started. Stop all
-    masters and agents first: an agent that still runs could repeat a task that a restored master has given to another.
-    Tasks that ran when the state was saved run again. FILE may also be a backup that a master has saved, or a directory
-    of them. `cluster restore` does all these steps over ssh.
+    First stop all masters and agents, or a task could run twice. Then prepare every master from the same FILE before
+    you start any of them. Tasks that were running when the snapshot was saved run again.
+
+    FILE may also be an automatic backup, or a directory of them. `cluster restore` does all these steps over ssh.
     """
     from depalma import config
     from depalma.backup.choice import choose, is_backup

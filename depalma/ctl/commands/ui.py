@@ -27,16 +27,16 @@ from depalma.errors import Rejected
         "depalmactl ui --tunnel                    # no warning about the cluster's certificate",
     ),
 )
-@click.option("--print", "only_print", is_flag=True, help="Print the link, and start no browser.")
+@click.option("--print", "only_print", is_flag=True, help="Print the link instead of opening a browser.")
 @click.option("--tunnel", is_flag=True, help="Serve the web UI by plain HTTP on 127.0.0.1, until interrupted.")
-@click.option("--port", type=Whole(1, 65_535), metavar="PORT", help="The tunnel's port (a free one); implies --tunnel.")
+@click.option("--port", type=Whole(1, 65_535), metavar="PORT", help="Open the tunnel on this port (default: any free one).")
 @click.argument("page", default="", metavar="[PAGE]")
 @click.pass_obj
 def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int | None) -> None:
-    """Open the cluster's web UI in a browser, signed in as you.
+    """Open the web UI in a browser, signed in as you.
 
-    The link works once, for two minutes. A browser trusts https of the masters only after the cluster's ca.crt was
-    imported; --tunnel needs none of that: this command checks the certificates, and goes on with another master when
+    The link works once, within two minutes. A browser warns about the masters' https until you import the cluster's
+    ca.crt. With --tunnel that is not needed: this command checks the certificates, and switches to another master if
     one fails.
     """
     from depalma.client.http.transport import Request

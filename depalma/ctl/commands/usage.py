@@ -96,7 +96,7 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
         name = str(session.get(f"/v1/jobs/{name}")["name"])
         jobs = [job for job in ended(name.replace("[", "[[]")) if job["name"] == name]
     if not jobs and name:
-        raise Failure(f"no job named {clean(name)} has run to its end; see: depalmactl jobs --all", code="unknown_job")
+        raise Failure(f"no job named {clean(name)} has finished yet; see: depalmactl jobs --all", code="unknown_job")
     by_name: dict[str, list[int]] = {}
     for job in jobs:
         by_name.setdefault(job["name"], []).append(job["id"])
@@ -107,12 +107,12 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
     show_rows(session, rows, _COLUMNS, key="name")
     for row in rows:
         for option in row["too_low"]:
-            session.narrate(f"{clean(row['name'])}: --{option} ended a task of the last job; twice as much is a guess")
+            session.narrate(f"{clean(row['name'])}: the last job hit its --{option}; twice as much is a guess")
     if len(rows) == 1 and is_read_by_person(session):
         options = _COLUMNS[-1].cell(rows[0])
-        session.narrate(f"to run it again so: depalmactl submit --like {rows[0]['jobs'][0]} {options}")
+        session.narrate(f"to use this advice: depalmactl submit --like {rows[0]['jobs'][0]} {options}")
     if len(by_name) > len(rows):
-        session.narrate(f"the last {_NAMES} names; for more: depalmactl usage '*'")
+        session.narrate(f"these are the last {_NAMES} names; to see more: depalmactl usage '*'")
 
 
 def advice(runs: Sequence[Row]) -> dict[str, Any]:

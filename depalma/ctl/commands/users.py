@@ -31,10 +31,10 @@ def _end(expires_at: float | None) -> str:
 _ROLES = click.Choice(("viewer", "user", "admin"))
 _NAME = click.argument("name", metavar="NAME", callback=_not_empty)
 _VALID = click.option(
-    "--valid", "valid_s", type=DURATION, default="365d", show_default=True, metavar="TIME", help="The token's lifetime."
+    "--valid", "valid_s", type=DURATION, default="365d", show_default=True, metavar="TIME", help="Keep the token valid for this time."
 )
 _FOR = click.option(
-    "--for", "submits_for", metavar="NAME,…", callback=_names, help="Users in whose name this one may submit."
+    "--for", "submits_for", metavar="NAME,…", callback=_names, help="Allow this user to submit jobs for these other users."
 )
 _COLUMNS = (
     Column("NAME", lambda row: row["name"]),
@@ -71,7 +71,7 @@ def _show_change(session: CliSession, value: Row, message: str) -> None:
 
 @click.group("user", cls=SubGroup, examples=("depalmactl user add ann > ann.token", "depalmactl user ls"))
 def user() -> None:
-    """Users and programs with a token of their own (docs/operations/users.md)."""
+    """Manage users and their tokens. See docs/operations/users.md."""
 
 
 @user.command(
@@ -82,15 +82,16 @@ def user() -> None:
         "depalmactl user add ci --for ann,bob",
     ),
 )
-@click.option("--role", type=_ROLES, default="user", show_default=True, help="What they may do.")
+@click.option("--role", type=_ROLES, default="user", show_default=True, help="Give the user this role.")
 @_VALID
 @_FOR
 @_NAME
 @click.pass_obj
 def user_add(session: CliSession, name: str, role: str, valid_s: float, submits_for: list[str] | None) -> None:
-    """Add a user, and print their token: only this once.
+    """Add a user, and print their token.
 
-    A viewer looks, a user also submits and controls their own jobs, an admin may do everything.
+    The token is shown only once. A viewer can only look. A user can also submit and control their own jobs. An admin
+    can do everything.
     """
     body = {"name": name, "role": role, "valid_s": valid_s, "submits_for": submits_for or []}
     _show_token(session, session.post("/v1/users", body))
@@ -99,7 +100,10 @@ def user_add(session: CliSession, name: str, role: str, valid_s: float, submits_
 @user.command("ls", examples=("depalmactl user ls",))
 @click.pass_obj
 def user_ls(session: CliSession) -> None:
-    """List users, a line for each token; unless you are an administrator, only yourself."""
+    """List users and their tokens.
+
+    Only administrators see other users.
+    """
     rows = session.get("/v1/users")["users"]
     if session.output in ("table", "wide"):
         rows = [{**person, **token} for person in rows for token in person["tokens"] or [{}]]
@@ -107,12 +111,15 @@ def user_ls(session: CliSession) -> None:
 
 
 @user.command("set", examples=("depalmactl user set ann --role admin", "depalmactl user set ci --for ''"))
-@click.option("--role", type=_ROLES, help="What they may do.")
+@click.option("--role", type=_ROLES, help="Give the user this role.")
 @_FOR
 @_NAME
 @click.pass_obj
 def user_set(session: CliSession, name: str, role: str | None, submits_for: list[str] | None) -> None:
-    """Change the permissions of a user, for all their tokens at once."""
+    """Change the permissions of a user.
+
+    The change applies to all of their tokens.
+    """
     if role is None and submits_for is None:
         raise click.UsageError("nothing to change: give --role or --for")
     view = session.send("PATCH", _path(name), {"role": role, "submits_for": submits_for})
@@ -124,7 +131,10 @@ def user_set(session: CliSession, name: str, role: str | None, submits_for: list
 @_NAME
 @click.pass_obj
 def user_token(session: CliSession, name: str, valid_s: float) -> None:
-    """Print a further token of a user, only this once; the others stay valid."""
+    """Create another token for a user, and print it.
+
+    It is shown only once. The user's other tokens stay valid.
+    """
     _show_token(session, session.post(_path(name, "/tokens"), {"valid_s": valid_s}))
 
 
@@ -133,7 +143,10 @@ def user_token(session: CliSession, name: str, valid_s: float) -> None:
 @click.argument("token_id", metavar="[ID]", required=False)
 @click.pass_obj
 def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
-    """End all tokens of a user, or the one with this ID, with their open streams and shells. Jobs go on."""
+    """Revoke all tokens of a user, or the one with this ID.
+
+    Their open connections and shells are closed. Their jobs continue.
+    """
     revoked = session.send("DELETE", _path(name, "/tokens"), id=token_id)["revoked"]
     _show_change(session, {"name": name, "revoked": revoked}, f"{count(len(revoked), 'token')} revoked")
 
@@ -142,19 +155,22 @@ def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
 @_NAME
 @click.pass_obj
 def user_remove(session: CliSession, name: str) -> None:
-    """Remove a user with all tokens and schedules. Their jobs go on, and are named."""
+    """Remove a user with their tokens and schedules.
+
+    Their jobs continue, and the ids are printed.
+    """
     left = session.send("DELETE", _path(name))
     _show_change(session, {"name": name, **left}, "removed")
     if left["schedules"]:
         session.warn(f"schedules of {name} were removed too: {listed(left['schedules'], limit=20)}")
     if left["jobs"]:
-        session.warn(f"jobs of {name} go on: {listed(left['jobs'], limit=20)}; to end them: depalmactl cancel")
+        session.warn(f"these jobs of {name} continue until you cancel them: {listed(left['jobs'], limit=20)}")
 
 
 @command("whoami", examples=("depalmactl whoami",))
 @click.pass_obj
 def whoami(session: CliSession) -> None:
-    """Show whom your token stands for, with which role, and until when."""
+    """Show your user name, your role, and when your token expires."""
     me = session.get("/v1/whoami")
     lines = [
         ("Name", me["name"] if me["proven"] else f"{me['name'] or 'any'} (unauthenticated)"),

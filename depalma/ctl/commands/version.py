@@ -21,7 +21,7 @@ _ASK_S = 2.0
 @command("version", examples=("depalmactl version", "depalmactl version -o json | jq -r .version"))
 @click.pass_obj
 def version(session: CliSession) -> None:
-    """Print the version of this program, and those of the cluster's masters and agents if it answers."""
+    """Print the versions of this program, the masters and the agents."""
     value: dict[str, object] = {"version": __version__, "python": platform.python_version()}
     lines = [("depalmactl", value["version"]), ("Python", value["python"])]
     session.timeout_s = min(session.timeout_s, _ASK_S)

@@ -40,11 +40,10 @@ from depalma.ctl.waiting import WaitingNotice, wait_for
 @click.argument("jobs", nargs=-1, required=True, type=ids.JOBS, metavar="JOB…")
 @click.pass_obj
 def wait(session: CliSession, jobs: tuple[list[str], ...], limit_s: float | None) -> None:
-    """Wait until the jobs are over and exit with the job's own exit code (128+n for signal n).
+    """Wait until jobs have ended, and exit with their exit code.
 
-    Of several jobs, the first that did not succeed gives the code. 124: the wait timed out; 125: the wait itself
-    failed. After the first answer it continues through five minutes without any master, as do run, submit --wait, logs
-    -f, events -f and jobs -w.
+    With several jobs, the first one that did not succeed gives the code. 128+n means signal n, 124 means that --timeout
+    has passed, and 125 that Depalma itself failed. If the cluster stops answering, this keeps trying for five minutes.
     """
     session.passes_job_code = True
     wait_and_exit(session, ids.resolve(session, jobs), limit_s=limit_s)
@@ -73,7 +72,7 @@ def wait_and_print(
             tasks = view["tasks"]
             done = tasks["total"] - tasks["queued"] - tasks["running"]
             raise failures.Failure(
-                f"job {job} is not over after {duration(limit_s)} ({done} of {tasks['total']} tasks are); it goes on",
+                f"job {job} has not ended after {duration(limit_s)} ({done} of {tasks['total']} tasks done); it continues",
                 exit_code=failures.WAIT_TIMED_OUT,
                 code="wait_timed_out",
             )

@@ -66,7 +66,10 @@ _NAME = click.argument("name", metavar="NAME")
     ),
 )
 def webhook() -> None:
-    """Webhooks: events sent to other programs by HTTP, signed, in order, at least once."""
+    """Send events to other services over HTTP.
+
+    Events are signed, and they arrive in order and at least once.
+    """
 
 
 def _path(name: str, *rest: str) -> str:
@@ -79,13 +82,13 @@ def _filters(function: F) -> F:
     """Adds the options that select the events of a webhook."""
     for option in (
         click.option("--keep", type=Whole(1), metavar="N", help="Keep the latest N events, delivered or not."),
-        click.option("--user", "users", multiple=True, metavar="USER", help="Events of jobs of this user; repeatable."),
-        click.option("--tag", "tags", multiple=True, metavar="TAG", help="Events of jobs with this tag; repeatable."),
+        click.option("--user", "users", multiple=True, metavar="USER", help="Send only events of this user's jobs. May be repeated."),
+        click.option("--tag", "tags", multiple=True, metavar="TAG", help="Send only events of jobs with this tag. May be repeated."),
         click.option(
-            "--job", "jobs", type=Whole(1), multiple=True, metavar="ID", help="Events of this job; repeatable."
+            "--job", "jobs", type=Whole(1), multiple=True, metavar="ID", help="Send only events of this job. May be repeated."
         ),
         click.option(
-            "--event", "kinds", multiple=True, metavar="KIND", help="job.finished, task.*, …, * for all; repeatable."
+            "--event", "kinds", multiple=True, metavar="KIND", help="Send these events: job.finished, task.*, or * for all. May be repeated."
         ),
     ):
         function = option(function)
@@ -120,10 +123,10 @@ def _show_saved(session: CliSession, answer: Row, message: str) -> None:
 @click.argument("url", metavar="URL")
 @click.pass_obj
 def webhook_add(session: CliSession, /, name: str, url: str, **given: Any) -> None:
-    """Add a webhook, and print the secret with which its events are signed.
+    """Add a webhook, and print the secret that signs its events.
 
-    Without --event it gets job.finished. Of several filters (--job, --tag, --user) all must match, each with one of its
-    values; events without a job, such as host.lost, match none. Earlier events are not sent.
+    By default it gets job.finished, from now on. If you combine --job, --tag and --user, an event must match each of
+    them. Events without a job, such as host.lost, match none of these filters.
     """
     body = {"name": name, "url": url, "by": login_name(), **_given(**given)}
     _show_saved(session, session.post("/v1/webhooks", body), "added")
@@ -139,17 +142,17 @@ def webhook_add(session: CliSession, /, name: str, url: str, **given: Any) -> No
 )
 @click.option("--url", metavar="URL", help="The new URL.")
 @_filters
-@click.option("--no-jobs", is_flag=True, help="Events of any job.")
-@click.option("--no-tags", is_flag=True, help="Events of jobs with any tags.")
-@click.option("--no-users", is_flag=True, help="Events of jobs of any user.")
+@click.option("--no-jobs", is_flag=True, help="Remove the filter by job.")
+@click.option("--no-tags", is_flag=True, help="Remove the filter by tag.")
+@click.option("--no-users", is_flag=True, help="Remove the filter by user.")
 @click.option("--new-secret", is_flag=True, help="Replace the secret, and print the new one.")
 @_NAME
 @click.pass_context
 def webhook_set(ctx: click.Context, /, name: str, new_secret: bool, **given: Any) -> None:
-    """Change the given settings of a webhook; the others stay.
+    """Change the settings of a webhook.
 
-    Ids continue. Events from before the change were selected by the former filters. Those that are not delivered yet go
-    to the new URL, signed with the new secret.
+    Only the settings that you give are changed. New filters apply to new events. Events that still wait go to the new
+    URL, signed with the new secret. Event ids keep counting.
     """
     session = ctx.find_object(CliSession)
     assert session is not None
@@ -170,7 +173,7 @@ def webhook_set(ctx: click.Context, /, name: str, new_secret: bool, **given: Any
 @webhook.command("ls", examples=("depalmactl webhook ls", "depalmactl webhook ls -o wide"))
 @click.pass_obj
 def webhook_ls(session: CliSession) -> None:
-    """List the webhooks: which events each has delivered, and what is wrong."""
+    """List the webhooks with their deliveries and problems."""
     show_rows(session, session.get("/v1/webhooks")["webhooks"], _COLUMNS, key="name")
 
 
@@ -210,29 +213,33 @@ def webhook_remove(session: CliSession, name: str) -> None:
         "depalmactl webhook replay ci --from 131 --skip    # leave out 130, which it always refuses",
     ),
 )
-@click.option("--from", "from_id", type=Whole(0), required=True, metavar="ID", help="Id of the first event to deliver.")
+@click.option("--from", "from_id", type=Whole(0), required=True, metavar="ID", help="Start with the event that has this id.")
 @click.option("--skip", is_flag=True, help="Skip undelivered events before ID.")
 @_NAME
 @click.pass_obj
 def webhook_replay(session: CliSession, name: str, from_id: int, skip: bool) -> None:
-    """Deliver events again from an id on, as far back as they are kept (`webhook show`)."""
+    """Send earlier events again.
+
+    `webhook show` says how far back they are kept.
+    """
     body = {"from": from_id, "skip": skip, "by": login_name()}
     view = session.post(_path(name, "replay"), body)
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
-    session.narrate(f"webhook {clean(name)}: {count(view['waiting'], 'id')} from {from_id} on")
+    session.narrate(f"webhook {clean(name)}: sending {count(view['waiting'], 'event')}, starting with id {from_id}")
 
 
 @webhook.command("test", examples=("depalmactl webhook test ci",))
 @click.option(
-    "--wait", "wait_s", type=DURATION, default="10s", show_default=True, metavar="TIME", help="How long to wait."
+    "--wait", "wait_s", type=DURATION, default="10s", show_default=True, metavar="TIME", help="Wait this long for the delivery."
 )
 @_NAME
 @click.pass_obj
 def webhook_test(session: CliSession, name: str, wait_s: float) -> None:
-    """Send a test event to one webhook, and wait until it is delivered.
+    """Send a test event, and wait until it is delivered.
 
-    It comes after the events that already wait. Exit code 1, with the reason, if it was not delivered in time.
+    Events that already wait are sent first. If it is not delivered in time, the reason is printed and the exit code is
+    1.
     """
     number = session.send("POST", _path(name, "test"), by=login_name())["id"]
     deadline = time.monotonic() + wait_s
@@ -241,7 +248,7 @@ def webhook_test(session: CliSession, name: str, wait_s: float) -> None:
         index = answer.headers.get("depalma-index", "0")
         answer = session.ask(_path(name), wait=f"{min(_SLICE_S, left_s):.3f}s", index=index)
     if view["delivered"] < number or view["error"].startswith(f"{DROPPED} {number}:"):
-        why = view["error"] or f"{count(view['waiting'], 'id')} before it, or the receiver has not answered yet"
+        why = view["error"] or f"the receiver has not answered yet ({count(view['waiting'], 'event')} waiting)"
         raise failures.Failure(f"webhook {name}: id {number} is not delivered: {why}", code="not_delivered")
     if session.structured or session.output == "name":
         show_value(session, {"id": number, **view}, [], key="id")

@@ -67,7 +67,7 @@ def failure_details(failure: Row) -> list[tuple[str, str]]:
     if failure["stderr_file"]:
         stderr = f"(in {failure['stderr_file']} on its host)"
     elif stderr is None:
-        stderr = f"(not at hand; see: depalmactl logs --stderr {failure['task']})"
+        stderr = f"(not available here; see: depalmactl logs --stderr {failure['task']})"
     lines = [line.expandtabs() for line in stderr.split("\n") if line]
     return details + [("" if place else "Stderr", line) for place, line in enumerate(lines)]
 

@@ -42,11 +42,11 @@ def notes(job: Row, directories: Row | None) -> list[str]:
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(f"{SCRATCH} begins empty: --cwd . runs a job in this directory, --input FILE takes a file along")
+        lines.append(f"{SCRATCH} begins empty: --project . sends this directory along, --input FILE sends one file, and " "--cwd . runs the job here if the hosts share this directory")
     for task, left in directories["first_tasks"].items():
         lines.append(f"task {task} left in its scratch directory: {files_text(left)}")
     if more := directories["tasks_with_files"] - len(directories["first_tasks"]):
-        lines.append(f"and so did {count(more, 'other task')}")
+        lines.append(f"{count(more, 'other task')} left files too")
     if directories["tasks_with_files"]:
         lines.append(f"get these files with: depalmactl result {job['id']} --all --output DIR")
     killed = directories.get("first_killed", {})  # since 0.4

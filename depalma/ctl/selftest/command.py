@@ -35,13 +35,13 @@ _COLUMNS = (
     "selftest",
     examples=("depalmactl selftest", "depalmactl selftest -f lab.yaml --end-leader --end-agent h3"),
 )
-@click.option("--end-leader", is_flag=True, help="Kill the leader, if three or more masters are all well.")
+@click.option("--end-leader", is_flag=True, help="Kill the leader. This needs three or more healthy masters.")
 @click.option("--end-agent", metavar="HOST", help="Kill the agent of this host, if it runs no other work.")
 @click.option("-f", "--file", type=_FILE, metavar="FILE", help="Test the cluster of this file, and kill over ssh.")
-@click.option("-F", "--ssh-config", type=_FILE, metavar="FILE", help="A configuration file for ssh, not your own.")
+@click.option("-F", "--ssh-config", type=_FILE, metavar="FILE", help="Use this ssh configuration file instead of your own.")
 @click.option(
     "--wait", "wait_s", type=Seconds(min=1), default=60.0, metavar="S", show_default=True,
-    help="Seconds that each step may take.",
+    help="Give each step this many seconds.",
 )  # fmt: skip
 @click.pass_obj
 def selftest(
@@ -52,10 +52,10 @@ def selftest(
     ssh_config: Path | None,
     wait_s: float,
 ) -> None:
-    """Show on this cluster that its promises hold, and print what was measured.
+    """Test this cluster with real jobs, and print the measurements.
 
-    It runs short tasks with the tag `selftest` and the lowest priority, and touches no other work. It kills only what
-    an administrator names, and waits until that is back. Exit code 1 when a line is fail.
+    It runs short tasks with the tag `selftest` and the lowest priority, and does not touch other jobs. It kills a
+    master or an agent only if an option says so, and waits until that is back. The exit code is 1 if a check fails.
     """
     from depalma.client.client import Client
     from depalma.ctl.selftest import daemons

@@ -63,7 +63,7 @@ class Selftest:
         deadline = time.monotonic() + self.wait_s
         while not (seen := look()):
             if time.monotonic() > deadline:
-                raise Failed(f"waited {self.wait_s:g} s in vain for {what}")
+                raise Failed(f"gave up after waiting {self.wait_s:g} s for {what}")
             time.sleep(0.05)
         return seen
 

@@ -75,7 +75,7 @@ class LocalDaemons:
     def check(self, role: str, name: str) -> None:
         """See Daemons."""
         if not any((entry.role, entry.id) == (role, name) and entry.pid for entry in self._cluster.processes):
-            raise Failed(f"{name} is no running {role} of {self._cluster.directory}")
+            raise Failed(f"{name} is not a running {role} of {self._cluster.directory}")
 
     def crash(self, role: str, name: str) -> None:
         """See Daemons."""

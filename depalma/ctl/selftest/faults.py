@@ -26,7 +26,7 @@ def end_leader(test: Selftest, daemons: Daemons) -> Result:
     free = next(filter(test.has_room, test.working_hosts), None)
     try:
         if (size := len(test.client.masters())) < 3:
-            raise Failed(f"with {count(size, 'master')} the cluster would stop; it takes three")
+            raise Failed(f"with {count(size, 'master')} the cluster would stop; this needs three")
         checks.masters(test)
         witness = _running(test, test.submit("leader", _STAY, on_host=free)) if free else None
         leader = test.leader_of_all()
@@ -55,8 +55,8 @@ def end_leader(test: Selftest, daemons: Daemons) -> Result:
     if free and witness:
         test.wait_for(f"{free} to find the new leader", lambda: test.client.host(free).last_seen_s is not None)
         if (task := only_task(witness)).attempt != 1 or task.state not in ("running", "suspended"):
-            raise Failed(f"task {task.id} did not run on; see: depalmactl why {task.id}")
-        detail += "; a task ran on"
+            raise Failed(f"task {task.id} did not keep running; see: depalmactl why {task.id}")
+        detail += "; a task kept running"
     measured = {"writes": len(indexes), "slowest_write_s": longest_s, "back_s": back_s}
     return Result("ok", f"{detail}; {leader} was back after {back_s:.1f} s", measured)
 

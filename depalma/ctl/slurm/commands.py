@@ -22,9 +22,9 @@ _OF_THE_JOB = '[ ! -x "$DEPALMA_SCRATCH/.depalma/slurm/{0}" ] || exec "$DEPALMA_
 
 @click.group("slurm", cls=SubGroup, examples=("depalmactl slurm install",))
 def slurm() -> None:
-    """Slurm's commands: sbatch, squeue, scancel, sinfo, sacct, srun, scontrol, sacctmgr, sshare.
+    """Install Slurm's commands: sbatch, squeue, scancel, sinfo, sacct, srun, scontrol, sacctmgr, sshare.
 
-    Without being installed they work as `depalmactl sbatch` and so on. See docs/slurm.md.
+    They also work without installing, as `depalmactl sbatch` and so on. See docs/slurm.md.
     """
 
 
@@ -33,9 +33,9 @@ def slurm() -> None:
 @click.argument("folder", default="~/.local/bin", metavar="[DIR]")
 @click.pass_obj
 def install(session: CliSession, folder: str, shadow: bool) -> None:
-    """Put the commands into DIR (~/.local/bin).
+    """Put the commands into DIR (default: ~/.local/bin).
 
-    Other programs of these names are never replaced. To remove the commands, delete their files.
+    Other programs with these names are never replaced. To remove the commands, delete their files.
     """
     target = Path(folder).expanduser().absolute()
     paths = [target / name for name in SLURM_COMMANDS]

@@ -20,7 +20,7 @@ _OF_WHOLE_JOBS = ("hold", "release", "suspend", "resume")
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
-    """Do: show job [ID], show hostnames [LIST], show config; requeue, hold, release, suspend or resume ID..."""
+    """Use `show job [ID]`, `show hostnames [LIST]`, `show config`, or `requeue|hold|release|suspend|resume ID`."""
     # `show jobid=42` is `show jobid 42`.
     action, *arguments = [part for word in words for part in word.split("=", 1)] or [""]
     action = action.lower()
@@ -65,7 +65,7 @@ def _requeue(lab: Lab, ids: str) -> None:
         if any(row.state in ACTIVE for row in rows):
             lab.act_on_running("requeue", [row.task for row in rows if row.is_on_host], by=lab.user)
         elif len(rows) < job.view["tasks"]["total"] or not lab.session.run(calls.change("retry", [job.id])):
-            raise ValueError(f"{text} has already finished; then only a whole job that has failed can be requeued")
+            raise ValueError(f"{text} has already finished; a finished job can be requeued only as a whole, if it failed")
 
 
 def _control(lab: Lab, action: str, ids: str) -> None:

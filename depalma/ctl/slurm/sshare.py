@@ -12,7 +12,7 @@ OPTIONS = OptionTable(
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
-    """List the accounts of the cluster's setting `slurm`. For the shares of users, see `depalmactl order users`."""
+    """List the accounts of the cluster's setting `slurm`. For the shares of users, see `depalmactl usage --users`."""
     if words:
         raise ValueError(f"Unrecognized option: {words[0]}")
     form = options.get("format", "Account%-20,User")
