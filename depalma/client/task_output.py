@@ -6,6 +6,7 @@ from them the two streams are read separately.
 
 from __future__ import annotations
 
+import codecs
 import re
 import time
 from collections import deque
@@ -222,6 +223,15 @@ class OutputFollower:
         self._output: AttemptOutput | None = None
         self._is_last_attempt = False
         self._open_line = b""
+        self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
+
+    def read_text(self) -> ApiCall[str]:
+        """Is like `read`, but returns text. A character that is split between two pieces stays whole."""
+        while True:
+            data = yield from self.read()
+            text = self._decoder.decode(data, final=not data)
+            if text or not data:
+                return text
 
     def read(self) -> ApiCall[bytes]:
         """Waits for the next piece and returns it; nothing when the task has ended. Errors: Rejected."""
@@ -284,8 +294,27 @@ class OutputFollower:
                 raise
 
 
+def read_text(task: str, stream: str, tail: int | None, search: Search | None, warn: Say) -> ApiCall[str]:
+    """Returns what a task has written so far: all of it, or the selected lines. Errors: Rejected."""
+    output = AttemptOutput(task, stream, None, warn)
+    lines = []
+    if tail is not None:
+        lines = yield from output.tail(tail, search)
+    elif search is not None:
+        while found := (yield from output.find(search)):
+            lines += found
+    else:
+        pieces = []
+        while data := (yield from output.read()):
+            pieces.append(data)
+        return b"".join(pieces).decode("utf-8", "replace")
+    return "".join(f"{line.text}\n" for line in lines)
+
+
 def _how_it_ended(attempt: dict[str, Any]) -> str:
     if not attempt:
         return "the details are no longer kept"
     reason = f": {attempt['reason']}" if attempt.get("reason") else ""
+    if attempt["state"] == "returned":
+        return f"{attempt['host']} gave it back to the queue, which uses no retry{reason.replace('not counted, ', '')}"
     return f"{attempt['state']} on {attempt['host']}{reason}"

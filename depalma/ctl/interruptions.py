@@ -66,9 +66,10 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False) -> Itera
 
 def _goes_on(jobs: Sequence[int]) -> str:
     listed = ",".join(map(str, jobs))
+    subject = f"job {listed} continues" if len(jobs) == 1 else "the jobs continue"
     return (
-        f"{f'job {listed} goes' if len(jobs) == 1 else 'the jobs go'} on; to get back: depalmactl wait {listed}, "
-        f"or depalmactl logs -f {jobs[0]}; to stop: depalmactl cancel {listed}"
+        f"{subject}; to get back: depalmactl wait {listed}, or depalmactl logs -f {jobs[0]}; "
+        f"to stop: depalmactl cancel {listed}"
     )
 
 
@@ -83,7 +84,9 @@ def _cancel(session: CliSession, job: int) -> None:
             taken = True
             wait_for(session, job)
     except KeyboardInterrupt:
-        how = "is being cancelled" if taken else "may still be running, because no master has confirmed the cancellation"
+        how = (
+            "is being cancelled" if taken else "may still be running, because no master has confirmed the cancellation"
+        )
         _say(f"job {job} {how}; see: depalmactl show {job}")
 
 

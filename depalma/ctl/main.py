@@ -76,7 +76,7 @@ COMMANDS = {
 #: Released commands that another one has taken over. They keep working, but the help does not list them.
 #: The text of each entry is what to type today.
 OLDER_COMMANDS = {
-    "explain": Entry("commands.jobs:explain", "why"),
+    "explain": Entry("commands.why:explain", "why"),
     "queue": Entry("commands.search:queue", "jobs --waiting"),
     "search": Entry("commands.search:search", "jobs"),
     "tail": Entry("commands.logs:tail", "logs -n"),

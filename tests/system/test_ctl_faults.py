@@ -101,7 +101,7 @@ def test_what_waits_bears_a_time_without_any_master(fresh_cluster: Callable[...,
             read_lines(following, bool)
             cluster.kill("m1")
             for each in (running, waiting, following):
-                read_errors(each, lambda line: "no master answers; asking for up to 300 s" in line)
+                read_errors(each, lambda line: "no master answers; trying for up to 300 s" in line)
             refused = subprocess.run([*COMMAND, "jobs"], env=environment, capture_output=True, text=True, check=False)
             assert refused.returncode == 4
             cluster.restart("m1")
@@ -358,4 +358,4 @@ def test_run_goes_on_on_another_host_when_its_agent_dies(
         assert second[-2:] != first[-2:]
         assert running.wait(60) == 0
         assert running.stderr is not None
-        assert "attempt 1 is over (lost on" in running.stderr.read()
+        assert "attempt 1 has ended (lost on" in running.stderr.read()

@@ -65,7 +65,7 @@ def test_run_follows_retries(ctl: Ctl) -> None:
     script = "echo attempt $DEPALMA_ATTEMPT; test $DEPALMA_ATTEMPT = 8"  # so quick that some end unseen
     done = ctl("run", "--retries", "7", "--", "sh", "-c", script)
     assert done.stdout == "".join(f"attempt {number}\n" for number in range(1, 9))
-    assert "attempt 1 is over (failed on" in done.stderr
+    assert "attempt 1 has ended (failed on" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_logs_follow_to_the_end_and_through_tasks(ctl: Ctl) -> None:
 
 def test_logs_of_what_has_not_started(ctl: Ctl) -> None:
     job = ctl("submit", "-q", "--hold", "--", "true").stdout.strip()
-    assert f"{job}.0 has not started (held)" in ctl("logs", f"{job}.0", code=1).stderr
+    assert f"{job}.0 has not started; -f waits" in ctl("logs", f"{job}.0", code=1).stderr
     ctl("cancel", "-q", job)
 
 

@@ -63,7 +63,7 @@ def test_output_is_followed_through_deaths_and_its_end_outlives_the_host(
     begin = followed.removesuffix(written(2))
     assert written(1).startswith(begin)
     assert len(begin.splitlines()) >= 30
-    assert "attempt 1 is over (lost on" in said
+    assert "attempt 1 has ended (lost on" in said
     assert "attempt 2 follows" in said
 
     second = json.loads(ctl("show", f"{job}.0", "-o", "json").stdout)["host"]

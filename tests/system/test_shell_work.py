@@ -153,7 +153,7 @@ def test_retry_brings_back_what_waited(call: Call) -> None:
 def test_what_usage_says_to_ask_for_is_enough(call: Call) -> None:
     program = ["--", sys.executable, "-c", "data = b'x' * 100 * 2**20; open('f', 'wb').write(data[:2**21])"]
     call("run --name fit --memory 70M", *program, code=137)
-    assert "--memory ended a task" in call("usage fit").stderr
+    assert "hit its --memory" in call("usage fit").stderr
     call("run --name fit", *program)
     for target in ("last", "last.0"):
         assert re.search(r"CPU time .*\nPeak memory +1\d\d.* MiB\nDisk +2.0 MiB", call("show", target).stdout)

@@ -36,7 +36,7 @@ _COLUMNS = (
     examples=("depalmactl audit --since 7d -o csv > week.csv", "depalmactl audit --person bob --action task.exec"),
 )
 @click.option("--since", type=PAST, metavar="TIME", help="Start at this time: 7d, 03:00, 2026-11-27.")
-@click.option("--until", type=PAST, metavar="TIME", help="Before then.")
+@click.option("--until", type=PAST, metavar="TIME", help="Stop at this time.")
 @click.option("--person", metavar="NAME", help="Show only what this user did.")
 @click.option("--action", metavar="TEXT", help="Show only actions that start with this: job.cancel, host, user.")
 @OUTPUT_WITH_CSV

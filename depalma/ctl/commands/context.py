@@ -46,8 +46,12 @@ def context() -> None:
         "depalmactl context add home http://127.0.0.1:7070 --token-file ./token --use",
     ),
 )
-@click.option("--token-file", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Read your token from this file.")
-@click.option("--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Trust this CA certificate for https.")
+@click.option(
+    "--token-file", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Read your token from this file."
+)
+@click.option(
+    "--ca", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Trust this CA certificate for https."
+)
 @click.option("--use", is_flag=True, help="Make it the current context.")
 @click.argument("name", type=normalised, metavar="NAME")
 @click.argument("masters", metavar="URL,URL,…")
@@ -67,7 +71,7 @@ def context_add(
     if token_path and os.name == "posix" and Path(token_path).stat().st_mode & 0o044:
         session.warn(f"other users may read your token; to prevent that: chmod 600 {shlex.quote(token_path)}")
     current = known.current == name
-    _show_changed(session, name, f"context {name} added" + (", and current" if current else ""))
+    _show_changed(session, name, f"context {name} added" + (" and selected" if current else ""))
 
 
 @context.command("use", examples=("depalmactl context use lab",))

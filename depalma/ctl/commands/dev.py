@@ -45,11 +45,14 @@ _PREVIOUS = "previous-context"
     default="3",
     show_default=True,
     metavar="N",
-    help="1, 3 or 5.",
+    help="Start 1, 3 or 5 masters.",
 )
 @click.option("--agents", type=Whole(0, 1000), default=2, show_default=True, metavar="N", help="Start this many hosts.")
 @click.option(
-    "--slots", type=Whole(1), metavar="N", help="Give each host this many slots (default: the hosts share this machine's CPUs)."
+    "--slots",
+    type=Whole(1),
+    metavar="N",
+    help="Give each host this many slots (default: the hosts share this machine's CPUs).",
 )
 @click.option(
     "--dir",

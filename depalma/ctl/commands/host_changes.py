@@ -36,10 +36,16 @@ def _labels(_ctx: click.Context, _parameter: click.Parameter, entries: Sequence[
     return labels
 
 
-_GROUPS = click.option("--group", "groups", multiple=True, metavar="GROUP", help="Put it in this group. May be repeated.")
-_LABELS = click.option("--label", "labels", multiple=True, metavar="K=V", callback=_labels, help="A label; repeatable.")
+_GROUPS = click.option(
+    "--group", "groups", multiple=True, metavar="GROUP", help="Put it in this group. May be repeated."
+)
+_LABELS = click.option(
+    "--label", "labels", multiple=True, metavar="K=V", callback=_labels, help="Set a label. May be repeated."
+)
 _PRIORITY = click.option("--priority", type=int, metavar="N", help="Tasks go to hosts of the highest priority first.")
-_SLOTS = click.option("--slots", type=Whole(0), metavar="N", help="Run this many tasks at once (0: let the agent decide).")
+_SLOTS = click.option(
+    "--slots", type=Whole(0), metavar="N", help="Run this many tasks at once (0: let the agent decide)."
+)
 _GPUS = click.option("--gpus", type=Whole(0), metavar="N", help="Offer this many GPUs (0: let the agent count them).")
 _RESOURCES = click.option(
     "--resource",
@@ -129,7 +135,9 @@ def host_add(
     callback=owner_fields,
     help="Set a field of its owner policy (see docs/configuration.md). May be repeated.",
 )
-@click.option("--person", metavar="NAME", help="Let this user drain and pause it, and set its owner policy. '' means nobody.")
+@click.option(
+    "--person", metavar="NAME", help="Let this user drain and pause it, and set its owner policy. '' means nobody."
+)
 @click.option("--no-owner", is_flag=True, help="Remove its owner policy.")
 @_RESOURCES
 @_NAME
@@ -192,7 +200,9 @@ def host_set(
         "depalmactl host remove h9 --force          # the machine is gone, or must be free now",
     ),
 )
-@click.option("--force", is_flag=True, help="Remove it even if tasks run there. They are stopped and run again elsewhere.")
+@click.option(
+    "--force", is_flag=True, help="Remove it even if tasks run there. They are stopped and run again elsewhere."
+)
 @_NAME
 @click.pass_obj
 def host_remove(session: CliSession, name: str, force: bool) -> None:

@@ -100,7 +100,7 @@ def host_show(session: CliSession, name: str) -> None:
         ("Reason", view.get("reason")),
         *(("Problem", text) for text in _problems(view) if text not in view["reason"]),
         ("Moves at", moment(view["deadline_at"]) if view.get("deadline_at") else None),
-        *([("Person", view["person"])] if view.get("person") else []),
+        *([("User", view["person"])] if view.get("person") else []),
         ("Owner", _owner_rules(view)),
         ("Slots", slots(view["running"], view["slots"])),
         ("Resources", _resources(view)),
@@ -177,6 +177,6 @@ def ps(session: CliSession, job: str | None) -> None:
     if not session.structured:
         still = {row["task"]: row["suspended"] for row in answer["processes"] if row["suspended"]}
         for task, reason in still.items():
-            session.narrate(f"{clean(task)} stands still: {clean(reason)}")
+            session.narrate(f"{clean(task)} is suspended: {clean(reason)}")
     if answer["missing"]:
         session.warn(f"not shown: {clean(listed(answer['missing']))} did not answer in time")

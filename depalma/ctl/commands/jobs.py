@@ -9,13 +9,12 @@ from typing import Any
 
 import click
 
-from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands import search
 from depalma.ctl.option_values import Parsed, Whole
 from depalma.ctl.render.job_table import STATES, progress, show_job_rows
-from depalma.ctl.render.output import is_read_by_person, print_json, show_value
-from depalma.ctl.render.text_format import clean, outage_text  # noqa: F401
+from depalma.ctl.render.output import is_read_by_person, print_json
+from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.time_options import PAST
 
@@ -189,23 +188,3 @@ def _print_change(session: CliSession, row: dict[str, Any]) -> None:
     else:
         name = clean(row["name"])
         click.echo(f"{time.strftime('%H:%M:%S')}  {row['id']:>6}  {row['state']:<10} {progress(row):<12} {name}")
-
-
-# ---------------------------------------------------------------- explain, cancel
-
-
-@command("explain", examples=("depalmactl explain 42", "depalmactl explain 42.7", "depalmactl explain last -o json"))
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
-@click.pass_obj
-def explain(session: CliSession, target: ids.Target) -> None:
-    """Say why a job or a task waits, why it ran where it ran, or why it ended as it did."""
-    job, task = target
-    if task is None:
-        answer = session.get(f"/v1/jobs/{job}/explain")
-    else:
-        answer = session.get(f"/v1/tasks/{ids.job_id(session, job)}.{task}/explain")
-    if session.structured:
-        show_value(session, answer, [], key="lines")
-    else:
-        for line in answer["lines"]:
-            click.echo(clean(line))

@@ -66,7 +66,9 @@ def order() -> None:
 def order_show(session: CliSession) -> None:
     """Show the settings of the scheduling policy."""
     view = session.get("/v1/order")
-    ageing = f"a low priority may start one task after it has waited for {view['age_s']:g} s" if view["age_s"] else "off"
+    ageing = (
+        f"a low priority may start one task after it has waited for {view['age_s']:g} s" if view["age_s"] else "off"
+    )
     lines = [
         ("Half-life", f"usage halves every {view['half_life_s']:g} s"),
         ("Ageing", ageing),
@@ -203,7 +205,12 @@ def order_share(session: CliSession, user: str, weight: float) -> None:
 
 @order.command("set", examples=("depalmactl order set --half-life 6h", "depalmactl order set --age 0"))
 @click.option("--half-life", type=DURATION, metavar="TIME", help="Past use counts half after this time (default: 1d).")
-@click.option("--age", type=DURATION, metavar="TIME", help="Let a low priority start one task after waiting this long; 0 means never (default: 1h).")
+@click.option(
+    "--age",
+    type=DURATION,
+    metavar="TIME",
+    help="Let a low priority start one task after waiting this long; 0 means never (default: 1h).",
+)
 @click.pass_context
 def order_set(ctx: click.Context, half_life: float | None, age: float | None) -> None:
     """Change how past use and waiting time affect the order of jobs."""
@@ -216,4 +223,4 @@ def order_set(ctx: click.Context, half_life: float | None, age: float | None) ->
     session.send("PATCH", "/v1/order", body)
     if session.structured:
         show_value(session, body, [], key="half_life_s")
-    session.narrate("order: changed")
+    session.narrate("changed the scheduling policy")

@@ -21,6 +21,7 @@ from depalma.ctl.render.failed_tasks import failure_details, failure_line, failu
 from depalma.ctl.render.job_details import Lines, asked_lines, progress_lines, reported_number, use_lines
 from depalma.ctl.render.job_table import STATES, running_time
 from depalma.ctl.render.output import Column, Row, is_read_by_person, plain_table, show_rows, show_value
+from depalma.ctl.render.projects import project_lines
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
 from depalma.model.exit_words import cause_of
@@ -124,7 +125,7 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
     if not session.structured:
         where = working_directories.directories_of(session, view["id"])
         show_value(session, view, _filled([*_job_lines(view, where), *_most_used(session, view)]), key="id")
-        notes = [*failure_report(session, view), *working_directories.notes(view, where)]
+        notes = [*failure_report(session, view), *working_directories.notes(session, view, where)]
         if notes:
             click.echo("\n".join(["", *notes]))
         if not tasks:
@@ -185,6 +186,7 @@ def _filled(lines: Lines) -> Lines:
 def _job_lines(job: Row, directories: Row | None) -> Lines:
     tasks = job["tasks"]
     counts = [f"{tasks[state]:,} {state}" for state in tasks if state != "total" and tasks[state]]
+    project = (job.get("asked") or {}).get("project")
     submitter = job.get("submitted_by")
     return [
         ("Job", job["id"]),
@@ -197,7 +199,8 @@ def _job_lines(job: Row, directories: Row | None) -> Lines:
         ("User", job["user"]),
         ("Submitted by", submitter if submitter != job["user"] else None),
         ("Command" if job["kind"] == "command" else "Function", job.get("command_line") or job.get("command")),
-        ("Directory", directories and working_directories.place(directories["cwd"], directories["submit_dir"])),
+        ("Directory", directories and working_directories.place_of(job, directories)),
+        *project_lines(project),
         *asked_lines(job),
         *use_lines(job),
         ("Priority", job["priority"] or None),

@@ -42,7 +42,7 @@ def failure_report(session: CliSession, job: Row) -> list[str]:
                 examples = listed(f"{one['task']} {clean(one['argument'] or '')[:60]}".strip() for one in others)
                 more = ", …" if group["count"] > len(group["examples"]) else ""
                 lines.append(
-                    f"  alike     {count(group['count'], 'task')} on {listed(group['hosts'])}; also {examples}{more}"
+                    f"  same in   {count(group['count'], 'task')} on {listed(group['hosts'])}; also {examples}{more}"
                 )
     if not lines:
         lines, untold = _told(job["failure"]), untold - 1

@@ -6,11 +6,17 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from depalma.ctl.render.projects import missing_module_notes
 from depalma.ctl.render.text_format import clean, count, listed, size
 from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]
 SCRATCH = "a scratch directory"
+_NOT_IN_SCRATCH = (
+    f"{SCRATCH} begins empty: --project . sends this directory along, --input FILE sends one file, "
+    "and --cwd . runs the job in this directory if the hosts share it"
+)
+_NOT_IN_SNAPSHOT = "a project is sent without the files that .gitignore or .depalmaignore list; --input FILE adds one"
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
 
 
@@ -25,24 +31,33 @@ def place(cwd: str, submit_dir: str) -> str:
     return clean(f"{submit_dir} (on hosts that do not share it: {SCRATCH})" if submit_dir else cwd or SCRATCH)
 
 
+def place_of(job: Row, directories: Row) -> str:
+    """Returns where the tasks of a job run."""
+    return "a snapshot of its project" if _has_snapshot(job) else place(directories["cwd"], directories["submit_dir"])
+
+
+def _has_snapshot(job: Row) -> bool:
+    return "source" in ((job.get("asked") or {}).get("project") or {})
+
+
 def files_text(left: Row) -> str:
     """Returns `a, b and 3 more (2 KiB)`."""
     more = left["count"] - len(left["names"])
     return f"{clean(listed(left['names']))}{f' and {more:,} more' if more else ''} ({size(left['size_bytes'])})"
 
 
-def notes(job: Row, directories: Row | None) -> list[str]:
-    """Returns where the tasks of a job ran, and which files and processes they left behind."""
+def notes(session: CliSession, job: Row, directories: Row | None) -> list[str]:
+    """Returns what a failed job lacked, where its tasks ran, and which files and processes they left behind."""
     if directories is None:
         return []
-    lines = []
+    lines = missing_module_notes(session, job)
     failure = job.get("failure") or {}
     if hosts := directories["not_shared_by"]:
         why = f"{clean(directories['submit_dir'])} is not shared, or tasks may not write to it"
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(f"{SCRATCH} begins empty: --project . sends this directory along, --input FILE sends one file, and " "--cwd . runs the job here if the hosts share this directory")
+        lines.append(_NOT_IN_SNAPSHOT if _has_snapshot(session.get(f"/v1/jobs/{job['id']}")) else _NOT_IN_SCRATCH)
     for task, left in directories["first_tasks"].items():
         lines.append(f"task {task} left in its scratch directory: {files_text(left)}")
     if more := directories["tasks_with_files"] - len(directories["first_tasks"]):
@@ -63,5 +78,5 @@ def notes(job: Row, directories: Row | None) -> list[str]:
 def tell_directories(session: CliSession, job: Row) -> None:
     """Prints the notes of a job that has ended."""
     if not session.quiet:
-        for line in notes(job, directories_of(session, job["id"])):
+        for line in notes(session, job, directories_of(session, job["id"])):
             session.narrate(line)

@@ -33,5 +33,5 @@ def test_refused(kind: click.ParamType[Any], text: str) -> None:
 
 
 def test_a_task_where_whole_jobs_are_meant() -> None:
-    with pytest.raises(click.BadParameter, match="is a task; this takes whole jobs"):
+    with pytest.raises(click.BadParameter, match="is a task, but this command takes whole jobs"):
         ids.JOBS.convert("42.7", None, None)

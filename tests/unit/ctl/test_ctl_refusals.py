@@ -52,7 +52,7 @@ def test_a_cluster_that_is_named_wrongly_is_wrong_usage(words: list[str], said: 
         (["--timeout", "x", "jobs"], "'--timeout': 'x' is not a number"),
         (["host", "set", "h1", "--slots", "x"], "'--slots': 'x' is not a whole number, 0 or more"),
         (["jobs", "--limit", "0"], "'--limit': '0' is not a whole number, 1 or more"),
-        (["submit", "--array", "0-99999999999", "--", "true"], "'0-99999999999' has 100,000,000,000 tasks; allowed: "),
+        (["submit", "--array", "0-99999999999", "--", "true"], "'0-99999999999' has 100,000,000,000 tasks, but "),
         (["order", "quota", "user", "ann", "slots=nan"], "'slots=nan' is not WHAT=NUMBER, such as"),
         (["order", "quota", "user", "ann", f"memory={'9' * 400}"], "' is not WHAT=NUMBER, such as"),
         (["submit", "--memory", "9" * 400, "--", "true"], "' is not a size (such as 500M or 1.5G)"),
@@ -70,7 +70,7 @@ def test_jobs_of_several_states_are_asked_for_with_commas(closed: str) -> None:
     assert ctl(*base, "jobs", "--state", "running,failed").exit_code == 4
     result = ctl(*base, "jobs", "--state", "running,faild")
     assert result.exit_code == 2
-    assert "'faild' given; allowed: held, blocked, " in result.stderr
+    assert "'faild' is not a state; choose from: held, blocked, " in result.stderr
 
 
 def test_options_may_stand_behind_the_job_that_gets_tasks(closed: str) -> None:
