@@ -52,6 +52,7 @@ COMMANDS = {
     "Your setup": {
         "dev": Entry("commands.dev:dev", "Start a small cluster on this machine"),
         "context": Entry("commands.context:context", "Choose which cluster to use"),
+        "data": Entry("commands.data:data", "Upload and manage data sets for your jobs"),
         "whoami": Entry("commands.users:whoami", "Show your user name and role"),
         "slurm": Entry("slurm.commands:slurm", "Install sbatch, squeue and Slurm's other commands"),
         "completion": Entry("commands.completion:completion", "Set up Tab completion for your shell"),

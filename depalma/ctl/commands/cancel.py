@@ -76,4 +76,4 @@ def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> li
 def _say_cancelled(session: CliSession, names: Sequence[object], what: str) -> None:
     show_ids(session, names)
     if names:
-        session.narrate(f"cancelled {what}{'s' if len(names) > 1 else ''} {listed(names, limit=10)}")
+        session.narrate(f"{what}{'s' if len(names) > 1 else ''} {listed(names, limit=10)} cancelled")

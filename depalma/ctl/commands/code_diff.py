@@ -14,7 +14,9 @@ _COLORS = {"+": "green", "-": "red", "@": "cyan"}
 
 
 @command("diff", examples=("depalmactl code diff 12", "depalmactl code diff 12 --from 7 -o name"))
-@click.option("--from", "earlier", type=Whole(0), metavar="INDEX", help="Compare with this entry (default: the previous one).")
+@click.option(
+    "--from", "earlier", type=Whole(0), metavar="INDEX", help="Compare with this entry (default: the previous one)."
+)
 @click.argument("index", type=Whole(1), metavar="INDEX")
 @click.pass_obj
 def code_diff(session: CliSession, index: int, earlier: int | None) -> None:

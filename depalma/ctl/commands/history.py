@@ -92,6 +92,8 @@ def rewind(session: CliSession, at: float, host: str | None) -> None:
         click.echo()
         show_rows(session, found["tasks"], _TASK_COLUMNS, key="id")
         if host is None and found["running"] > len(found["tasks"]):
-            session.narrate(f"these are {len(found['tasks'])} of {count(found['running'], 'task')}; --host shows others")
+            session.narrate(
+                f"these are {len(found['tasks'])} of {count(found['running'], 'task')}; --host shows others"
+            )
     for note in found["notes"]:
         session.warn(clean(note))

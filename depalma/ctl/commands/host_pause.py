@@ -123,7 +123,11 @@ def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None
     examples=("depalmactl host pause", "depalmactl host pause --for 2h", "depalmactl host pause h1 --dir /srv/agent"),
 )
 @click.option(
-    "--for", "for_s", type=DURATION, metavar="TIME", help="End the pause after this time (default: wait for `host unpause`)."
+    "--for",
+    "for_s",
+    type=DURATION,
+    metavar="TIME",
+    help="End the pause after this time (default: wait for `host unpause`).",
 )
 @_DIR
 @_REMOTE

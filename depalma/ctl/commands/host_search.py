@@ -28,7 +28,9 @@ _COLUMNS = (
 @click.option("--state", metavar="STATES", help="List only hosts in these states, separated by commas.")
 @click.option("--group", metavar="GROUP", help="List only the hosts of this group.")
 @click.option("--person", metavar="NAME", help="List only the workstations of this user.")
-@click.option("--sort", metavar="KEY", help="Sort by name, state, slots, running, cpu or memory. A minus reverses the order.")
+@click.option(
+    "--sort", metavar="KEY", help="Sort by name, state, slots, running, cpu or memory. A minus reverses the order."
+)
 @click.option("--limit", type=Whole(1, 1_000), default=1_000, show_default=True, metavar="N", help="List at most N.")
 @click.argument("words", nargs=-1, metavar="[WORD]...")
 @click.pass_obj

@@ -177,6 +177,6 @@ def ps(session: CliSession, job: str | None) -> None:
     if not session.structured:
         still = {row["task"]: row["suspended"] for row in answer["processes"] if row["suspended"]}
         for task, reason in still.items():
-            session.narrate(f"{clean(task)} is suspended: {clean(reason)}")
+            session.narrate(f"task {clean(task)} is paused: {clean(reason)}")
     if answer["missing"]:
         session.warn(f"not shown: {clean(listed(answer['missing']))} did not answer in time")

@@ -22,7 +22,12 @@ from depalma.ctl.spec.job_options import login_name
     ),
 )
 @click.option(
-    "--valid", "valid_s", type=DURATION, default=3600.0, metavar="T", help="Keep the invitation valid for this time (default: 1h)."
+    "--valid",
+    "valid_s",
+    type=DURATION,
+    default=3600.0,
+    metavar="T",
+    help="Keep the invitation valid for this time (default: 1h).",
 )
 @click.argument("name", metavar="HOST")
 @click.pass_obj

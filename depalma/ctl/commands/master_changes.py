@@ -31,7 +31,9 @@ if TYPE_CHECKING:
               help="Take address and ports from this cluster file.")  # fmt: skip
 @click.option("--host", metavar="HOST", help="The other masters reach it at this name or address.")
 @click.option("--port", type=int, metavar="PORT", help="Its API listens on this port (default: 7070).")
-@click.option("--raft-port", type=int, metavar="PORT", help="It listens for other masters on this port (default: 7071).")
+@click.option(
+    "--raft-port", type=int, metavar="PORT", help="It listens for other masters on this port (default: 7071)."
+)
 @click.option("--wait", "wait_s", type=DURATION, default="60s", metavar="TIME", show_default=True,
               help="Give it this long to catch up. If it takes longer, nothing is changed.")  # fmt: skip
 @click.pass_obj

@@ -97,7 +97,9 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
 )
 @_FILE
 @click.option("--secrets", "all_secrets", is_flag=True, help="Also replace the tokens and the CA of hosts.")
-@click.option("--force", is_flag=True, help="Do it even if a master is down or agents are too old. They will need `cluster up`.")
+@click.option(
+    "--force", is_flag=True, help="Do it even if a master is down or agents are too old. They will need `cluster up`."
+)
 @click.pass_obj
 def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> None:
     """Replace the CA and the masters' certificates in a running cluster.

@@ -65,7 +65,9 @@ def snapshot() -> None:
 )
 @click.argument("file", type=_FILE, metavar="FILE")
 @click.option("--blobs", is_flag=True, help="Include the blobs: code archives, large arguments and results.")
-@click.option("--for-others", is_flag=True, help="Leave out everything that may be secret. Such a file cannot be restored.")
+@click.option(
+    "--for-others", is_flag=True, help="Leave out everything that may be secret. Such a file cannot be restored."
+)
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.pass_obj
 def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: bool) -> None:
@@ -133,7 +135,9 @@ def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) 
     finally:
         stream.close()
     if got != wanted:
-        raise failures.Failure(f"the download of {path} broke off after {got} of {wanted} bytes; try again", code="broken_off")
+        raise failures.Failure(
+            f"the download of {path} broke off after {got} of {wanted} bytes; try again", code="broken_off"
+        )
     return got
 
 

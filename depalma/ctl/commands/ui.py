@@ -29,7 +29,9 @@ from depalma.errors import Rejected
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the link instead of opening a browser.")
 @click.option("--tunnel", is_flag=True, help="Serve the web UI by plain HTTP on 127.0.0.1, until interrupted.")
-@click.option("--port", type=Whole(1, 65_535), metavar="PORT", help="Open the tunnel on this port (default: any free one).")
+@click.option(
+    "--port", type=Whole(1, 65_535), metavar="PORT", help="Open the tunnel on this port (default: any free one)."
+)
 @click.argument("page", default="", metavar="[PAGE]")
 @click.pass_obj
 def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int | None) -> None:

@@ -31,10 +31,20 @@ def _end(expires_at: float | None) -> str:
 _ROLES = click.Choice(("viewer", "user", "admin"))
 _NAME = click.argument("name", metavar="NAME", callback=_not_empty)
 _VALID = click.option(
-    "--valid", "valid_s", type=DURATION, default="365d", show_default=True, metavar="TIME", help="Keep the token valid for this time."
+    "--valid",
+    "valid_s",
+    type=DURATION,
+    default="365d",
+    show_default=True,
+    metavar="TIME",
+    help="Keep the token valid for this time.",
 )
 _FOR = click.option(
-    "--for", "submits_for", metavar="NAME,…", callback=_names, help="Allow this user to submit jobs for these other users."
+    "--for",
+    "submits_for",
+    metavar="NAME,…",
+    callback=_names,
+    help="Allow this user to submit jobs for these other users.",
 )
 _COLUMNS = (
     Column("NAME", lambda row: row["name"]),

@@ -72,7 +72,7 @@ def wait_and_print(
             tasks = view["tasks"]
             done = tasks["total"] - tasks["queued"] - tasks["running"]
             raise failures.Failure(
-                f"job {job} has not ended after {duration(limit_s)} ({done} of {tasks['total']} tasks done); it continues",
+                f"job {job} has not ended after {duration(limit_s)} ({done} of {tasks['total']} done); it continues",
                 exit_code=failures.WAIT_TIMED_OUT,
                 code="wait_timed_out",
             )

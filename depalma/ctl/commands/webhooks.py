@@ -82,13 +82,34 @@ def _filters(function: F) -> F:
     """Adds the options that select the events of a webhook."""
     for option in (
         click.option("--keep", type=Whole(1), metavar="N", help="Keep the latest N events, delivered or not."),
-        click.option("--user", "users", multiple=True, metavar="USER", help="Send only events of this user's jobs. May be repeated."),
-        click.option("--tag", "tags", multiple=True, metavar="TAG", help="Send only events of jobs with this tag. May be repeated."),
         click.option(
-            "--job", "jobs", type=Whole(1), multiple=True, metavar="ID", help="Send only events of this job. May be repeated."
+            "--user",
+            "users",
+            multiple=True,
+            metavar="USER",
+            help="Send only events of this user's jobs. May be repeated.",
         ),
         click.option(
-            "--event", "kinds", multiple=True, metavar="KIND", help="Send these events: job.finished, task.*, or * for all. May be repeated."
+            "--tag",
+            "tags",
+            multiple=True,
+            metavar="TAG",
+            help="Send only events of jobs with this tag. May be repeated.",
+        ),
+        click.option(
+            "--job",
+            "jobs",
+            type=Whole(1),
+            multiple=True,
+            metavar="ID",
+            help="Send only events of this job. May be repeated.",
+        ),
+        click.option(
+            "--event",
+            "kinds",
+            multiple=True,
+            metavar="KIND",
+            help="Send these events: job.finished, task.*, or * for all. May be repeated.",
         ),
     ):
         function = option(function)
@@ -213,7 +234,9 @@ def webhook_remove(session: CliSession, name: str) -> None:
         "depalmactl webhook replay ci --from 131 --skip    # leave out 130, which it always refuses",
     ),
 )
-@click.option("--from", "from_id", type=Whole(0), required=True, metavar="ID", help="Start with the event that has this id.")
+@click.option(
+    "--from", "from_id", type=Whole(0), required=True, metavar="ID", help="Start with the event that has this id."
+)
 @click.option("--skip", is_flag=True, help="Skip undelivered events before ID.")
 @_NAME
 @click.pass_obj
@@ -231,7 +254,13 @@ def webhook_replay(session: CliSession, name: str, from_id: int, skip: bool) -> 
 
 @webhook.command("test", examples=("depalmactl webhook test ci",))
 @click.option(
-    "--wait", "wait_s", type=DURATION, default="10s", show_default=True, metavar="TIME", help="Wait this long for the delivery."
+    "--wait",
+    "wait_s",
+    type=DURATION,
+    default="10s",
+    show_default=True,
+    metavar="TIME",
+    help="Wait this long for the delivery.",
 )
 @_NAME
 @click.pass_obj

@@ -30,6 +30,7 @@ def asked_lines(job: Row) -> Lines:
         ("Gang", _gang(asked.get("gang", 0))),
         ("Retries", asked.get("retries") or None),
         ("Inputs", inputs),
+        ("Data", listed(f"{data['name']} (version {data['version']})" for data in asked.get("data", ()))),
         ("Outputs", shlex.join(asked.get("outputs", ()))),
         ("Runs after", listed(map(_dependency, job.get("after") or ()), limit=10)),
         ("Needed by", listed((f"job {other}" for other in job.get("dependents") or ()), limit=10)),
@@ -63,6 +64,8 @@ def _gang(tasks: int) -> str | None:
 
 def _dependency(after: Row) -> str:
     when = after.get("when", "ok")
+    if after.get("files"):
+        return f"job {after['job']} (with its output files)"
     return f"job {after['job']}" + ("" if when == "ok" else f" ({when})")
 
 

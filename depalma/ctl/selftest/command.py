@@ -38,7 +38,9 @@ _COLUMNS = (
 @click.option("--end-leader", is_flag=True, help="Kill the leader. This needs three or more healthy masters.")
 @click.option("--end-agent", metavar="HOST", help="Kill the agent of this host, if it runs no other work.")
 @click.option("-f", "--file", type=_FILE, metavar="FILE", help="Test the cluster of this file, and kill over ssh.")
-@click.option("-F", "--ssh-config", type=_FILE, metavar="FILE", help="Use this ssh configuration file instead of your own.")
+@click.option(
+    "-F", "--ssh-config", type=_FILE, metavar="FILE", help="Use this ssh configuration file instead of your own."
+)
 @click.option(
     "--wait", "wait_s", type=Seconds(min=1), default=60.0, metavar="S", show_default=True,
     help="Give each step this many seconds.",

@@ -65,7 +65,9 @@ def _requeue(lab: Lab, ids: str) -> None:
         if any(row.state in ACTIVE for row in rows):
             lab.act_on_running("requeue", [row.task for row in rows if row.is_on_host], by=lab.user)
         elif len(rows) < job.view["tasks"]["total"] or not lab.session.run(calls.change("retry", [job.id])):
-            raise ValueError(f"{text} has already finished; a finished job can be requeued only as a whole, if it failed")
+            raise ValueError(
+                f"{text} has already finished; a finished job can be requeued only as a whole, if it failed"
+            )
 
 
 def _control(lab: Lab, action: str, ids: str) -> None:
