@@ -184,7 +184,9 @@ class Master:
             certificates=self._files,
             on_fatal=self.fail,
         )
-        self.blobs = BlobService.for_master(config, secrets, master_id, BlobStore(directory / "blobs"), self.trust)
+        self.blobs = BlobService.for_master(
+            config, secrets, master_id, BlobStore(directory / "blobs"), self.trust, lambda: self.machine.state
+        )
         grace_s = max(config.settings.blob_grace_s, 3 * config.settings.lease_s * (1 + config.settings.lease_margin))
         self._blob_upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest_version, grace_s)
         self.audit = AuditArchive(directory / "audit", self.blobs)
@@ -356,7 +358,7 @@ class Master:
         if self.state.masters:
             self._masters_changed()
         # All restored jobs; the API is not running yet, so nobody waits for their changes.
-        self._blob_upkeep.referenced.changed(self.state.changes.jobs)
+        self.blobs.referenced.changed(self.state.changes.jobs)
         self.state.changes.jobs.clear()
         self.audit.take(self.state.changes.audited, restored=self.state.changes.restored)
         self.state.changes.audited.clear()
@@ -394,6 +396,7 @@ class Master:
         for task in self._background_tasks:
             task.cancel()
         self._leader_services.end()
+        self.blobs.hosts.close()
         self.event_loop_lag.stop()
         if self._listener is not None:
             await self._listener.close()
@@ -417,6 +420,7 @@ class Master:
         self._leader_services.end()
         # New services each time: what an earlier leadership knew about agents is out of date.
         self._leader_services = LeaderServices(self)
+        self.blobs.set_leadership(leads, self.sessions.orders.data_locations)
         if leads:
             log.info("master %s leads in term %d", self.master_id, term)
             self._leader_services.begin()
@@ -425,7 +429,7 @@ class Master:
     def _applied(self, applied_index: int) -> None:
         changes = self.machine.drain_changes()
         self.notifier.publish(_keys(changes))
-        self._blob_upkeep.referenced.changed(changes.jobs)
+        self.blobs.referenced.changed(changes.jobs)
         self.audit.take(changes.audited, restored=changes.restored)
         self.archive.take(changes.forgotten)
         self.history.changed(changes.jobs)
@@ -433,6 +437,7 @@ class Master:
             self._masters_changed()
         if self.replica.is_leader:
             self._leader_services.changed(changes)
+            self.blobs.hosts.hosts_changed(changes.hosts)
 
     def _masters_changed(self) -> None:
         where = urls(self.state, self.config)

@@ -28,6 +28,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_directory import ReportJournal, empty_directory
+from depalma.agent.files.blob_link import BlobLink
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.disk_space import Ballast, write_problem
 from depalma.agent.files.output_tails import OutputTails
@@ -222,7 +223,17 @@ class Agent:
     def _make_data_transfer(self) -> None:
         """Makes the parts that fetch code and inputs for tasks, and upload their results."""
         max_blob_bytes = self._settings.max_blob_bytes
-        self._blobs = BlobTransfer(self._root, self._http, self._finder.ordered, max_blob_bytes, self._trust)
+        self._blobs = BlobTransfer(
+            self._root,
+            self._http,
+            self._finder.ordered,
+            self._settings.host_data_bytes,
+            self._trust,
+            in_use=self._core.uses_blob,
+            on_evicted=lambda digest: self.deliver(ev.Evicted(digest)),
+            has_sandboxes=(self._root / "people").exists,
+        )
+        self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust)
         self._staging = StagingDirectory(self._root, max_blob_bytes, in_use=self._inheritance is not None)
         self._code_reconciler = self._make_code_reconciler()
         tails = OutputTails(self._runner.output, self._blobs)
@@ -265,6 +276,7 @@ class Agent:
             self._clean_up_forever(),
             self._session.send_heartbeats(),
             self._session.run(),
+            self._blob_link.run(),
             self._code_reconciler.watch(),
             self._owner_watch.watch(),
             self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
@@ -632,6 +644,7 @@ class Agent:
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
+                self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 notes = AgentNotes(self._runner.socket_name, frame)
                 self._link.send(("identity", {"notes": msgspec.msgpack.encode(notes)}))

@@ -30,7 +30,9 @@ from depalma.api.routes import (
     archived_jobs,
     attachments,
     audit,
+    blob_hosts,
     blobs,
+    chunks,
     cluster,
     code,
     data_sets,
@@ -104,6 +106,8 @@ ROUTES: tuple[Route, ...] = (
     *exec.ROUTES,
     *result_streams.ROUTES,
     *blobs.ROUTES,
+    *chunks.ROUTES,
+    *blob_hosts.ROUTES,
     *attachments.ROUTES,
     *environments.ROUTES,
     *code.ROUTES,
@@ -242,7 +246,7 @@ async def _serve(api: Api, route: Route, request: web.Request, handler: Handler)
         leader = await api.leader()
         if leader != api.services.master_id:
             _check_may_forward(api, route, request, leader)
-            return await api.forwarder.forward(request, leader, write=route.mode is Mode.WRITE)
+            return await api.forwarder.forward(request, leader, write=route.mode is Mode.WRITE, raw=route.raw_body)
     if route.mode is Mode.READ:
         if not stale:
             await api.services.barrier()

@@ -18,6 +18,7 @@ from depalma.api.route import PUBLIC_BODY_BYTES
 from depalma.api.services import Services
 from depalma.leader.known_masters import urls
 from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.manifests import MAX_MANIFEST_BYTES
 from depalma.model.protocol import HOST_HEADER
 from depalma.model.wire import SESSION_HEADER
 from depalma.request_trace import RequestTrace, noting
@@ -37,6 +38,8 @@ _PASSED_ON = (
     "Depalma-Seen",
     SESSION_HEADER,
     "Idempotency-Key",
+    "Range",
+    "User-Agent",
 )
 #: Response headers that belong to one connection, or that this server sets itself.
 _OWN = frozenset(
@@ -76,7 +79,9 @@ class Forwarder:
         """Returns the shared client session."""
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=15)
-            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False, trace_configs=[noting()])
+            self._session = aiohttp.ClientSession(
+                connector=connector, auto_decompress=False, trace_configs=[noting()], skip_auto_headers=["User-Agent"]
+            )
         return self._session
 
     def client_address(self, request: web.Request) -> str:
@@ -91,14 +96,14 @@ class Forwarder:
     def _signed(self, address: str) -> str:
         return f"{address} {proof(self._services.secrets.raft_secret, f'forwarded {address}')}"
 
-    async def forward(self, request: web.Request, leader: str, *, write: bool) -> web.StreamResponse:
-        """Returns the leader's response.
+    async def forward(self, request: web.Request, leader: str, *, write: bool, raw: bool = False) -> web.StreamResponse:
+        """Returns the leader's response. `raw`: the body is a manifest or chunks, which have their own limit.
 
         Errors: Problem no_leader (nothing was changed), outcome_unknown (a write may have been applied).
         """
         services = self._services
         limit_bytes = services.config.settings.max_body_bytes if SERVED.get().permission.roles else PUBLIC_BODY_BYTES
-        body = await read_body(request, limit_bytes)
+        body = await read_body(request, MAX_MANIFEST_BYTES if raw else limit_bytes)
         base = urls(services.machine.state, services.config).get(leader)
         if base is None:
             raise Problem(

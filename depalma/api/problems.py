@@ -47,6 +47,7 @@ STATUS: dict[str, int] = {
     "internal": 500,
     "no_leader": 503,
     "no_majority": 503,
+    "blob_unreachable": 503,
     "outcome_unknown": 503,
     "rights_changed": 503,
     "disk_full": 507,

@@ -10,6 +10,7 @@ import asyncio
 import msgspec
 
 from depalma import items
+from depalma.api.caller import CALLER
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
@@ -59,6 +60,7 @@ async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Pay
     _check_payload(payload, "arguments")
     try:
         if payload.digest:
+            await blobs.readers.check(CALLER.get(), payload.digest)
             found = await blobs.items_count(payload.digest)
         else:
             found = items.count(payload.inline)
@@ -98,15 +100,15 @@ async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> P
 
 
 async def require_blob(digest: str, size_bytes: int, field: str, blobs: BlobService) -> int:
-    """Returns the blob's size once a majority of masters has it; `size_bytes` must be 0 or that size.
+    """Returns the blob's size once it is durable, if the caller may read it; `size_bytes` must be 0 or that size.
 
     Errors: Problem bad_field, unknown_blob; NoMajority.
     """
     try:
-        await blobs.ensure_majority(digest)
+        await blobs.readers.check(CALLER.get(), digest)
+        size = await blobs.ensure_majority(digest)
     except UnknownBlob as error:
         raise Problem("unknown_blob", f"{field}: {error}") from None
-    size = blobs.store.size(digest) or 0
     if size_bytes not in (0, size):
         raise bad_field(f"{field}.size_bytes", size_bytes, f"the blob's size ({size}), or leave it out")
     return size

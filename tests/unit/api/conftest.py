@@ -120,7 +120,9 @@ class OneMaster:
         self.notifier = ChangeNotifier()
         self.rates = Rates(time.monotonic)
         self.event_loop_lag = EventLoopLag()
-        self.blobs = BlobService.for_master(self.config, SECRETS, "m1", BlobStore(directory / "blobs"))
+        self.blobs = BlobService.for_master(
+            self.config, SECRETS, "m1", BlobStore(directory / "blobs"), state=lambda: self.state
+        )
         self.audit = AuditArchive(directory / "audit", self.blobs)
         limits = ArchiveLimits(settings.archive_days, settings.archive_bytes)
         self.archive = JobArchive("m1", directory, limits, lambda: self.state, self.blobs, lambda jobs: None)
