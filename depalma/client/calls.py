@@ -161,7 +161,9 @@ def stored(
     if prepared.stdin:
         payloads["stdin"] = yield from store(prepared.stdin)
     if prepared.inputs:
-        payloads["inputs"] = Payload(digest=(yield from upload(prepared.inputs)), size_bytes=len(prepared.inputs))
+        from depalma.client.task_archives import upload_inputs  # loads tarfile
+
+        payloads["inputs"] = yield from upload_inputs(prepared.inputs)
     return msgspec.structs.replace(prepared.spec, **payloads)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict, Unpack
 
 import msgspec
 
@@ -12,6 +12,7 @@ from depalma.client import calls, functions, specs
 from depalma.client.core import ClientCore, core_of
 from depalma.client.functions import Function
 from depalma.client.job import JobHandle
+from depalma.client.job_inputs import split_inputs
 from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
@@ -26,6 +27,15 @@ if TYPE_CHECKING:
 _WHENS = ("ok", "fail", "any")
 
 
+class _Named(NamedTuple):
+    """A `Dependency` on a job of the same graph."""
+
+    job: str
+    when: Any = "ok"
+    each: bool = False
+    files: str = ""
+
+
 class GraphError(DepalmaError, ValueError):
     """A graph that cannot be submitted, and why."""
 
@@ -35,7 +45,7 @@ class JobGraph:
     to that job, also if it is added later."""
 
     def __init__(self) -> None:
-        self._jobs: dict[str, tuple[PreparedJob, list[tuple[str, str, bool]]]] = {}
+        self._jobs: dict[str, tuple[PreparedJob, list[_Named]]] = {}
 
     def command(
         self,
@@ -59,7 +69,7 @@ class JobGraph:
         calls = functions.one_call_each(items)
         return self._add(name, specs.function_job(fn, calls, options=options_left), dependencies)
 
-    def _add(self, name: str, prepared: PreparedJob, dependencies: list[tuple[str, str, bool]]) -> str:
+    def _add(self, name: str, prepared: PreparedJob, dependencies: list[_Named]) -> str:
         if name in self._jobs:
             raise GraphError(f"{name}: there are two jobs of this name")
         self._jobs[name] = prepared, dependencies
@@ -135,7 +145,7 @@ def specs_of(document: object) -> dict[str, PreparedJob]:
         raise GraphError(f"{keys or 'nothing'} given; allowed: one key, jobs, with a job under each name")
     if not document["jobs"]:
         raise GraphError("jobs: none given; allowed: one or more")
-    prepared_jobs: dict[str, tuple[PreparedJob, list[tuple[str, str, bool]]]] = {}
+    prepared_jobs: dict[str, tuple[PreparedJob, list[_Named]]] = {}
     for name, entry in document["jobs"].items():
         if not isinstance(name, str) or not isinstance(entry, dict):
             raise GraphError(f"{name!r}: allowed: a name, and under it a mapping with command")
@@ -182,9 +192,9 @@ def _with_id_lists(where: str, given: object, names: Mapping[str, object]) -> li
     return found
 
 
-def _split(name: str, options: dict[str, Any]) -> tuple[list[tuple[str, str, bool]], dict[str, Any]]:
-    """Returns the dependencies within the graph (name, when, each), and the options without them."""
-    dependencies: list[tuple[str, str, bool]] = []
+def _split(name: str, options: dict[str, Any]) -> tuple[list[_Named], dict[str, Any]]:
+    """Returns the dependencies within the graph, and the options without them."""
+    dependencies: list[_Named] = []
     for option in ("after", "after_each"):
         given = options.pop(option, ())
         others = []
@@ -195,26 +205,36 @@ def _split(name: str, options: dict[str, Any]) -> tuple[list[tuple[str, str, boo
                     raise GraphError(
                         f"{name}: {option}: {one!r} given; allowed: a name, or NAME:ok, NAME:fail, NAME:any"
                     )
-                dependencies.append((normalised(text), when, option == "after_each"))
+                dependencies.append(_Named(normalised(text), when, option == "after_each"))
             else:
                 others.append(one)
         if others:
             options[option] = others
+    try:
+        options["inputs"], sources = split_inputs(options.get("inputs"))
+    except ValueError as error:
+        raise GraphError(f"{name}: {error}") from error
+    for source in sources:
+        if source.job.isdecimal():
+            options["inputs"].append(f"job:{source.job}={source.directory}")
+        else:
+            dependencies.append(_Named(normalised(source.job), files=source.directory))
     options.setdefault("name", name)
     return dependencies, options
 
 
-def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[tuple[str, str, bool]]]]) -> dict[str, PreparedJob]:
+def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> dict[str, PreparedJob]:
     """Returns the jobs with the names in their dependencies replaced by positions. Errors: GraphError."""
     positions = {normalised(name): -1 - position for position, name in enumerate(prepared_jobs)}
     if len(positions) < len(prepared_jobs):
         raise GraphError(f"two of the names {list(prepared_jobs)!a} are the same but for how their accents are coded")
     jobs = {}
     for name, (prepared, dependencies) in prepared_jobs.items():
-        missing = next((other for other, _, _ in dependencies if other not in positions), None)
-        if missing is not None:
-            raise GraphError(f"{name}: after: there is no {missing!r} in the graph; allowed: {', '.join(positions)}")
-        after = tuple(Dependency(positions[other], when, each) for other, when, each in dependencies)  # type: ignore[arg-type]
+        for other in dependencies:
+            if other.job not in positions:
+                where = f"{name}: {'inputs' if other.files else 'after'}"
+                raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
+        after = [Dependency(positions[other.job], other.when, other.each, other.files) for other in dependencies]
         spec = msgspec.structs.replace(prepared.spec, after=(*prepared.spec.after, *after))
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs

@@ -15,7 +15,7 @@ from depalma.client.core import core_of
 from depalma.client.futures import R
 from depalma.client.job_results import JobResults
 from depalma.client.methods.jobs import JobHandleMethods
-from depalma.client.task_outcome import error_of, unpack_outputs, value_of
+from depalma.client.task_outcome import error_of, value_of
 from depalma.errors import DepalmaError
 from depalma.model import FINAL_STATES, JobView
 from depalma.model.wire import TaskResult
@@ -87,7 +87,9 @@ class TaskHandle(TaskOutcome):
     def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Returns the directory with the files that the task was asked to keep: `folder`, which must be new or empty,
         or a new temporary one. Errors: Rejected (no_outputs), ArchiveError, FileExistsError."""
-        return unpack_outputs(self._core.run(calls.output_files(self.id)), folder)
+        from depalma.client.task_archives import fetch_outputs  # loads tarfile
+
+        return self._core.run(fetch_outputs(self.id, folder))
 
 
 class JobHandle(JobHandleMethods, Caller, Generic[R]):
@@ -166,7 +168,11 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
 
         `directory` must be new or empty. Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
         """
-        return unpack_outputs(self._run(self._checkpoint_files(index)), directory)
+        from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
+
+        if index is None:
+            index, _ = self._run(self._indices())
+        return self._run(fetch_checkpoint(f"{self.id}.{index}", directory))
 
     # ------------------------------------------------------------ what is known
 
