@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import NamedTuple
 
-from depalma.model.jobs import MAX_TASKS
+from depalma.model.jobs import MAX_TASKS, JobSpec
 
 #: An array with gaps lists each of its indices in the job, which every host of it gets.
 MAX_LISTED_INDICES = 10_000
@@ -23,6 +24,11 @@ class Array(NamedTuple):
     max_running: int = 0  #: 0 = no limit
     #: Only if there are gaps. The tasks are then numbered from 0, and each gets one of these as its index.
     indices: tuple[int, ...] = ()
+
+
+def indices_of(spec: JobSpec) -> Sequence[int]:
+    """Returns the index of each task that a job is submitted with."""
+    return spec.indices or range(spec.first_index, spec.first_index + spec.count)
 
 
 def parse_array(text: str) -> Array:

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -15,9 +14,10 @@ from typing import Any, NamedTuple
 from packaging.utils import canonicalize_name
 
 from depalma.client.project.cache import WatchedFiles
+from depalma.client.project.credentials import public_url
 from depalma.client.project.request import ProjectError
 from depalma.files import yaml_files
-from depalma.files.package_files import PackageProblem
+from depalma.files.package_files import PackageProblem, run_tool
 from depalma.model.environments import Platform
 from depalma.model.projects import CondaPackage
 
@@ -66,7 +66,9 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
         if platform.conda_name in packages or not platform.libc.startswith("glibc"):
             continue
         records = _solve_for(platform, channels, specs)
-        packages[platform.conda_name] = tuple(CondaPackage(one["url"], one.get("sha256") or "") for one in records)
+        packages[platform.conda_name] = tuple(
+            CondaPackage(_unmasked(one["url"], channels), one.get("sha256") or "") for one in records
+        )
         for record in records:
             if record["name"] == "python":
                 python = ".".join(record["version"].split(".")[:2])
@@ -78,6 +80,13 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
     return CondaSolution(packages, python, provided, pip)
 
 
+def _unmasked(url: str, channels: list[str]) -> str:
+    """micromamba prints stars for the password and the token of a channel, and a download needs the real ones."""
+    subdirectory, name = url.split("/")[-2:]
+    candidates = (f"{channel.rstrip('/')}/{subdirectory}/{name}" for channel in channels)
+    return next((one for one in candidates if public_url(one) == public_url(url)), public_url(url))
+
+
 def _texts(given: object, file: Path, key: str) -> list[str]:
     if not isinstance(given, list) or not all(isinstance(one, str) for one in given):
         raise ProjectError(f"{file}: '{key}' must be a list of names, but has {given!r}")
@@ -85,24 +94,17 @@ def _texts(given: object, file: Path, key: str) -> list[str]:
 
 
 def _solve_for(platform: Platform, channels: list[str], specs: list[str]) -> list[dict[str, Any]]:
-    variables = {**os.environ, "CONDA_OVERRIDE_GLIBC": platform.libc.split()[1]}
+    variables = {"CONDA_OVERRIDE_GLIBC": platform.libc.split()[1]}
     with tempfile.TemporaryDirectory() as temporary:
         # A file, because other users can read a command line, and a channel may have a token. JSON is YAML.
         file = Path(temporary, "environment.yml")
         file.write_text(json.dumps({"channels": [*channels, "nodefaults"], "dependencies": specs}))
-        words = ["create", "--dry-run", "--json", "--yes", "--platform", platform.conda_name]
+        words = [micromamba_program(), "create", "--dry-run", "--yes", "--platform", platform.conda_name]
         words += ["--prefix", f"{temporary}/unused", "--file", str(file)]
-        done = subprocess.run(
-            [micromamba_program(), *words], env=variables, stdin=subprocess.DEVNULL, capture_output=True, check=False
-        )
-    try:
-        answer = json.loads(done.stdout)
-    except ValueError:
-        answer = {}
-    if done.returncode or not answer.get("success"):
-        problems = answer.get("solver_problems") or [
-            entry.get("message", "") for entry in answer.get("log_history", ())
-        ]
-        raise PackageProblem("\n".join(problems) or done.stderr.decode(errors="replace").strip())
+        try:
+            answer = json.loads(run_tool(*words, "--json", variables=variables))
+        except PackageProblem:
+            run_tool(*words, variables=variables)  # This fails too, and only without --json does it say why.
+            raise
     records: list[dict[str, Any]] = answer.get("actions", {}).get("LINK", [])
     return records

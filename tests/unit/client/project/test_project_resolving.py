@@ -1,0 +1,283 @@
+"""Every source of packages becomes the same kind of environment, by the real uv and micromamba."""
+
+from __future__ import annotations
+
+import json
+import sys
+import tomllib
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from depalma.client.project.cache import Resolution, cache_entry
+from depalma.client.project.fetching import Fetcher
+from depalma.client.project.lock import read_lock
+from depalma.client.project.request import ProjectError, ProjectRequest, layered, request_of, script_metadata
+from depalma.client.project.resolving import resolve
+from depalma.errors import ConfigError
+from depalma.model.environments import ClusterNeeds, Platform, PlatformNeeds
+from tests.support.user_projects import (
+    PASSWORD,
+    PYTHON,
+    commit_all,
+    library,
+    make_wheel,
+    package_index,
+    pyproject,
+    uv,
+    uv_variables,
+    write,
+)
+
+PLATFORMS = [Platform("x86_64", "glibc 2.36"), Platform("aarch64", "glibc 2.31")]
+OLD_APPLE = {"apple": "1.0", "pie": "1.0"}
+
+
+@pytest.fixture
+def index(tmp_path):
+    with package_index(tmp_path / "index") as url:
+        yield url
+
+
+@pytest.fixture(autouse=True)
+def root(index, tmp_path, monkeypatch) -> Path:
+    for name, value in uv_variables(index, tmp_path / "cache").items():
+        monkeypatch.setenv(name, value)
+    root = tmp_path / "my lab"
+    root.mkdir()
+    monkeypatch.chdir(root)
+    return root
+
+
+def resolved(request: ProjectRequest | None = None) -> Resolution:
+    request = request or request_of(".")
+    with cache_entry(request) as entry:
+        return resolve(request, entry, PLATFORMS)
+
+
+def versions(resolution: Resolution) -> dict[str, str]:
+    return {one["name"]: one["version"] for one in tomllib.loads(resolution.environment.pylock).get("packages", ())}
+
+
+def fetched(resolution: Resolution, *, hosts_reach_it: bool) -> set[str]:
+    with cache_entry(request_of(".")) as entry:
+        fetcher = Fetcher(request_of("."), resolution, entry, print)
+        assert PASSWORD not in str(fetcher.question())
+        unreachable = () if hosts_reach_it else fetcher.question().urls
+        return set(
+            fetcher.fetch(ClusterNeeds(tuple(PlatformNeeds(*one, unreachable, False) for one in PLATFORMS))).files
+        )
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"pyproject.toml": pyproject("lab", "pie", "apple<2", "window; os_name == 'nt'")},
+        {"pyproject.toml": pyproject("lab", "apple<2") + "[dependency-groups]\ndev = ['pie']\ndocs = ['window']"},
+        {"pyproject.toml": pyproject("lab", "Pie", "apple<2").replace("\n", "\r\n").encode("utf-8-sig")},
+        {"pyproject.toml": "[tool.ruff]\n", "requirements.txt": "pie\napple==1.0"},
+        {"requirements.txt": "pie\r\napple == 1.0\r\n".encode("utf-16")},
+        {
+            "requirements.txt": "-r more/a.txt  # all\n",
+            "more/a.txt": "# für Jörg\npie\n-c b.txt".encode("latin-1"),
+            "more/b.txt": "apple<2",
+        },
+    ],
+)
+def test_a_project_without_a_lock_is_resolved_and_left_as_it_was(files, root):
+    before = set(write(root, files).rglob("*"))
+    resolution = resolved()
+
+    assert (versions(resolution), resolution.python, resolution.package_count) == (OLD_APPLE, PYTHON, 2)
+    assert set(root.rglob("*")) == before
+    write(root, {"train.py": "print(1)"})
+    assert resolution.is_current()
+    write(root, {list(files)[-1]: "# changed"})
+    assert not resolution.is_current()
+
+
+def test_a_lock_decides_the_versions_and_a_stale_one_is_refused(root, monkeypatch):
+    uv(write(root, {"pyproject.toml": pyproject("lab", "pie")}), "lock", "--upgrade-package", "apple==1.0")
+    uv(root, "export", "-o", "pylock.toml")
+    assert versions(resolved()) == OLD_APPLE
+    assert resolved(request_of("pylock.toml")).environment == resolved().environment
+
+    write(root, {"pyproject.toml": pyproject("lab", "pie", "dough")})
+    monkeypatch.setenv("UV_FROZEN", "1")
+    with pytest.raises(ProjectError, match=r"uv\.lock is out of date.*`uv lock`"):
+        resolved()
+
+
+def test_added_packages_keep_the_versions_of_the_project_where_they_can(root):
+    write(root, {"requirements.txt": "apple==1.0"})
+    assert versions(resolved(request_of(".", ["pie"]))) == OLD_APPLE
+    assert versions(resolved(request_of(".", ["pie,apple>=2,<3"]))) == {"apple": "2.0", "pie": "1.0"}
+    assert versions(resolved(request_of(None, ["apple"]))) == {"apple": "2.0"}
+
+
+def test_a_script_names_its_own_packages(root):
+    metadata = script_metadata("#!/bin/python\n# /// script \n# dependencies = [\n#\n#  'pie', 'apple<2']\n# ///\n")
+    assert versions(resolved(ProjectRequest(packages_from=str(root / "a.py"), script_metadata=metadata))) == OLD_APPLE
+    with pytest.raises(ProjectError, match="last line"):
+        script_metadata("# /// script\n# dependencies = []\nimport apple\n")
+
+
+def test_installed_takes_exactly_what_the_environment_has(root, tmp_path):
+    prefix = str(tmp_path / "env")
+    uv(root, "venv", "--python", sys.executable, prefix)
+    uv(
+        root,
+        "pip",
+        "install",
+        "--python",
+        prefix,
+        "--no-deps",
+        "pie",
+        "-e",
+        str(write(tmp_path / "tools", library("tools"))),
+    )
+    resolution = resolved(request_of("installed")._replace(caller_prefix=prefix))
+
+    assert versions(resolution) == {"pie": "1.0"}
+    assert [package.name for package in resolution.own_packages] == ["tools"]
+    uv(root, "pip", "install", "--python", prefix, "apple")
+    assert not resolution.is_current()
+
+
+def test_a_member_of_a_workspace_uses_the_lock_of_the_workspace(root):
+    write(root, {"pyproject.toml": "[tool.uv.workspace]\nmembers = ['*']\n"})
+    write(root / "app", library("app", "core", more="[tool.uv.sources]\ncore = {workspace = true}"))
+    write(root / "core", library("core", "pie"))
+    uv(root, "lock", "--upgrade-package", "apple==1.0")
+    resolution = resolved(request_of("app"))
+
+    assert versions(resolution) == OLD_APPLE
+    assert [(one.directory, one.import_paths) for one in resolution.own_packages] == [
+        (str(root / name), ("src",)) for name in ("app", "core")
+    ]
+    write(root / "core", library("core"))
+    assert not resolution.is_current()
+
+
+def test_repositories_and_local_wheels_become_files_of_the_job(root, tmp_path):
+    commit_all(write(tmp_path / "forked", library("forked")))
+    wheel = make_wheel(root / "vendor", "bought", "3.0")
+    write(root, {"requirements.txt": f"./vendor/{wheel.name}\nforked @ git+file://{tmp_path}/forked"})
+    resolution = resolved()
+
+    assert set(resolution.local_files) == {wheel.name, "forked-1.0-py3-none-any.whl"}
+    assert tmp_path.name not in resolution.environment.pylock
+    assert resolved().environment == resolution.environment
+
+
+def test_the_client_fetches_for_each_platform_only_if_hosts_cannot(root, tmp_path):
+    tags = [f"py3-none-manylinux_2_17_{machine}" for machine in ("x86_64", "aarch64", "s390x")]
+    wheels = [make_wheel(tmp_path / "index/fast", "fast", "1.0", tag=tag).name for tag in tags]
+    write(root, {"requirements.txt": "fast\ndough"})
+    resolution = resolved()
+
+    assert fetched(resolution, hosts_reach_it=True) == set()
+    assert fetched(resolution, hosts_reach_it=False) == {*wheels[:2], "dough-1.0.tar.gz", "dough-1.0-py3-none-any.whl"}
+
+
+@pytest.mark.parametrize("place", ["url", "variable in url", "named index", "netrc"])
+def test_credentials_are_used_here_and_are_not_in_the_environment(place, root, tmp_path, monkeypatch):
+    with package_index(tmp_path / "private", private=True) as url:
+        monkeypatch.setenv("UV_INDEX_MY_LAB_USERNAME", "ann")
+        monkeypatch.setenv("UV_INDEX_MY_LAB_PASSWORD", PASSWORD)
+        login = {"url": f"ann:{PASSWORD}@", "variable in url": "ann:${UV_INDEX_MY_LAB_PASSWORD}@"}.get(place, "")
+        write(root, {"requirements.txt": f"--extra-index-url {url.replace('//', f'//{login}')}\napple"})
+        if place == "named index":
+            write(
+                root, {"pyproject.toml": pyproject("lab", "apple") + f"[[tool.uv.index]]\nname='my-lab'\nurl='{url}'"}
+            )
+        if place == "netrc":
+            write(tmp_path, {"netrc": f"machine 127.0.0.1 login ann password {PASSWORD}\n"})
+            monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+        resolution = resolved()
+
+        assert url in resolution.environment.pylock
+        assert PASSWORD.encode() not in msgspec.json.encode(resolution.environment)
+        assert fetched(resolution, hosts_reach_it=False) == {"apple-2.0-py3-none-any.whl"}
+
+
+@pytest.mark.parametrize(
+    ("files", "words"),
+    [
+        ({"requirements.txt": "apple==7"}, "no version of apple==7"),
+        ({"requirements.txt": "apple=1.0"}, "`requirements.txt`"),
+        ({"requirements.txt": "-r gone.txt"}, "gone.txt, which does not exist"),
+        ({"requirements.txt": "window"}, "window 1.0 has no wheel"),
+        ({"pyproject.toml": "[project"}, "pyproject.toml is not valid TOML"),
+        ({"pyproject.toml": pyproject("lab").encode("utf-16")}, "save it as UTF-8"),
+        ({"pyproject.toml": pyproject("lab"), ".python-version": "3.9"}, "asks for Python 3.9"),
+        ({"pylock.toml": "lock-version = '1.0'\npackages = [3]"}, "cannot be read"),
+        ({"environment.yml": "name: lab"}, "needs a list of packages"),
+    ],
+)
+def test_a_mistake_is_named(files, words, root):
+    write(root, files)
+    with pytest.raises(ConfigError) as caught:
+        fetched(resolved(), hosts_reach_it=True)
+    assert words in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("files", "python"),
+    [
+        ({".python-version": "# ours\r\n3.12.1\r\n".encode("utf-16")}, "3.12.1"),
+        ({".venv/pyvenv.cfg": "version_info = 3.13.2\n"}, "3.13"),
+        ({"pyproject.toml": pyproject("lab").replace(">=3.11", "==3.10.*")}, "3.10"),
+    ],
+)
+def test_the_project_chooses_its_python(files, python, root):
+    write(root, files)
+    assert resolved().python == python
+
+
+def test_a_lock_with_groups_gives_its_default_groups(root):
+    markers = {"a": "'default' in dependency_groups", "b": "'docs' in dependency_groups or 'gpu' in extras"}
+    text = "lock-version = '1.0'\ndefault-groups = ['default']\n"
+    text += "".join(f'[[packages]]\nname = "{name}"\nmarker = "{marker}"\n' for name, marker in markers.items())
+    assert [package["name"] for package in read_lock(text, root, "3.12", "pylock.toml")] == ["a"]
+
+
+def test_packages_add_up_until_a_job_wants_no_project():
+    client = {"project": ".", "packages": ["dask[array,bag]"]}
+    assert layered(client, {"packages": "a, b"}) == {"project": ".", "packages": ("dask[array,bag]", "a", "b")}
+    assert request_of(**layered(client, {"project": False})) is None
+
+
+@pytest.mark.long
+def test_conda_is_solved_for_each_platform_and_pip_adds_only_the_rest(root, index, tmp_path, monkeypatch):
+    monkeypatch.setenv("MAMBA_ROOT_PREFIX", str(tmp_path / "mamba"))
+    offered = {
+        "linux-64": ["python 3.12.1"],
+        "linux-aarch64": ["python 3.12.2"],
+        "noarch": ["apple 1.0 python", "pip 24 python"],
+    }
+    for platform, packages in offered.items():
+        records = {
+            f"{name}-{version}-0.conda": {
+                "name": name,
+                "version": version,
+                "build": "0",
+                "build_number": 0,
+                "depends": needs,
+                "sha256": "0" * 64,
+            }
+            for name, version, *needs in map(str.split, packages)
+        }
+        write(tmp_path / "index/t/secret/lab" / platform, {"repodata.json": json.dumps({"packages.conda": records})})
+    text = f"name: lab\nchannels: [{index}/t/secret/lab]\ndependencies:\n- apple\n- pip:\n  - pie\n"
+    write(root, {"environment.yml": text.encode("utf-16")})
+    resolution = resolved()
+
+    assert (resolution.python, versions(resolution)) == ("3.12", {"pie": "1.0"})
+    assert f"{index}/lab/linux-aarch64/python-3.12.2-0.conda" in str(resolution.environment.conda["linux-aarch64"])
+    assert "secret" not in str(resolution.environment)
+    assert "/t/secret/" in resolution.private_urls[f"{index}/lab/noarch/apple-1.0-0.conda"]
+    write(root, {"environment.yml": text.replace("- apple", "- pear")})
+    with pytest.raises(ProjectError, match="pear"):
+        resolved()

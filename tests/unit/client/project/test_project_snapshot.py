@@ -1,0 +1,73 @@
+"""Which files go into the snapshot of a project."""
+
+from __future__ import annotations
+
+import os
+import random
+import stat
+from pathlib import Path
+
+import pytest
+
+from depalma.client.project.request import ProjectError
+from depalma.client.project.snapshot import GitFacts, Snapshot, git_facts
+from tests.support.user_projects import commit_all, git, write
+
+
+def sent(root: Path) -> set[str]:
+    return {found.name for found in Snapshot(root).files if not stat.S_ISDIR(found.status.st_mode)}
+
+
+def test_gitignore_files_leave_out_what_git_does(tmp_path):
+    chance = random.Random(1)
+    directories = ["", "a/", "b/", "a/a/", "a/b/", "a/b/a/", "b/c d/"]
+    write(tmp_path, {directory + name: "" for directory in directories for name in ("x.py", "y1.log", "#z", "é")})
+    git(tmp_path, "init")
+    parts = ["a", "a", "b", "c d", "*", "**", "*.py", "*.l[a-o]g", "x.??", "\\#z", "é", "[!a]*", "y[[:digit:]].*"]
+
+    def pattern() -> str:
+        body = "/".join(chance.choices(parts, k=chance.choice([1, 1, 2, 3])))
+        return chance.choice(["", "", "!"]) + chance.choice(["", "/"]) + body + chance.choice(["", "", "/", " "])
+
+    for _ in range(150):
+        files = {name: "\n".join(pattern() for _ in range(4)) for name in (".gitignore", "a/.gitignore")}
+        write(tmp_path, files)
+        assert sent(tmp_path) == set(git(tmp_path, "ls-files", "-zo", "--exclude-standard").split("\0")[:-1]), files
+
+
+def test_secrets_and_environments_stay_at_home(tmp_path):
+    secrets = [".env", "conf/Server.PEM", "credentials.json", "secrets/db.yaml"]
+    kept = {".env.example", "secrets.py", "tokenizer.json", "env/grid.py", ".project-root"}
+    write(tmp_path, dict.fromkeys([*secrets, *kept, ".ssh/config", "py12/pyvenv.cfg", "a/__pycache__/b.pyc"], ""))
+
+    assert sent(tmp_path) == kept
+    assert set(Snapshot(tmp_path).secrets) == {*secrets, ".ssh"}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
+def test_depalmaignore_has_the_last_word(encoding, tmp_path):
+    write(tmp_path, dict.fromkeys([".env", "a.bin", "b.bin", "Bücher/a"], ""))
+    rules = {".gitignore": "*.bin\r\n.*ignore\r\n", ".depalmaignore": "!.env\r\n!a.bin\r\nBücher/\r\n"}
+    write(tmp_path, {name: text.encode(encoding) for name, text in rules.items()})
+    assert sent(tmp_path) == {".env", "a.bin"}
+
+
+def test_the_repository_around_a_project_counts_unless_it_ignores_the_project(tmp_path):
+    write(tmp_path, {".gitignore": "/lab/a\n", ".git/info/exclude": "b", "lab/a": "", "lab/b": "", "lab/c": ""})
+    assert sent(tmp_path / "lab") == {"c"}
+    write(tmp_path, {".gitignore": "*"})
+    assert sent(tmp_path / "lab") == {"a", "b", "c"}
+
+
+def test_a_forgotten_data_set_is_refused_by_name(tmp_path):
+    write(tmp_path, {"train.py": "", "images/all.tar": ""})
+    os.truncate(tmp_path / "images/all.tar", 40 << 30)
+    with pytest.raises(ProjectError, match=r"(?s)too large.*40(\.0)? GiB  images/.*\.depalmaignore.*data add"):
+        Snapshot(tmp_path)
+
+
+def test_git_tells_the_commit_and_whether_there_are_changes(tmp_path):
+    assert git_facts(write(tmp_path, {"a": ""})) == GitFacts()
+    commit = commit_all(tmp_path)
+    assert git_facts(tmp_path) == GitFacts(commit, is_dirty=False)
+    assert git_facts(write(tmp_path, {"new.py": ""})) == GitFacts(commit, is_dirty=True)
