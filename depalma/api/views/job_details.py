@@ -61,4 +61,5 @@ def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
             and foreign_load.allowed(offer.slots, offer.foreign, least) < host.used + job.request.slots
         ):
             withheld[name] = "other programs use its CPUs"
+    withheld |= api.services.sessions.environments.failed_hosts(job.request.environment)
     return withheld | dict(api.services.sessions.review.pauses.hosts_of(job.id))

@@ -101,7 +101,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     waits, offers = job.queued > 0, api.services.free_capacity()
     forecast = Forecast(None, "it has no task that waits")
     review = api.services.sessions.review
-    failing = review.pauses.hosts_of(job.id)
+    failing = review.pauses.hosts_of(job.id) | api.services.sessions.environments.failed_hosts(job.request.environment)
     offers = {name: offer for name, offer in offers.items() if name not in failing}
     if waits:
         forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)

@@ -12,7 +12,7 @@ from depalma.model.job_views import HostObstacle, Obstacle
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.queries.placement_reasons import fit_of
-from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.eligibility import may_start, misfit
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
 
@@ -21,6 +21,7 @@ OBSTACLES = {
     "free": "fit, and have room now",
     "busy": "fit, but their CPUs are in use",
     "taken": "fit, but their memory, GPUs or resources are in use",
+    "environment": "have room, but not the job's environment yet",
     "failing": "have just failed its tasks",
     "unhealthy": "are unhealthy",
     "owner": "are used by their owners",
@@ -82,7 +83,9 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
     if not misfit(request, host, host.slots):
         if not host.has_room(request.needs, host.taken):
             return "taken"
-        return "free" if not host.used or slots - host.used >= request.slots else "busy"
+        if host.used and slots - host.used < request.slots:
+            return "busy"
+        return "free" if may_start(request, host, host.slots) else "environment"
     if request.on_host and request.on_host != host.name:
         return "host"
     if request.group and request.group not in host.groups:

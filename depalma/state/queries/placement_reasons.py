@@ -13,6 +13,7 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
 from depalma.state.queries.deadlocks import deadlock_lines
+from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queries.queue_position import limit_text, position_lines, reached_limits
 from depalma.state.queue.dependencies import waiting_for
@@ -92,7 +93,7 @@ def waiting_reason(state: ClusterState, job: Job) -> str:
     limit = job.spec.max_running
     if limit and len(job.running) + (job.request.gang or 1) > limit:
         return limit_text(job, "the job", limit, len(job.running))
-    return "; ".join(reached.text for reached in reached_limits(state, job))
+    return "; ".join(reached.text for reached in reached_limits(state, job)) or installing_text(state, job)
 
 
 def suspended_reason(job: Job) -> str:
@@ -212,6 +213,9 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
             part = f"{figure_of(name, taken)} of {described(name, has)}"
             return f"fits, but {part} are taken, a task needs {figure_of(name, number)}"
     cpus_are = "1 CPU is" if host.slots == 1 else f"{host.slots} CPUs are"
+    if free >= weight and request.environment and request.environment not in host.environments:
+        verb = "is installing" if request.environment in host.installing else "has yet to install"
+        return f"fits, but {verb} the job's environment"
     if free >= weight:
         return f"fits, {free:g} of {cpus_are} free"
     needed = f", a task needs {weight:g}" if weight != 1 else ""
