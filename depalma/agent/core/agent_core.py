@@ -799,8 +799,11 @@ class AgentCore:
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
+        durable = attempt.job.spec.durable or report.outcome != "succeeded"  # an exception cannot be computed again
         self._actions.append(
-            ev.Upload(attempt.ref, result.digest, result.size_bytes, outputs, due, directory, attempt.commits_at_exit)
+            ev.Upload(
+                attempt.ref, result.digest, result.size_bytes, outputs, due, directory, attempt.commits_at_exit, durable
+            )
         )
         goes_on_if_committed = attempt.commits_at_exit and report.outcome == "failed"  # its checkpoint exit code
         if not (result.digest or outputs or goes_on_if_committed):

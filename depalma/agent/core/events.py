@@ -70,6 +70,7 @@ class Uploaded(Event, frozen=True):
     tail: OutputTail | None = None  #: where the end of its output is, or why it is lost
     folder: DirectoryReport | None = None
     checkpoint_problem: str = ""  #: why the checkpoint that it left was not committed
+    result: Payload | None = None  #: with the digest that the result's file has got
 
 
 class FilesStored(Event, frozen=True):
@@ -467,16 +468,16 @@ class Prepare(Action, frozen=True):
 
 
 class Upload(Action, frozen=True):
-    """Upload a result (`digest`), the files that match `outputs` and (`tail`) the end of the output; answered by
-    Uploaded."""
+    """Upload a result, the files that match `outputs` and (`tail`) the end of the output; answered by Uploaded."""
 
     attempt: AttemptRef
-    digest: str
+    digest: str  #: the provisional name of the result's file, which the worker has not hashed
     size_bytes: int
     outputs: tuple[str, ...] = ()
     tail: bool = False
     folder: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
     checkpoint: bool = False  #: commit its checkpoint directory first
+    durable: bool = True  #: False: the result stays on this host
 
 
 class KeepReports(Action, frozen=True):

@@ -67,6 +67,8 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
 
 def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> Report:
     """Returns a report with what was uploaded for it, or with why that has failed."""
+    if event.result is not None:
+        report = msgspec.structs.replace(report, result=event.result)
     if attempt.commits_at_exit:
         report = warnings.after_commit(attempt, report, event.checkpoint_problem)
     if event.error:
