@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import warnings
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol, Unpack
 
@@ -13,6 +15,7 @@ from depalma.client.http.transport import MSGPACK, Request, segment
 from depalma.client.job_results import JobResults
 from depalma.client.options import ChangeOptions
 from depalma.client.specs import JobOptions, login_name
+from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 
 
@@ -20,6 +23,15 @@ class HasId(Protocol):
     """A handle of a job."""
 
     id: int
+
+
+def _line_selection(tail: int | None, grep: str | None) -> Search | None:
+    """Checks the arguments of `logs`, and returns what to search for. Errors: ValueError."""
+    if tail is not None and (type(tail) is not int or tail < 0):
+        raise specs.bad_option("tail", tail, "a number of lines, 0 or more")
+    if grep is not None and (not isinstance(grep, str) or not grep or "\n" in grep):
+        raise specs.bad_option("grep", grep, "a text of one line")
+    return None if grep is None else Search(grep)
 
 
 def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
@@ -150,11 +162,26 @@ class JobHandleMethods:
         return (yield from calls.tasks(self.id, state))
 
     @api_method
-    def logs(self, index: int | None = None, stream: str = "stdout") -> ApiCall[str]:
-        """Returns the output of a task (default: the first); `stream` is stdout or stderr."""
+    def logs(
+        self, index: int | None = None, stream: str = "stdout", *, tail: int | None = None, grep: str | None = None
+    ) -> ApiCall[str]:
+        """Returns what a task (default: the first) has written so far. A warning says if a part is no longer kept.
+
+        - `stream` is `stdout`, `stderr`, or `both` for the two in the order of writing.
+        - `grep` keeps only the lines that contain this plain text, ignoring case.
+        - `tail` keeps only so many lines from the end.
+        """
+        search = _line_selection(tail, grep)
         if index is None:
             index, _ = yield from self._indices()
-        return (yield from calls.log(f"{self.id}.{index}", stream)).decode("utf-8", "replace")
+        return (yield from read_text(f"{self.id}.{index}", stream, tail, search, warnings.warn))
+
+    def _follower(self, index: int | None, stream: str, tail: int | None, grep: str | None) -> ApiCall[OutputFollower]:
+        search = _line_selection(tail, grep)
+        if index is None:
+            index, _ = yield from self._indices()
+        note = logging.getLogger(__name__).info
+        return OutputFollower(f"{self.id}.{index}", stream, note=note, warn=warnings.warn, tail=tail, search=search)
 
     @api_method
     def why(self) -> ApiCall[str]:
