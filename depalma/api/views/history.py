@@ -116,12 +116,13 @@ async def marks(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists what happened to hosts, masters and the code, newest first."""
     query, limit, term_now = request.query, query_integer(request, "limit", 50, least=1, most=1_000), _term_now(api)
     since, until = number_of(query, "since", 0.0), number_of(query, "until", LAST_MOMENT)
-    host, kind = text_of(query, "host"), text_of(query, "kind")
+    host, kind, without = text_of(query, "host"), text_of(query, "kind"), text_of(query, "without")
 
     def look(database: HistoryDatabase) -> MarkPage:
         elections = _elections(_terms(database, until, term_now), since, until)
         found = [mark for mark in elections if host in ("", mark.host) and mark.kind.startswith(kind)]
-        found += database.marks(since, until, limit + 1, host, kind)
+        found = [mark for mark in found if mark.kind != without]
+        found += database.marks(since, until, limit + 1, host, kind, without)
         return MarkPage(_newest_first(found)[:limit], len(found) > limit)
 
     return api.reply(request, await _read(api, look))
@@ -217,7 +218,8 @@ ROUTES = (
     Route("GET", "/v1/history", Permission.VIEW, bins, Mode.READ, "Show a period of the cluster's past in bins",
           query=_PERIOD | {"last_s", "bins"}, returns=HistoryBins),
     Route("GET", "/v1/history/marks", Permission.VIEW, marks, Mode.READ,
-          "List what happened to hosts, masters and code", query=_PERIOD | {"host", "kind", "limit"}, returns=MarkPage),
+          "List what happened to hosts, masters and code", query=_PERIOD | {"host", "kind", "without", "limit"},
+          returns=MarkPage),
     Route("GET", "/v1/history/masters", Permission.VIEW, masters, Mode.READ, "List terms, fail-overs and snapshots",
           query=READ_QUERY, returns=MastersHistory),
     Route("GET", "/v1/history/moment", Permission.VIEW, moment, Mode.READ, "Show the cluster as it was at a moment",
