@@ -57,6 +57,8 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job in which these `JobOptions` are replaced, and returns its id."""
     # A command with only these options shows what they become, also the files that have to be uploaded.
     prepared = specs.command_job(["true"], options=options)
+    if prepared.project_options:
+        raise TypeError("a copy keeps the project of its job; for another project, submit a new job")
     spec = yield from calls.stored(prepared)
     changes = {name: getattr(spec, name) for name in _fields(options) if name in JobSpec.__struct_fields__}
     answer = yield Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": changes}), MSGPACK)

@@ -5,12 +5,14 @@ The master makes the copy, since no client is ever shown the environment of a jo
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Any
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
+from depalma import items
 from depalma.api.context import Api
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
@@ -19,8 +21,10 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
-from depalma.model import JobSpec
+from depalma.model import JobSpec, Payload
+from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
 from depalma.model.job_changes import changed_spec
+from depalma.model.jobs import shown_argv
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
@@ -63,6 +67,8 @@ async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
     spec = with_normalised_names(_copy_of(job, changes))
+    if "count" in changes and "arguments" not in changes and spec.arguments is not None:
+        spec = replace(spec, arguments=await _chosen_arguments(api, job, spec, spec.arguments))
     if not api.caller.claims_names and "user" not in changes:
         spec = replace(spec, user=api.caller.name)
     return spec
@@ -72,11 +78,31 @@ def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
     """Returns the specification without what tied it to its moment: its start, its dependencies and its parent."""
     if job.total != job.spec.count and "arguments" not in changes:
         raise Problem("bad_field", f"job {job.id} got its tasks after its submission, so it cannot be copied; retry it")
+    if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:
+        raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     env = {name: value for name, value in job.spec.env.items() if name != PARENT}
     spec = replace(job.spec, after=(), hold=False, start_at=0.0, open=False)
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())
     return changed_spec(spec, changes | {"env": env | changes.get("env", {})})
+
+
+async def _chosen_arguments(api: Api, job: Job, wanted: JobSpec, packed: Payload) -> Payload:
+    """Returns the arguments of those tasks of a map whose indices the copy has."""
+    if job.spec.kind != "command" or wanted.count > MAX_LISTED_INDICES:
+        raise Problem("bad_field", f"only up to {MAX_LISTED_INDICES:,} tasks of a map of commands can be chosen")
+    known = indices_of(job.spec)
+    chosen = []
+    for index in indices_of(wanted):
+        position = bisect_left(known, index)
+        if position == len(known) or known[position] != index:
+            raise Problem("bad_field", f"job {job.id} has no task with the index {index}")
+        if packed.digest:
+            chosen.append(await api.services.blobs.item(packed.digest, position))
+        else:
+            chosen.append(items.read(packed.inline, position))
+    data = items.pack(chosen)
+    return Payload(inline=data, size_bytes=len(data))
 
 
 ROUTES = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import warnings
 from collections.abc import Iterable, Sequence
-from typing import Any, Protocol, Unpack
+from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
 import msgspec
 
@@ -17,6 +17,9 @@ from depalma.client.options import ChangeOptions
 from depalma.client.specs import JobOptions, login_name
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
+
+if TYPE_CHECKING:
+    from depalma.client.core import ClientCore
 
 
 class HasId(Protocol):
@@ -47,6 +50,8 @@ def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
 
 class JobMethods:
     """Changing submitted jobs, and schedules. Errors: Rejected (unknown_job), then nothing is changed."""
+
+    _core: ClientCore
 
     @api_method
     def cancel(self, *jobs: int | HasId) -> ApiCall[list[int]]:
@@ -128,7 +133,7 @@ class JobMethods:
         or `none`. `overlap`: `skip` leaves a tick out while the last job is not over. Errors: Rejected (name_taken,
         bad_field).
         """
-        prepared = specs.command_job(argv, cwd=cwd, indices=array, options=options)
+        prepared = self._core.with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
         body = {
             "name": name, "cron": cron, "job": (yield from calls.stored(prepared)), "zone": zone, "catch_up": catch_up,
             "overlap": overlap, "by": login_name(),
