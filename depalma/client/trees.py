@@ -33,7 +33,7 @@ def upload_packed(packer: TreePacker, former: str, progress: Progress | None) ->
     base = (yield from _open_base(packer, former)) if former else None
     manifest = packer.lay_out(base)
     try:
-        sent_bytes = yield from blobs.upload_chunks(manifest, packer.read, progress)
+        sent_bytes = yield from blobs.upload_chunks(manifest, packer.read, progress, base=former)
     except BaseIsGone:
         return (yield from upload_packed(packer, "", progress))
     return manifest.payload, sent_bytes + len(manifest.encoded)

@@ -1,6 +1,6 @@
 """Commits checkpoints: when a task asks, when it has exited, and at the intervals of its job.
 
-A commit packs the directory, uploads the archive to a majority of masters, and has the leader put its digest into the
+A commit packs the directory, makes the archive durable in the store, and has the leader put its digest into the
 log. Nothing of this is kept across a restart of the agent: a task repeats its request, and the state ignores repeats.
 """
 
@@ -12,13 +12,12 @@ import logging
 import os
 import time
 from collections.abc import Callable, Coroutine
-from pathlib import Path
 from typing import Any
 
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.files.staging import StagingDirectory, name_of
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor import output_order
@@ -186,21 +185,26 @@ class Committer:
             if not files and not attempt.argument.gang:  # in a gang, often one member writes for all
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
-                limit_bytes = self._runner.result_limit_bytes
-                digest, size_bytes = await asyncio.to_thread(directory.pack, files, archive, limit_bytes)
+                await asyncio.to_thread(directory.pack, files, archive)
                 if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
-                await self._store(attempt, archive, Checkpoint(digest, size_bytes, taken_ns, at_exit))
+                blob = await self._blobs.adopt(archive)
+                with self._blobs.cache.pinned(blob.digest):
+                    await self._store(attempt, Checkpoint(blob.digest, blob.size_bytes, taken_ns, at_exit))
+                self._blobs.spare(blob.digest)  # the task has the files themselves
+                self._blobs.cache.evict()
+            except (BlobUnavailable, OSError) as error:
+                raise CheckpointFailed(f"it cannot be stored: {error}") from error
             finally:
                 with contextlib.suppress(OSError):
                     archive.unlink()
             self._staging.note_committed(attempt.ref, directory.name, files)
 
-    async def _store(self, attempt: LocalAttempt, archive: Path, checkpoint: Checkpoint) -> None:
+    async def _store(self, attempt: LocalAttempt, checkpoint: Checkpoint) -> None:
         refusals = 0
         while True:
             lease_before = self._core.leases.until_s
-            problem = await self._blobs.offer_file(archive, checkpoint.digest, checkpoint.size_bytes)
+            problem = await self._blobs.try_upload(checkpoint.digest)
             if not problem:
                 answer = await self._ask_leader(attempt, checkpoint)
                 problem = answer.problem

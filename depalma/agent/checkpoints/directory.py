@@ -56,18 +56,15 @@ class CheckpointDirectory(NamedTuple):
                 if stat.S_ISREG(entry.status.st_mode) and _has_writer(entry.path):
                     raise NotReady(f"{entry.name!r} is still open for writing")
 
-    def pack(self, expected: Listing, target: Path, limit_bytes: int) -> tuple[str, int]:
-        """Writes an archive of exactly the files of a listing; returns its SHA-256 and size."""
-        size_bytes = sum(file.size_bytes for file in expected)
-        if size_bytes > limit_bytes:
-            raise CheckpointFailed(f"it has {size_bytes:,} bytes, and the limit is {limit_bytes:,} (max_blob_bytes)")
+    def pack(self, expected: Listing, target: Path) -> None:
+        """Writes an archive of exactly the files of a listing."""
         as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
         with self._opened() as path:
             try:
                 members = task_files.output_members(Path(path), ["*"], as_the_task_sees_it)
                 check_names(members, task_files.LIMITS.depth)  # or it could be committed, and never be unpacked
                 with open(target, "wb") as file:
-                    return task_files.pack(members, file, limit_bytes, os.path.realpath(path), as_checkpoint=True)
+                    task_files.write_archive(members, file, os.path.realpath(path), as_checkpoint=True)
             finally:
                 # Also after an error, which a file that was replaced meanwhile explains better.
                 if changed := _listing(path) ^ expected:

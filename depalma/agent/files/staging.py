@@ -11,25 +11,49 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import tempfile
 import time
 from collections.abc import Container, Iterable
 from pathlib import Path
+from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.agent.checkpoints.directory import FileState
 from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.archive import ArchiveError
-from depalma.files import task_files
+from depalma.files import merging, task_files
 from depalma.model import AttemptRef, Payload
 from depalma.model.working_directory import DirectoryReport
+
+#: The input with the script of a job, which is always at the top of the scratch directory.
+_SCRIPT = ".depalma"
+
+
+class OutputsOfJob(NamedTuple):
+    """An archive with output files of another job, and the directory for them."""
+
+    job: int
+    archive: Path
+    directory: str
+
+
+class InputFiles(Struct, kw_only=True):
+    """What a scratch directory is made of."""
+
+    source: Path | None = None  #: a project's snapshot, which is copied; the others replace what it has
+    start_in: str = ""  #: the directory of the snapshot in which the task starts, and finds the others
+    inputs: Path | None = None  #: an archive
+    job_outputs: list[OutputsOfJob] = []
+    data_sets: dict[str, Path] = {}
 
 
 class StagingDirectory:
     """The directory `staged`. All methods block, and are to be called in a thread."""
 
-    def __init__(self, root: Path, limit_bytes: int, *, in_use: bool = False) -> None:
+    def __init__(self, root: Path, limit_bytes: int = 1 << 50, *, in_use: bool = False) -> None:
         self._root = root / "staged"
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
@@ -38,6 +62,8 @@ class StagingDirectory:
         )
         self._elsewhere: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: `_version` of its inputs and outputs
         self._committed: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of its last checkpoint
+        self._outputs: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of outputs not yet stored
+        self._with_source: set[AttemptRef] = set()
         self.kept_bytes = 0  #: of all files that attempts have left
         self._out = root / "blobs" / "out"
         self._limit_bytes = limit_bytes
@@ -47,9 +73,20 @@ class StagingDirectory:
 
     def place(self, archive: Path, ref: AttemptRef) -> None:
         """Unpacks the inputs of an attempt. Errors: ArchiveError, OSError."""
+        self.place_files(InputFiles(inputs=archive), ref)
+
+    def place_files(self, files: InputFiles, ref: AttemptRef) -> None:
+        """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError."""
         target = self._root / name_of(ref)
         remove_tree(target)
-        task_files.unpack(archive, target)
+        with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as name:
+            building = Path(name)
+            _gather(files, building / "given", building / "next")
+            if files.source is not None:
+                _copy_writable(str(files.source), f"{building}/scratch")
+                self._with_source.add(ref)
+            merging.merge(building / "given", building / "scratch")
+            (building / "scratch").rename(target)
         target.chmod(0o700)
         inputs, before = self._elsewhere.setdefault(ref, set()), time.time() - 1
         for entry in leftover_files.entries(str(target), str(target)):
@@ -105,6 +142,28 @@ class StagingDirectory:
         finally:
             part.unlink(missing_ok=True)
 
+    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> Path | None:
+        """Returns a new archive of an attempt's outputs; None if nothing matches. Errors: ArchiveError, OSError."""
+        directory = self.ended(ref)
+        directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
+        members = task_files.output_members(directory, globs, self._scratch)
+        if not members:
+            return None
+        # Here `sweep` removes it if it is not taken.
+        archive = self._root / f"{name_of(ref)}.outputs"
+        try:
+            with open(archive, "wb") as file:
+                task_files.write_archive(members, file, os.path.realpath(directory))
+        except BaseException:
+            archive.unlink(missing_ok=True)  # at once, since the disk may be full
+            raise
+        self._outputs[ref] = {_version(name, os.lstat(directory / name)) for name, _ in members}
+        return archive
+
+    def note_outputs_stored(self, ref: AttemptRef) -> None:
+        """Notes that the cluster has that archive. Otherwise its files are kept here, as leftover files."""
+        self._elsewhere.setdefault(ref, set()).update(self._outputs.pop(ref, ()))
+
     def keep_rest(self, ref: AttemptRef, known: DirectoryReport) -> DirectoryReport:
         """Keeps the files of an ended attempt that are neither outputs nor unchanged inputs."""
         found = self._clear(ref)
@@ -114,9 +173,14 @@ class StagingDirectory:
         directory = self.ended(ref)
         elsewhere = self._elsewhere.pop(ref, set()) | self._committed.pop(ref, set())
         target = leftover_files.directory_of(self._output, ref)
-        found = leftover_files.keep(
-            str(directory), target, lambda entry: _version(entry.name, entry.status) in elsewhere, self._scratch
-        )
+        has_source = ref in self._with_source
+        self._with_source.discard(ref)
+
+        def is_unwanted(entry: leftover_files.Entry) -> bool:
+            is_compiled_source = has_source and "__pycache__" in entry.name.split("/")
+            return is_compiled_source or _version(entry.name, entry.status) in elsewhere
+
+        found = leftover_files.keep(str(directory), target, is_unwanted, self._scratch)
         self.kept_bytes += found.files_bytes
         _remove(directory)
         return found
@@ -126,20 +190,66 @@ class StagingDirectory:
 
         Other names are of inputs that another thread is unpacking: they get their name when they are complete.
         """
-        for ref in [*self._elsewhere, *self._committed]:
+        for ref in [*self._elsewhere, *self._committed, *self._outputs, *self._with_source]:
             if ref not in live:
                 self._elsewhere.pop(ref, None)
                 self._committed.pop(ref, None)
+                self._outputs.pop(ref, None)
+                self._with_source.discard(ref)
         try:
             directories = list(self._root.iterdir())
         except OSError:  # a failed disk, which the health checks report
             return
         for directory in directories:
-            words = directory.name.removesuffix(".done").split(".")
+            words = directory.name.removesuffix(".done").removesuffix(".outputs").split(".")
             if len(words) != 3 or not all(word.isdecimal() for word in words):
                 continue
             if (int(words[0]), int(words[1]), int(words[2])) not in live:
                 _remove(directory)
+
+
+def _gather(files: InputFiles, top: Path, spare: Path) -> None:
+    """Makes the directory `top` with all but the source, by way of the unused path `spare`.
+
+    Each archive is unpacked by itself and then merged, so that none is written through a link of another.
+    """
+    start = top / files.start_in
+    if files.inputs is None:
+        start.mkdir(parents=True)
+    else:
+        task_files.unpack(files.inputs, start)
+        if files.start_in and os.path.lexists(start / _SCRIPT):
+            (start / _SCRIPT).rename(top / _SCRIPT)
+    for job, archive, directory in files.job_outputs:
+        task_files.unpack(archive, spare / directory)
+        in_the_way = next(merging.conflicts(spare, start), None)
+        if in_the_way is not None:
+            name = str(in_the_way.relative_to(start))
+            raise ArchiveError(f"job {job} and another input both have {name!r}; keep them apart with job:{job}=NAME")
+        merging.merge(spare, start)
+    for name, tree in files.data_sets.items():
+        if os.path.lexists(start / name):
+            raise ArchiveError(f"{name!r} is both an input and a data set")
+        (start / name).symlink_to(tree)
+
+
+def _copy_writable(source: str, target: str) -> None:
+    os.mkdir(target)
+    with os.scandir(source) as children:
+        for child in children:
+            copy = f"{target}/{child.name}"
+            if child.is_symlink():
+                os.symlink(os.readlink(child), copy)
+            elif child.is_dir():
+                _copy_writable(child.path, copy)
+            else:
+                status = child.stat()
+                with (
+                    open(child, "rb", buffering=0) as reading,
+                    open(os.open(copy, os.O_WRONLY | os.O_CREAT, status.st_mode | 0o200), "wb", buffering=0) as writing,
+                ):
+                    while os.sendfile(writing.fileno(), reading.fileno(), None, status.st_size):
+                        pass
 
 
 def _remove(directory: Path) -> None:

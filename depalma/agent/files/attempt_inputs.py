@@ -1,0 +1,116 @@
+"""Fetches the files that an attempt starts with: source, data sets, inputs, outputs of other jobs, its checkpoint."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from depalma.agent.core import events as ev
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.files.staging import InputFiles, OutputsOfJob, StagingDirectory
+from depalma.agent.files.trees import FETCH_FOR_S, HostTrees
+from depalma.agent.host.host_facts import printable
+from depalma.archive import ArchiveError
+from depalma.errors import DepalmaError
+from depalma.model.jobs import trees_of
+
+log = logging.getLogger(__name__)
+
+
+class AttemptInputs:
+    """Carries out Prepare for the needs `stage:JOB.TASK.ATTEMPT` and `source:USER:DIGEST`."""
+
+    NEEDS = ("stage:", "source:")
+
+    def __init__(
+        self,
+        root: Path,
+        core: AgentCore,
+        blobs: BlobTransfer,
+        staging: StagingDirectory,
+        deliver: Callable[[ev.AnyEvent], None],
+    ) -> None:
+        self._core = core
+        self._blobs = blobs
+        self._staging = staging
+        self._deliver = deliver
+        self.trees = HostTrees(root, blobs, self._uses_tree, self._on_tree_removed)
+
+    async def prepare(self, need: str) -> None:
+        """Answers with Prepared or Unprepared."""
+        kind, _, which = need.partition(":")
+        try:
+            if kind == "source":
+                attempt = next((each for each in self._core.attempts.values() if need in each.job.needs), None)
+            else:
+                job, task, number = map(int, which.split("."))
+                attempt = self._core.attempts.get((job, task, number))
+            if attempt is None:
+                raise DepalmaError("the attempt has ended")
+            await (self._source_of(attempt) if kind == "source" else self._stage(attempt))
+        except ArchiveError as error:
+            self._deliver(ev.Unprepared(need, printable(str(error)), for_good=True))
+        except DepalmaError as error:
+            log.warning("%s: %s", need, error)
+            # By this prefix the leader knows that the cause may be this host.
+            self._deliver(ev.Unprepared(need, printable(f"stage: {error}")))
+        else:
+            self._deliver(ev.Prepared(need, ""))
+        self._blobs.cache.evict()
+
+    async def _source_of(self, attempt: ev.LocalAttempt) -> Path | None:
+        project = attempt.job.spec.project
+        if project is None or project.source is None:
+            return None
+        with _errors_about("the project's files"):
+            return await self.trees.have(project.source.digest, attempt.job.template.person, f"project {project.name}")
+
+    async def _stage(self, attempt: ev.LocalAttempt) -> None:
+        spec, template = attempt.job.spec, attempt.job.template
+        files = InputFiles(
+            source=await self._source_of(attempt), start_in=spec.project.directory if spec.project else ""
+        )
+        for data in spec.data:
+            with _errors_about(f"data set {data.name}"):
+                digest = data.tree.digest if data.tree else ""
+                files.data_sets[data.name] = await self.trees.have(digest, template.person, f"data {data.name}")
+        with contextlib.ExitStack() as pins:
+
+            async def fetched(digest: str) -> Path:
+                pins.enter_context(self._blobs.cache.pinned(digest))
+                return await self._blobs.have(digest, FETCH_FOR_S)
+
+            for output in template.job_outputs:
+                with _errors_about(f"the output files of job {output.job}"):
+                    if output.problem:
+                        raise ArchiveError(output.problem)
+                    files.job_outputs.append(OutputsOfJob(output.job, await fetched(output.digest), output.directory))
+            with _errors_about("the input files"):
+                files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
+                await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
+            if spec.checkpoint:
+                with _errors_about("the checkpoint"):
+                    archive = await fetched(attempt.argument.checkpoint) if attempt.argument.checkpoint else None
+                    await asyncio.to_thread(self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint)
+
+    def _uses_tree(self, digest: str, user: str) -> bool:
+        jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.person == user}
+        return any(tree.digest == digest for job in jobs for tree in trees_of(job.spec))
+
+    def _on_tree_removed(self, digest: str, user: str) -> None:
+        self._deliver(ev.Evicted(f"source:{user}:{digest}"))
+
+
+@contextlib.contextmanager
+def _errors_about(what: str) -> Iterator[None]:
+    """Errors: ArchiveError if no host could use the files; DepalmaError if another host, or a later try, might."""
+    try:
+        yield
+    except ArchiveError as error:
+        raise ArchiveError(f"{what} cannot be used: {error}") from error
+    except (DepalmaError, OSError, ValueError) as error:
+        raise DepalmaError(f"{what}: {str(error) or type(error).__name__}") from error

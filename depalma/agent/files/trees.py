@@ -1,0 +1,317 @@
+"""The stored directories that are unpacked on this host: data sets, and the sources of projects.
+
+```
+trees/USER/DIGEST/           read-only; USER is `-` for jobs of the shared token
+trees/USER/DIGEST.index      the chunks that are in no large file, so that a new version needs only its changes
+trees/USER/DIGEST.manifest
+trees/USER/DIGEST.json       a `_Record`; written last and removed first
+```
+
+A sandbox shows only its own user's directory. Files that are equal in two versions, or for two users, are hard links.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import time
+import zlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+from depalma.agent.files.agent_directory import remove_tree
+from depalma.agent.files.blob_cache import Derived
+from depalma.agent.files.blob_transfer import BlobTransfer
+from depalma.agent.host.incarnations import boot_id
+from depalma.archive import ArchiveError
+from depalma.blobs.shared_tasks import SharedTasks
+from depalma.files.tree_unpacking import UnpackedTree
+from depalma.files.trees import Entry
+from depalma.model.digests import BadBlob, is_chunked
+from depalma.model.manifests import Chunk, Manifest, chunk_hash
+
+log = logging.getLogger(__name__)
+
+FETCH_FOR_S = 30.0
+#: A task waits so long for the check that no file was changed. A longer one goes on beside it, at most once a minute.
+_CHECK_WAIT_S, _LONG_CHECK_EVERY_S = 0.25, 60.0
+#: The times of files advance in steps of at most this.
+_CLOCK_TICK_S = 0.01
+#: Each edit of a project makes a tree, and these may be too small to ever reach the budget.
+_VERSIONS_KEPT = 4
+_SUFFIXES = (".json", ".index", ".manifest")
+
+
+class _Record(Struct):
+    name: str  #: trees of the same name are versions of each other
+    boot: str  #: in which its contents were last written or verified; they are not synced
+    signature: int
+    disk_bytes: int
+
+
+@dataclass
+class _Held:
+    directory: Path
+    record: _Record
+    used_at: float
+    check: asyncio.Future[bool] | None = None  #: the last one, of whether it is untouched
+    next_check_s: float = 0.0
+
+
+class _DamagedBlob(OSError):
+    """The cached blob does not match its manifest."""
+
+
+class HostTrees:
+    """Unpacks each tree once. `in_use` and `on_removed` take a digest and a user."""
+
+    def __init__(
+        self,
+        root: Path,
+        blobs: BlobTransfer,
+        in_use: Callable[[str, str], bool],
+        on_removed: Callable[[str, str], None],
+    ) -> None:
+        self._root = root / "trees"
+        self._blobs = blobs
+        self._in_use = in_use
+        self._on_removed = on_removed
+        self._tasks = SharedTasks()
+        self._removals: set[asyncio.Future[None]] = set()
+        self._held = {held.directory: held for held in _found_in(self._root)}
+        for path in list(self._root.glob("*/*")):
+            if path.with_suffix("") not in self._held:  # an agent died while it made or removed this
+                self._discard(path)
+        blobs.count_in_budget(self._in_budget)
+
+    async def close(self) -> None:
+        """Ends all fetching."""
+        await self._tasks.close()
+
+    async def have(self, digest: str, user: str, name: str = "") -> Path:
+        """Returns the read-only directory of a tree, built with the help of the last one of this `name`.
+
+        Errors: ArchiveError if the blob is no tree; BlobUnavailable, OSError.
+        """
+        if not is_chunked(digest):
+            raise ArchiveError(f"blob {digest[:12]} is not a stored directory")
+        directory = self._root / (user or "-") / digest
+        await self._tasks.run(directory, lambda: self._provide(directory, name))
+        return directory
+
+    async def _provide(self, directory: Path, name: str) -> None:
+        held = self._held.get(directory)
+        if held is not None:
+            held.used_at = time.time()
+            if await self._is_sound(held):
+                return
+            log.warning("files in %s were changed or damaged, so it is unpacked again", directory)
+        try:
+            await self._build(directory, name)
+        except _DamagedBlob:
+            await self._blobs.cache.chunked.is_sound(directory.name, read_again=True)  # then it is fetched again
+            await self._build(directory, name)
+        versions = [each for each in self._versions_of(name) if each.directory.parent == directory.parent]
+        for old in versions[:-_VERSIONS_KEPT]:
+            self._remove(old)
+
+    async def _is_sound(self, held: _Held) -> bool:
+        """Permissions keep neither root nor a task without a sandbox from writing, and a power failure spoils files."""
+        if held.record.boot != boot_id():
+            return await asyncio.to_thread(_verify, held)
+        if held.check is None or (held.check.done() and held.check.result() and time.monotonic() > held.next_check_s):
+            held.check = asyncio.get_running_loop().run_in_executor(None, _is_untouched, held)
+            await asyncio.wait([held.check], timeout=_CHECK_WAIT_S)
+            if not held.check.done():
+                held.next_check_s = time.monotonic() + _LONG_CHECK_EVERY_S
+        return not held.check.done() or held.check.result()
+
+    async def _build(self, directory: Path, name: str) -> None:
+        digest = directory.name
+        similar = [held for held in self._held.values() if held.directory.name == digest] or self._versions_of(name)
+        earlier = _EarlierTree(similar[-1]) if similar else None
+        building = directory.with_name(f".new-{os.urandom(8).hex()}")
+        with self._blobs.cache.pinned(digest):
+            blob = await self._blobs.have(digest, FETCH_FOR_S, _ChunksOf(similar[-1]).read if similar else None)
+            manifest = await asyncio.to_thread(self._blobs.manifest, digest)
+            shared_bytes = similar[-1].record.disk_bytes if similar else 0
+            self._blobs.cache.evict(room_bytes=max(0, manifest.size_bytes - shared_bytes))
+            await asyncio.gather(*self._removals)
+            try:
+                record = await asyncio.to_thread(_unpack, blob, manifest, building, name, earlier)
+                await asyncio.sleep(_CLOCK_TICK_S)  # or a change by the first task might not show
+                self._held.pop(directory, None)
+                self._discard_tree(directory)
+                for suffix in ("", *reversed(_SUFFIXES)):
+                    os.rename(f"{building}{suffix}", f"{directory}{suffix}")
+            finally:
+                self._discard_tree(building)
+        self._held[directory] = _Held(directory, record, time.time())
+        self._blobs.spare(digest)
+
+    def _versions_of(self, name: str) -> list[_Held]:
+        """Returns the trees of a name, the last used one last."""
+        return sorted((held for held in self._held.values() if held.record.name == name), key=lambda held: held.used_at)
+
+    def _in_budget(self) -> list[Derived]:
+        return [
+            Derived(held.directory.name, held.record.disk_bytes, held.used_at, partial(self._remove, held))
+            for held in self._held.values()
+        ]
+
+    def _remove(self, held: _Held) -> bool:
+        digest, user = held.directory.name, held.directory.parent.name.removeprefix("-")
+        if held.directory in self._tasks or self._in_use(digest, user):
+            return False
+        self._held.pop(held.directory, None)
+        self._discard_tree(held.directory)
+        self._on_removed(digest, user)
+        return True
+
+    def _discard_tree(self, directory: Path) -> None:
+        for suffix in (*_SUFFIXES, ""):
+            self._discard(Path(f"{directory}{suffix}"))
+
+    def _discard(self, path: Path) -> None:
+        """Frees a name at once, and its disk space in a thread."""
+        with contextlib.suppress(OSError):
+            doomed = path.rename(path.with_name(f".old-{os.urandom(8).hex()}"))
+            removal = asyncio.get_running_loop().run_in_executor(None, _delete, doomed)
+            self._removals.add(removal)
+            removal.add_done_callback(self._removals.discard)
+
+
+# ---------------------------------------------------------------- all of the rest blocks
+
+
+class _ChunksOf:
+    """Offers the chunks of a tree to the transfer of another. The tree may be damaged, or be evicted meanwhile."""
+
+    def __init__(self, held: _Held) -> None:
+        self._held = held
+        self._unpacked: UnpackedTree | None = None
+        self._numbers: dict[bytes, int] | None = None
+
+    def read(self, chunk: Chunk) -> bytes | None:
+        try:
+            if self._numbers is None:
+                self._unpacked = _opened(self._held.directory)
+                self._numbers = {each.hash: number for number, each in enumerate(self._unpacked.manifest)}
+            if self._unpacked is not None and chunk.hash in self._numbers:
+                return self._unpacked.read(self._unpacked.manifest[self._numbers[chunk.hash]])
+        except (ArchiveError, BadBlob, OSError):
+            self._numbers = {}
+        return None
+
+
+class _EarlierTree:
+    """Offers the files of a tree to another, which asks for them in the order of their names."""
+
+    def __init__(self, held: _Held) -> None:
+        self._held = held
+        self._entries = self._trusted_entries()
+        self._current: Entry | None = None
+
+    def _trusted_entries(self) -> Iterator[Entry]:
+        if self._held.record.boot == boot_id() and _is_untouched(self._held):
+            with contextlib.suppress(ArchiveError, BadBlob, OSError):
+                for member in _opened(self._held.directory).tree.members():
+                    yield member.entry
+
+    def link_equal(self, entry: Entry, path: str) -> bool:
+        if self._current is None or self._current.name < entry.name:
+            self._current = next((each for each in self._entries if each.name >= entry.name), None)
+        if self._current != entry:
+            return False
+        try:
+            os.link(f"{self._held.directory}/{entry.name}", path)
+        except OSError:  # it was evicted, or the file system has no hard links
+            return False
+        return True
+
+
+def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier: _EarlierTree | None) -> _Record:
+    directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    unpacked = UnpackedTree(manifest, directory, Path(f"{directory}.index"))
+    with blob.open("rb") as file:
+
+        def copy(numbers: range | list[int]) -> None:
+            for number in numbers:
+                chunk = manifest[number]
+                data = os.pread(file.fileno(), chunk.size_bytes, chunk.offset)
+                if chunk_hash(data) != chunk.hash:
+                    raise _DamagedBlob(f"{blob} is damaged")
+                unpacked.write(chunk, data)
+
+        copy(range(len(manifest))[-1:])
+        copy(unpacked.tree.index[:-1])
+        copy(unpacked.make_files(earlier.link_equal if earlier else None))
+    unpacked.finish(read_only=True)
+    Path(f"{directory}.manifest").write_bytes(manifest.encoded)
+    signature, disk_bytes = _survey(directory)
+    record = _Record(name, boot_id(), signature, disk_bytes + manifest.size_of(unpacked.tree.index))
+    Path(f"{directory}.json").write_bytes(msgspec.json.encode(record))
+    return record
+
+
+def _opened(directory: Path) -> UnpackedTree:
+    manifest = Manifest(directory.with_suffix(".manifest").read_bytes(), directory.name)
+    return UnpackedTree(manifest, directory, directory.with_suffix(".index"))
+
+
+def _survey(directory: Path) -> tuple[int, int]:
+    """Returns a number that changes with anything below a directory, and the disk space of all that."""
+    signature = disk_bytes = 0
+    waiting = [str(directory)]
+    while waiting:
+        with os.scandir(waiting.pop()) as children:
+            for child in children:
+                status = child.stat(follow_symlinks=False)
+                name = zlib.crc32(os.fsencode(child.name))
+                signature += hash((name, status.st_mode, status.st_size, status.st_mtime_ns))
+                disk_bytes += status.st_blocks * 512
+                if child.is_dir(follow_symlinks=False):
+                    waiting.append(child.path)
+    return signature % 2**63, disk_bytes
+
+
+def _is_untouched(held: _Held) -> bool:
+    try:
+        signature, _ = _survey(held.directory)
+    except OSError:
+        return False
+    return signature == held.record.signature
+
+
+def _verify(held: _Held) -> bool:
+    """Reads all files of a tree, and notes if they are right."""
+    try:
+        if not _is_untouched(held) or not _opened(held.directory).is_complete():
+            return False
+    except (BadBlob, OSError):
+        return False
+    held.record.boot = boot_id()
+    with contextlib.suppress(OSError):
+        held.directory.with_suffix(".json").write_bytes(msgspec.json.encode(held.record))
+    return True
+
+
+def _found_in(root: Path) -> Iterator[_Held]:
+    for file in root.glob("*/[0-9a-f]*.json"):
+        with contextlib.suppress(OSError, msgspec.MsgspecError, UnicodeDecodeError):
+            yield _Held(
+                file.with_suffix(""), msgspec.json.decode(file.read_bytes(), type=_Record), file.stat().st_mtime
+            )
+
+
+def _delete(path: Path) -> None:
+    remove_tree(path)
+    with contextlib.suppress(OSError):
+        path.unlink()
