@@ -15,8 +15,8 @@ from depalma.client.project.request import ProjectError
 _MINOR_VERSIONS = range(8, 30)
 
 
-def choose_python(directories: Sequence[Path], requires: object, watched: WatchedFiles) -> str:
-    """Returns the version that uv would take: that of `.python-version`, or of `.venv`, or one that fits `requires`.
+def choose_python(asked: str, directories: Sequence[Path], requires: object, watched: WatchedFiles) -> str:
+    """Returns the version that was `asked` for, or that of `.python-version` or `.venv`, or one that fits.
 
     `directories` are the project's, and those above it in its workspace. Errors: ConfigError.
     """
@@ -28,6 +28,10 @@ def choose_python(directories: Sequence[Path], requires: object, watched: Watche
     if not fitting:
         raise ProjectError(f"requires-python is {requires!r}, which no Python from 3.{_MINOR_VERSIONS[0]} on fits")
 
+    if asked:
+        if int(asked.split(".")[1].rstrip("t")) not in fitting:
+            raise ProjectError(f"Python {asked} cannot be used, because the project needs {requires or '3.8 or later'}")
+        return asked
     for directory in directories:
         file = directory / ".python-version"
         # pyenv also keeps names of its environments there, which say nothing to us.

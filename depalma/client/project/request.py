@@ -190,7 +190,7 @@ def _requirements(packages: object) -> tuple[str, ...]:
     for requirement in found:
         if not requirement or requirement.startswith("-") or "\n" in requirement:
             raise ProjectError(f"{requirement!r} is not a package, such as numpy or 'numpy>=2'")
-    return tuple(os.path.abspath(one) if one.startswith(".") else one for one in found)
+    return tuple(os.path.abspath(one) if one.startswith(("./", "..")) else one for one in found)
 
 
 def _with_python(request: ProjectRequest, python: object) -> ProjectRequest:

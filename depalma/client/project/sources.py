@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import glob
 import os
+import platform
 import re
 import shlex
 import sys
@@ -15,6 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import VERSION_PATTERN
 
@@ -28,7 +30,9 @@ from depalma.files.package_files import PackageProblem, run_tool, uv_program
 from depalma.model.environments import Platform
 from depalma.model.projects import CondaPackage
 
-_INCLUDED_FILE = r"(?m)^\s*(?P<option>-r|-c|--requirement|--constraint)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
+_INCLUDED_FILE = (
+    r"(?m)^\s*(?P<option>-r|-c|-f|--requirement|--constraint|--find-links)[ \t=]*(?P<name>\S.*?)(?:\s+#.*|[ \t]*)$"
+)
 
 
 class Resolver:
@@ -43,6 +47,7 @@ class Resolver:
         self.conda: dict[str, tuple[CondaPackage, ...]] = {}
         self.is_locked = False  #: the versions do not depend on when it is resolved
         self._request = request
+        self._added = list(request.packages)
         self._scratch = scratch
         self._platforms = platforms
         self._from_conda: dict[str, str] = {}
@@ -57,11 +62,11 @@ class Resolver:
     def packages(self) -> list[Package]:
         """Returns the packages of the project and those that were added. It also sets `python` and `conda`."""
         packages = self._of_source()
-        if self._request.packages:
+        if self._added:
             if not self.python:
                 raise ProjectError(f"packages cannot be added, because {self.source} has no Python")
             self.is_locked = False
-            packages = overlaid(packages, self._compile(self._request.packages, preferred=packages))
+            packages = overlaid(packages, self._compile(self._added, preferred=packages))
         return packages
 
     # ------------------------------------------------------------ finding
@@ -103,7 +108,7 @@ class Resolver:
         return next((str(path) for path in candidates if self.watched.watch(path)), "")
 
     def _choose_python(self, requires: object) -> None:
-        self.python = self.python or choose_python([self._directory, self._workspace], requires, self.watched)
+        self.python = choose_python(self.python, [self._directory, self._workspace], requires, self.watched)
 
     @property
     def _is_package(self) -> bool:
@@ -121,8 +126,9 @@ class Resolver:
         if file.suffix in (".yml", ".yaml"):
             return self._with_itself(self._of_conda(file))
         if file.name == "uv.lock":
-            self._choose_python(self.watched.toml(file).get("requires-python"))
-            return self._export(file)
+            requires = self.watched.toml(file).get("requires-python")
+            self._choose_python(requires)
+            return self._export(file, requires, *(f"--extra={extra}" for extra in self._take_extras()))
         if re.fullmatch(r"pylock(\..+)?\.toml", file.name):
             self._choose_python(self.watched.toml(file).get("requires-python"))
             self.is_locked = True
@@ -142,9 +148,16 @@ class Resolver:
         default_groups = table_at(self._pyproject, "tool", "uv").get("default-groups", ["dev"])
         groups = table_at(self._pyproject, "dependency-groups")
         options = [f"--group={name}" for name in groups if default_groups == "all" or name in default_groups]
+        extras = self._take_extras()
         if self._is_package or file.name == "setup.py":
-            return self._compile(["-e ."], *options)
-        return self._compile([], str(file), *options)
+            return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e ."], *options)
+        return self._compile([], str(file), *options, *(f"--extra={extra}" for extra in extras))
+
+    def _take_extras(self) -> list[str]:
+        """Takes `.[gpu]` out of the added packages: the project's own extras are resolved together with it."""
+        own = [requirement for requirement in self._added if requirement.startswith(".[")]
+        self._added = [requirement for requirement in self._added if requirement not in own]
+        return re.findall(r"\w[\w.-]*", " ".join(own))
 
     def _with_itself(self, packages: list[Package]) -> list[Package]:
         """Adds the project's own package, which a list of its requirements seldom names."""
@@ -156,7 +169,7 @@ class Resolver:
 
     def _of_script(self, script: Path, metadata: str) -> list[Package]:
         document = parse_toml(metadata, f"the metadata of {script.name}")
-        self.python = self.python or choose_python([], document.get("requires-python"), self.watched)
+        self.python = choose_python(self.python, [], document.get("requires-python"), self.watched)
         lock = script.with_name(f"{script.name}.lock")
         has_lock = self.watched.watch(lock)
         self._directory = script.parent
@@ -165,7 +178,7 @@ class Resolver:
             script = self._scratch / "script.py"
             lines = ["/// script", *metadata.splitlines(), "///"]
             script.write_text("".join(f"# {line}\n" for line in lines), encoding="utf-8")
-        return self._export(lock if has_lock else None, "--script", str(script))
+        return self._export(lock if has_lock else None, document.get("requires-python"), "--script", str(script))
 
     def _of_installed(self) -> list[Package]:
         installed = installed_in(self._request.caller_prefix, self.watched)
@@ -186,15 +199,19 @@ class Resolver:
         # UV_FROZEN would let a stale lock pass.
         return run_tool(uv_program(), "--directory", self._directory, *words, variables={"UV_FROZEN": "0"})
 
-    def _export(self, lock: Path | None, *options: str) -> list[Package]:
+    def _export(self, lock: Path | None, requires: object, *options: str) -> list[Package]:
         self.is_locked = lock is not None
+        words = ["export", "--format=pylock.toml", *options, *(["--locked"] if lock else [])]
+        # The result is the same with every Python that the project allows, so uv need not find or download another.
+        if platform.python_version().rstrip("+") in SpecifierSet(str(requires or "")):
+            words += ["--python", sys.executable]
         try:
-            text = self._uv("export", "--format=pylock.toml", *options, *(["--locked"] if lock else []))
+            text = self._uv(*words)
         except PackageProblem as error:
             if "needs to be updated" not in str(error):
                 raise
             causes = "".join(f" ({cause})" for cause in re.findall("cause: (.*)", str(error)))
-            command = shlex.join(["uv", "lock", *options])
+            command = shlex.join(["uv", "lock", *(options if "--script" in options else ())])
             raise ProjectError(f"{lock} is out of date{causes}. Run `{command}`, and submit again") from error
         return read_lock(text, self._directory, self.python, "the lock that uv has made")
 
@@ -221,6 +238,9 @@ class Resolver:
             file = (directory / name).resolve()
             if "://" in name:
                 return line[0]
+            if line["option"] in ("-f", "--find-links"):
+                self.watched.watch(file)
+                return f"--find-links {file.as_uri()}"
             if file in including:
                 return ""
             if not self.watched.watch(file):

@@ -116,6 +116,14 @@ def test_added_packages_keep_the_versions_of_the_project_where_they_can(root):
     assert versions(resolved(request_of(None, ["apple"]))) == {"apple": "2.0"}
 
 
+def test_an_extra_has_the_versions_of_the_lock(root):
+    write(root, {"pyproject.toml": pyproject("lab") + "[project.optional-dependencies]\ngpu = ['pie']"})
+    assert versions(resolved(request_of(".", [".[gpu]"]))) == {"apple": "2.0", "pie": "1.0"}
+    uv(root, "lock", "--upgrade-package", "apple==1.0")
+    assert versions(resolved(request_of(".", [".[gpu]"]))) == OLD_APPLE
+    assert versions(resolved()) == {}
+
+
 def test_a_script_names_its_own_packages(root):
     metadata = script_metadata("#!/bin/python\n# /// script \n# dependencies = [\n#\n#  'pie', 'apple<2']\n# ///\n")
     assert versions(resolved(ProjectRequest(packages_from=str(root / "a.py"), script_metadata=metadata))) == OLD_APPLE
@@ -163,7 +171,7 @@ def test_a_member_of_a_workspace_uses_the_lock_of_the_workspace(root):
 def test_repositories_and_local_wheels_become_files_of_the_job(root, tmp_path):
     commit_all(write(tmp_path / "forked", library("forked")))
     wheel = make_wheel(root / "vendor", "bought", "3.0")
-    write(root, {"requirements.txt": f"./vendor/{wheel.name}\nforked @ git+file://{tmp_path}/forked"})
+    write(root, {"requirements.txt": f"--find-links vendor\nbought\nforked @ git+file://{tmp_path}/forked"})
     resolution = resolved()
 
     assert set(resolution.local_files) == {wheel.name, "forked-1.0-py3-none-any.whl"}
