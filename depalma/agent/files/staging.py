@@ -53,7 +53,7 @@ class InputFiles(Struct, kw_only=True):
 class StagingDirectory:
     """The directory `staged`. All methods block, and are to be called in a thread."""
 
-    def __init__(self, root: Path, limit_bytes: int = 1 << 50, *, in_use: bool = False) -> None:
+    def __init__(self, root: Path, limit_bytes: int, *, in_use: bool = False) -> None:
         self._root = root / "staged"
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
@@ -142,8 +142,11 @@ class StagingDirectory:
         finally:
             part.unlink(missing_ok=True)
 
-    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> Path | None:
-        """Returns a new archive of an attempt's outputs; None if nothing matches. Errors: ArchiveError, OSError."""
+    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...], *, any_size: bool = True) -> Path | None:
+        """Returns a new archive of an attempt's outputs; None if nothing matches. Errors: ArchiveError, OSError.
+
+        `any_size` is False while the cluster has machines of releases before 0.4, which know only small blobs.
+        """
         directory = self.ended(ref)
         directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
         members = task_files.output_members(directory, globs, self._scratch)
@@ -154,6 +157,8 @@ class StagingDirectory:
         try:
             with open(archive, "wb") as file:
                 task_files.write_archive(members, file, os.path.realpath(directory))
+            if not any_size and archive.stat().st_size > self._limit_bytes:
+                raise ArchiveError(f"packed, the files have more than {self._limit_bytes} bytes (max_blob_bytes)")
         except BaseException:
             archive.unlink(missing_ok=True)  # at once, since the disk may be full
             raise
