@@ -28,6 +28,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.files.agent_directory import ReportJournal, empty_directory
+from depalma.agent.files.attempt_inputs import AttemptInputs
 from depalma.agent.files.blob_link import BlobLink
 from depalma.agent.files.blob_transfer import BlobTransfer
 from depalma.agent.files.disk_space import Ballast, write_problem
@@ -222,7 +223,6 @@ class Agent:
 
     def _make_data_transfer(self) -> None:
         """Makes the parts that fetch code and inputs for tasks, and upload their results."""
-        max_blob_bytes = self._settings.max_blob_bytes
         self._blobs = BlobTransfer(
             self._root,
             self._http,
@@ -234,7 +234,10 @@ class Agent:
             has_sandboxes=(self._root / "people").exists,
         )
         self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust)
-        self._staging = StagingDirectory(self._root, max_blob_bytes, in_use=self._inheritance is not None)
+        self._staging = StagingDirectory(
+            self._root, self._settings.max_blob_bytes, in_use=self._inheritance is not None
+        )
+        self._inputs = AttemptInputs(self._root, self._core, self._blobs, self._staging, self.deliver)
         self._code_reconciler = self._make_code_reconciler()
         tails = OutputTails(self._runner.output, self._blobs)
         self._task_data = TaskData(
@@ -492,7 +495,7 @@ class Agent:
             ev.Resume: lambda a: self._runner.suspend(a.executor, a.reason, resume=True),
             ev.Lower: lambda a: self._link.send(("lower", a.lowered)),
             ev.EndForkServers: lambda a: self._runner.fork_servers.end(a.indices),
-            ev.Prepare: lambda a: self._spawn(self._task_data.prepare(a.need)),
+            ev.Prepare: self._prepare,
             ev.Upload: lambda a: self._uploads.update({a.attempt: self._spawn(self._upload(a))}),
             ev.KeepReports: self._keep_reports,
             ev.SendReports: lambda a: self._session.report(a.reports),
@@ -523,6 +526,10 @@ class Agent:
     def _tell_health(self) -> None:
         if self._core.connected:
             self._session.send_heartbeat()
+
+    def _prepare(self, action: ev.Prepare) -> None:
+        part = self._inputs if action.need.startswith(AttemptInputs.NEEDS) else self._task_data
+        self._spawn(part.prepare(action.need))
 
     async def _make_room(self, is_short: Callable[[], bool]) -> None:
         self._task_data.evict(is_short)

@@ -43,6 +43,7 @@ from depalma.client.http.transport import Exchange, Request, Response, SendTo, W
 from depalma.client.job import TaskOutcome
 from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
+from depalma.client.methods.data_sets import AsyncDataSetMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, ids_of
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
@@ -50,7 +51,7 @@ from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
-from depalma.client.task_outcome import error_of, unpack_outputs, value_of
+from depalma.client.task_outcome import error_of, value_of
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView
 from depalma.model.views import ExecGranted
@@ -68,6 +69,7 @@ class AsyncClient(
     SchedulingPolicyMethods,
     UsersMethods,
     ValueMethods,
+    AsyncDataSetMethods,
     WebhookMethods,
     AsyncCaller,
 ):
@@ -389,8 +391,9 @@ class AsyncTaskHandle(TaskOutcome):
 
     async def outputs(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Returns the directory with the files that the task was asked to keep. See `TaskHandle.outputs`."""
-        data = await self._client._run(calls.output_files(self.id))
-        return await _in_thread(unpack_outputs, data, folder)
+        from depalma.client.task_archives import fetch_outputs  # loads tarfile
+
+        return await _in_thread(self._client._core.run, fetch_outputs(self.id, folder))
 
     async def _download(self) -> result_download.Downloaded:
         return await self._client._run(result_download.download(self.job_id, self._result))
@@ -409,7 +412,11 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
 
     async def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> Path:
         """Returns a directory with the newest checkpoint of a task. See `JobHandle.checkpoint`."""
-        return await _in_thread(unpack_outputs, await self._run(self._checkpoint_files(index)), directory)
+        from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
+
+        if index is None:
+            index, _ = await self._run(self._indices())
+        return await _in_thread(self._core.run, fetch_checkpoint(f"{self.id}.{index}", directory))
 
     async def results(self, *, return_errors: bool = False) -> AsyncIterator[Any]:
         """Yields the values of all tasks in order of index. Errors: see `JobHandle.results`."""

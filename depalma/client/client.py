@@ -30,6 +30,7 @@ from depalma.client.http.transport import Request, Response
 from depalma.client.job import JobHandle
 from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
+from depalma.client.methods.data_sets import DataSetMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, ids_of
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
@@ -51,6 +52,7 @@ class Client(
     SchedulingPolicyMethods,
     UsersMethods,
     ValueMethods,
+    DataSetMethods,
     WebhookMethods,
     CoreOwner,
     Caller,

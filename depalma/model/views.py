@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
-from depalma.model.jobs import Alternative, Dependency, JobSpec, Payload, Project, TaskState
+from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentUse, Progress
 from depalma.model.working_directory import LeftoverFiles
@@ -66,6 +66,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     cwd: str = ""
     inputs_bytes: int = 0  #: packed
     inputs: tuple[str, ...] = ()  #: the first names, where they are cheap to find
+    data: tuple[DataVersion, ...] = ()
     outputs: tuple[str, ...] = ()
     project: Project | None = None
 

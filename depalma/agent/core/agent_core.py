@@ -175,7 +175,6 @@ class AgentCore:
         return any(
             digest in a.job.needs
             or digest == a.argument.argument_blob
-            or (digest == a.argument.checkpoint and a.state == "preparing")
             or digest in a.argument.attached
             or digest in a.argument.user_code
             or (a.job.spec.inputs is not None and digest == a.job.spec.inputs.digest)
@@ -383,6 +382,8 @@ class AgentCore:
             needs.append(spec.function_pickle.digest)
         if spec.stdin is not None and spec.stdin.digest:
             needs.append(spec.stdin.digest)
+        if spec.project is not None and spec.project.source is not None and not has_staged_files(spec):
+            needs.append(f"source:{template.person}:{spec.project.source.digest}")
         self.jobs[template.job] = LocalJob(template, tuple(dict.fromkeys(needs)), problem)
         if len(self.jobs) > _IDLE_JOBS:
             for number in [number for number, job in self.jobs.items() if not job.has_attempts][: _IDLE_JOBS // 10]:
@@ -444,10 +445,8 @@ class AgentCore:
         blobs = given.user_code + given.attached + ((given.argument_blob,) if given.argument_blob else ())
         for need in dict.fromkeys(attempt.job.needs + blobs) if blobs else attempt.job.needs:
             self._await_need(need, attempt)
-        spec = attempt.job.spec
-        if has_staged_files(spec):
-            name, inputs = ".".join(map(str, attempt.ref)), spec.inputs.digest if spec.inputs else ""
-            self._await_need(f"stage:{name}:{inputs}:{given.checkpoint}:{spec.checkpoint}", attempt)
+        if has_staged_files(attempt.job.spec):
+            self._await_need("stage:" + ".".join(map(str, attempt.ref)), attempt)
         if not attempt.missing_needs:
             self._ready(attempt)
 

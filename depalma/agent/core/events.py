@@ -106,8 +106,8 @@ class WorkerEnded(Event, frozen=True):
 
 
 class Prepared(Event, frozen=True):
-    """A blob (its digest), a code tree (`tree:N`) or the inputs of an attempt
-    (`stage:JOB.TASK.ATTEMPT:INPUTS:CHECKPOINT:DIRECTORY`) are on this disk; `digest` is the tree's."""
+    """A blob (its digest), a code tree (`tree:N`), a project's snapshot (`source:USER:DIGEST`) or the inputs of an
+    attempt (`stage:JOB.TASK.ATTEMPT`) are on this disk; `digest` is the tree's."""
 
     need: str
     digest: str = ""
