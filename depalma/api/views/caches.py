@@ -14,6 +14,8 @@ from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import JobArchive
 from depalma.jobarchive.matches import ArchivedMatches
 from depalma.leader.change_notifier import Key
+from depalma.model import Dependency, JobSpec
+from depalma.model.sources import source_jobs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queries.failure_groups import FailureGroups
@@ -71,8 +73,16 @@ class _Archived(NamedTuple):
     good_until: float  #: even if that changes, as a busy cluster forgets jobs all the time
 
 
+def dependencies_of(spec: JobSpec) -> tuple[Dependency, ...]:
+    """Returns the jobs that a job names in its `after`, and then those whose results are its arguments."""
+    if not spec.sources:
+        return spec.after
+    unnamed = source_jobs(spec.sources) - {dependency.job for dependency in spec.after}
+    return (*spec.after, *map(Dependency, sorted(unnamed)[:_MAX_DEPENDENTS]))
+
+
 class _Dependents:
-    """Which jobs name which in their `after`. The state itself knows that only while they wait."""
+    """Which jobs depend on which. The state itself knows that only while they wait."""
 
     def __init__(self) -> None:
         self._by_source: dict[int, set[int]] = {}
@@ -85,7 +95,7 @@ class _Dependents:
         for batch in batches(unread if len(unread) < len(state.jobs) else list(state.jobs)):
             for job_id in batch:
                 if job_id in state.jobs and job_id < stop:
-                    for dependency in state.jobs[job_id].spec.after:
+                    for dependency in dependencies_of(state.jobs[job_id].spec):
                         self._by_source.setdefault(dependency.job, set()).add(job_id)
             yield
         self._next_job = max(self._next_job, stop)

@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
-from depalma.api.views.caches import CACHES
+from depalma.api.views.caches import CACHES, dependencies_of
 from depalma.event_loop import in_slices
 from depalma.model import JobSpec, JobView
 from depalma.model.jobs import shown_argv
@@ -29,7 +29,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         uses=current_use(state, job),
         time_left_s=time_left_s(state, job, now()),
         verdict=(await find_verdict(api, job)).line if job.queued else "",
-        after=spec.after,
+        after=dependencies_of(spec),
         dependents=await in_slices(request.app[CACHES].dependents.of(state, job.id)),
     )
 
