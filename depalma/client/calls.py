@@ -20,7 +20,7 @@ from depalma.client.http.transport import BYTES, JSON, MSGPACK, Request, refusal
 from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob, login_name
 from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
-from depalma.errors import DepalmaError, Rejected
+from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobSpec, JobView, Payload, TaskView
 from depalma.model.views import EventPage
 from depalma.model.wire import SESSION_HEADER, ResultsRequest
@@ -96,7 +96,7 @@ def _seconds(wait: object) -> float:
 
 
 def upload(data: bytes) -> ApiCall[str]:
-    """Returns the digest of the data once it is stored on a majority of masters."""
+    """Returns the SHA-256 of the data once it is stored on a majority of masters, where any release can read it."""
     digest = hashlib.sha256(data).hexdigest()
     yield Request("PUT", f"/v1/blobs/{digest}", data, BYTES)
     return digest
@@ -106,7 +106,9 @@ def store(data: bytes) -> ApiCall[Payload]:
     """Returns the payload for the bytes, uploaded first if they are too many for a request."""
     if len(data) <= SENT_INLINE_BYTES:
         return Payload(inline=data, size_bytes=len(data))
-    return Payload(digest=(yield from upload(data)), size_bytes=len(data))
+    from depalma.client import blobs  # loads the hash library
+
+    return (yield from blobs.upload(data))
 
 
 def submit(
@@ -305,14 +307,18 @@ def log(task: str, stream: str) -> ApiCall[bytes]:
     return b"".join(parts)
 
 
-def blob(payload: Payload) -> ApiCall[bytes]:
-    """Returns the bytes of a payload. Errors: DepalmaError if they are not what the digest says."""
+def blob(payload: Payload) -> ApiCall[bytes | bytearray]:
+    """Returns the bytes of a payload. Those of a blob are writable, so that arrays can keep them as their memory.
+
+    Errors: Rejected (unknown_blob); DepalmaError if they are not what the digest says.
+    """
     if not payload.digest:
         return payload.inline
-    answer = yield Request("GET", f"/v1/blobs/{payload.digest}", accept=BYTES, wait_s=payload.size_bytes / 4_000_000)
-    if hashlib.sha256(answer.body).hexdigest() != payload.digest:
-        raise DepalmaError(f"blob {payload.digest[:12]} came damaged ({len(answer.body)} bytes)")
-    return answer.body
+    from depalma.client import blobs  # loads the hash library
+
+    data = bytearray()
+    yield from blobs.download(payload, data.extend)
+    return data
 
 
 def output_files(task: str) -> ApiCall[bytes]:

@@ -25,6 +25,7 @@ from depalma.errors import DepalmaError
 from depalma.model import Payload
 from depalma.model.wire import TaskResult
 from depalma.shipping import large_data
+from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
     from depalma.client.executor import Executor
@@ -124,7 +125,7 @@ class ClientCore:
         if timer is not None:
             timer.join()
 
-    def fetch(self, payload: Payload) -> bytes:
+    def fetch(self, payload: Payload) -> Data:
         """Returns the bytes of a payload, from the cluster if they are not inline."""
         return self.run(calls.blob(payload))
 
@@ -145,7 +146,7 @@ class ClientCore:
         sources.check_cluster(sources.futures_in(pickles), self.endpoints)
 
     def with_data(
-        self, payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]
+        self, payload: Payload | None, then: Callable[[Data | None], None], fail: Callable[[BaseException], None]
     ) -> None:
         """Calls `then` with the bytes of a payload: at once if they are inline, otherwise from a background thread."""
         if payload is None or not payload.digest:

@@ -21,6 +21,7 @@ from depalma.model.wire import TaskResult
 from depalma.shipping import source_results
 from depalma.shipping.pickling import PROTOCOL, FutureArgument, Nested, Packed, ResultOfTask
 from depalma.shipping.rebuilding import Applied
+from depalma.shipping.results import Data
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
@@ -43,7 +44,7 @@ class Fetcher(Protocol):
     """Gets the bytes of results."""
 
     def with_data(
-        self, payload: Payload | None, then: Callable[[bytes | None], None], fail: Callable[[BaseException], None]
+        self, payload: Payload | None, then: Callable[[Data | None], None], fail: Callable[[BaseException], None]
     ) -> None:
         """Calls `then` with a payload's bytes, in another thread if they must be fetched; or else `fail`."""
 
@@ -253,7 +254,7 @@ class TaskFuture(Future[R], FutureArgument):
     def _leave_remote(self, result: TaskResult, fetcher: Fetcher, original: bool) -> None:
         self._complete(self.set_result, _RemoteValue(self._job, result, fetcher, original=original))
 
-    def _arrived(self, result: TaskResult, original: bool, data: bytes | None) -> None:
+    def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
         value, error = _unpickled(self._job, result, data, original)
         if error is None:
             self._complete(self.set_result, value)
@@ -304,7 +305,7 @@ def _follow_cancellation(future: Any) -> None:
             future._pending.discard(future)
 
 
-def _unpickled(job: int, result: TaskResult, data: bytes | None, original: bool) -> tuple[Any, BaseException | None]:
+def _unpickled(job: int, result: TaskResult, data: Data | None, original: bool) -> tuple[Any, BaseException | None]:
     """Returns the value of a task, or its error."""
     try:
         return value_of(job, result, data), None
@@ -331,7 +332,7 @@ class MapFuture(TaskFuture[Any]):
             raise error
         return value
 
-    def _arrived(self, result: TaskResult, original: bool, data: bytes | None) -> None:
+    def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
         self._complete(self.set_result, (result, data))
 
     def _leave_remote(self, result: TaskResult, fetcher: Fetcher, original: bool) -> None:

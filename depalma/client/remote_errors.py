@@ -11,9 +11,10 @@ from functools import partial
 from depalma.model import missing_modules
 from depalma.shipping import exception_parts, installed, results
 from depalma.shipping.exception_parts import add_note, set_field
+from depalma.shipping.results import Data
 
 
-def remote_exception(data: bytes, host: str, traceback: str) -> BaseException | None:
+def remote_exception(data: Data, host: str, traceback: str) -> BaseException | None:
     """Returns what the function raised, from the bytes of its result."""
     details = results.details_of(data)
     if "exceptions" not in details:
@@ -54,7 +55,7 @@ def _missing_global(error: BaseException, traceback: str) -> str | None:
     return next((name for name in named if name in script and not name.startswith("__")), None)
 
 
-def _of_older_worker(data: bytes, traceback: str) -> BaseException | None:
+def _of_older_worker(data: Data, traceback: str) -> BaseException | None:
     try:
         value = pickle.loads(data)
     except Exception as error:  # user classes may refuse to be rebuilt in any way; the traceback text remains

@@ -11,13 +11,14 @@ from depalma.client.http.transport import BYTES, Request
 from depalma.errors import JobLost, Rejected
 from depalma.model import FINAL_STATES, Payload, TaskView
 from depalma.model.wire import TaskResult
+from depalma.shipping.results import Data
 
 
 class Downloaded(NamedTuple):
     """How a task has ended, and the bytes of its value or exception."""
 
     result: TaskResult
-    data: bytes | None
+    data: Data | None
 
 
 def download(job: int, result: TaskResult, timeout_s: float | None = None) -> ApiCall[Downloaded]:

@@ -14,9 +14,10 @@ from depalma.model.sources import DEPENDS_ON
 from depalma.model.wire import TaskResult
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
+from depalma.shipping.results import Data
 
 
-def value_of(job: int, result: TaskResult, data: bytes | None) -> Any:
+def value_of(job: int, result: TaskResult, data: Data | None) -> Any:
     """Returns what the function returned (`data` is its pickle), the exit code of a command.
 
     Errors: JobFailed and its kin, the remote exception as cause with the remote traceback in a note.
@@ -26,7 +27,7 @@ def value_of(job: int, result: TaskResult, data: bytes | None) -> Any:
     raise error_of(job, result, data)
 
 
-def _loaded(job: int, result: TaskResult, data: bytes) -> Any:
+def _loaded(job: int, result: TaskResult, data: Data) -> Any:
     try:
         return results.load_value(data)
     except Exception as error:  # unpickling runs user code
@@ -41,7 +42,7 @@ def _loaded(job: int, result: TaskResult, data: bytes) -> Any:
         raise
 
 
-def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
+def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
     """Returns the exception for a task that did not succeed."""
     if result.cause is not None:
         first_cause = error_of(*result.cause, data)
@@ -70,7 +71,7 @@ def error_of(job: int, result: TaskResult, data: bytes | None) -> DepalmaError:
     return combined(error)
 
 
-def _failed(where: str, message: str, result: TaskResult, data: bytes | None) -> JobFailed:
+def _failed(where: str, message: str, result: TaskResult, data: Data | None) -> JobFailed:
     if result.signal:
         how = f"was ended by signal {result.signal}"
     elif result.exit_code:
@@ -112,7 +113,7 @@ def original_error(error: DepalmaError) -> BaseException:
     return raised
 
 
-def unpack_outputs(data: bytes, directory: str | os.PathLike[str] | None) -> Path:
+def unpack_outputs(data: Data, directory: str | os.PathLike[str] | None) -> Path:
     """Returns the directory into which an archive of output files was unpacked. Errors: ArchiveError,
     FileExistsError."""
     from depalma.files import task_files

@@ -15,7 +15,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cached_property
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from depalma.model.manifests import Manifest
 
 #: From this size on data is an attachment, …
 LARGE_BYTES = 1 << 20
@@ -39,9 +42,27 @@ class Blob:
         self.data = data
 
     @cached_property
-    def digest(self) -> str:
-        """Their SHA-256."""
+    def manifest(self) -> Manifest | None:
+        """Their chunks, if they are large."""
+        if len(self.data) < LARGE_BYTES:
+            return None
+        from depalma.files.chunking import manifest_of  # A worker may lack the libraries, and never gets here.
+
+        return manifest_of(self.data)
+
+    @cached_property
+    def sha256(self) -> str:
+        """Their name on a cluster that takes no chunks."""
         return hashlib.sha256(self.data).hexdigest()
+
+    @property
+    def digest(self) -> str:
+        """Their name on any other."""
+        return self.sha256
+
+    def name(self, *, chunked: bool) -> str:
+        """Returns the one of these two names that a cluster knows them by."""
+        return self.digest if chunked else self.sha256
 
 
 class BlobRange(NamedTuple):

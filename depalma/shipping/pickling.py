@@ -36,6 +36,7 @@ class Packed(bytes):
     blobs: tuple[Blob, ...] = ()  #: its large data
     modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be user code
     futures: tuple[Any, ...] = ()  #: the client's futures whose results it lacks
+    is_read_only = False  #: how its large arrays arrive
     has_bytecode = False
     has_definitions = False  #: functions or classes that go by value
     extras: Extras | None = None  #: what its functions want to have of the classes that they are given
@@ -142,6 +143,21 @@ def self_contained(data: bytes) -> bytes:
     return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=given), whole), PROTOCOL)
 
 
+def without_chunks(data: bytes) -> bytes:
+    """Returns the pickle with its attachments named by their SHA-256, as releases before 0.4 know them."""
+    if not isinstance(data, Packed) or data.parts is None:
+        return bytes(data)
+    return _assembly(*data.parts, read_only=data.is_read_only, chunked=False)
+
+
+def _assembly(pieces: list[Piece], buffers: list[Blob | Packed], *, read_only: bool, chunked: bool) -> bytes:
+    """Returns the pickle that has a worker put a value together from these parts."""
+    nested = bytes if chunked else without_chunks
+    ranges = [one if isinstance(one, bytes) else (one.blob.name(chunked=chunked), one.begin, one.end) for one in pieces]
+    named = [one.name(chunked=chunked) if isinstance(one, Blob) else nested(one) for one in buffers]
+    return pickle.dumps(Applied(loading.assemble, ranges, named, read_only), PROTOCOL)
+
+
 def _by_value_wanted() -> bool:
     """Returns whether the user asked cloudpickle to send whole modules (`cloudpickle.register_pickle_by_value`)."""
     if "cloudpickle" not in sys.modules:
@@ -235,9 +251,8 @@ class _Dump:
         pieces += self._pieces_of(b"".join(small))
         if len(pieces) == 1 and isinstance(pieces[0], bytes) and not self._buffers:
             return pieces[0]
-        ranges = [one if isinstance(one, bytes) else (one.blob.digest, one.begin, one.end) for one in pieces]
-        buffers = [one.digest if isinstance(one, Blob) else bytes(one) for one in self._buffers]
-        packed = Packed(pickle.dumps(Applied(loading.assemble, ranges, buffers, self._stored), PROTOCOL))
+        packed = Packed(_assembly(pieces, self._buffers, read_only=self._stored, chunked=True))
+        packed.is_read_only = self._stored
         blobs = [piece.blob for piece in pieces if isinstance(piece, BlobRange)]
         for buffer in self._buffers:
             blobs += [buffer] if isinstance(buffer, Blob) else buffer.blobs

@@ -49,7 +49,7 @@ class _Parts(list[_Written]):
         return any(text in part for part in self if not isinstance(part, pickle.PickleBuffer))
 
 
-def dump_pieces(value: object, limit_bytes: int) -> list[Data]:
+def dump_pieces(value: object) -> list[Data]:
     """Returns the bytes of what a function returned, in pieces. Errors: RuntimeError that says what is wrong with
     it."""
     try:
@@ -64,18 +64,12 @@ def dump_pieces(value: object, limit_bytes: int) -> list[Data]:
     pieces, places = _aligned(parts)
     if parts.mention(pickle.STACK_GLOBAL):
         pieces.append(_trailer({"buffers": [tuple(place) for place in places]} if places else {}))
-    size_bytes = sum(map(len, pieces))
-    if size_bytes > limit_bytes:
-        raise RuntimeError(
-            f"the result has {size_bytes} bytes pickled; allowed: {limit_bytes} (the setting max_blob_bytes). "
-            f"Return this {type(value).__qualname__} in parts from several tasks, or write it to shared storage"
-        )
     return pieces
 
 
 def dump_value(value: object, limit_bytes: int) -> bytes:
     """Returns the same in one piece."""
-    return b"".join(dump_pieces(value, limit_bytes))
+    return b"".join(dump_pieces(value))
 
 
 def _aligned(parts: _Parts) -> tuple[list[Data], list[_BufferPlace]]:

@@ -3,22 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+from collections import deque
 from collections.abc import Callable
+from pathlib import Path
 
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.core import events as ev
-from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.files.blob_transfer import BlobLost, BlobTransfer, BlobUnavailable
 from depalma.agent.files.output_tails import OutputTails
 from depalma.agent.files.staging import StagingDirectory
 from depalma.agent.host.host_facts import printable
 from depalma.archive import ArchiveError
 from depalma.errors import DepalmaError
 from depalma.model import Payload
+from depalma.model.digests import is_digest
+from depalma.model.sources import BLOB_IS_LOST
 
 log = logging.getLogger(__name__)
 
 _FETCH_FOR_S = 30.0
+_LOST_AGAIN_S = 2.0
+_LOST_REMEMBERED = 10_000
 
 
 class TaskData:
@@ -30,14 +37,15 @@ class TaskData:
         code: CodeLogReplay,
         staging: StagingDirectory,
         tails: OutputTails,
-        in_use: Callable[[str], bool],
+        max_blob_bytes: int,
         deliver: Callable[[ev.AnyEvent], None],
     ) -> None:
         self._blobs = blobs
         self._code = code
         self._staging = staging
         self._tails = tails
-        self._in_use = in_use
+        self._max_blob_bytes = max_blob_bytes
+        self._lost: deque[str] = deque(maxlen=_LOST_REMEMBERED)
         self._deliver = deliver
 
     async def prepare(self, need: str) -> None:
@@ -51,6 +59,9 @@ class TaskData:
                     return
             else:
                 await self._blobs.have(need, _FETCH_FOR_S)
+        except BlobLost as error:
+            await self._report_lost(need, error)
+            return
         except (DepalmaError, TimeoutError, OSError, ValueError) as error:
             log.warning("%s cannot be had: %s", need[:20], error)
             self._deliver(ev.Unprepared(need, f"{need[:20]}: {error or type(error).__name__}"))
@@ -58,10 +69,19 @@ class TaskData:
         self._deliver(ev.Prepared(need, digest))
         self.evict()
 
+    async def _report_lost(self, need: str, error: BlobLost) -> None:
+        """Gives back the attempts that need a lost blob. If it is a result, the leader has it computed again."""
+        log.info("%s is lost: %s", need[:20], error)
+        if need in self._lost or not is_digest(need):
+            # Its hosts are down. The attempts come back at once, and must not go round in a tight loop.
+            await asyncio.sleep(_LOST_AGAIN_S)
+        else:
+            self._lost.append(need)
+        self._deliver(ev.Unprepared(need, f"{BLOB_IS_LOST}{need}" if is_digest(need) else str(error)))
+
     def evict(self, is_short: Callable[[], bool] = bool) -> None:
         """Removes blobs that no attempt needs: beyond the limit of the cache, and while the disk `is_short`."""
-        for evicted in self._blobs.evict(self._in_use, is_short):
-            self._deliver(ev.Evicted(evicted))
+        self._blobs.cache.evict(is_short)
 
     async def _place(self, need: str) -> bool:
         """Unpacks the inputs and the checkpoint of an attempt. Returns whether they are sound."""
@@ -84,18 +104,35 @@ class TaskData:
         """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
         problem, code = "", ""
         outputs: Payload | None = None
+        result: Payload | None = None
         try:
             if action.outputs:
                 outputs = await asyncio.to_thread(self._staging.collect, action.attempt, action.outputs)
-            for digest in filter(None, (action.digest, outputs.digest if outputs is not None else "")):
-                await self._blobs.upload(digest)
+                await self._blobs.upload(outputs.digest)
+            if action.digest:  # last, since a blob that no report names is not kept for long
+                result = await self._store_result(action)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"
+        if action.digest and result is None:
+            with contextlib.suppress(OSError):
+                self._result_file(action).unlink()
         tail = await self._tails.keep(action.attempt) if action.tail else None
         self._deliver(ev.FilesStored(action.attempt))
         directory = action.folder and await asyncio.to_thread(self._staging.keep_rest, action.attempt, action.folder)
         self._deliver(
-            ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem)
+            ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem, result)
         )
+
+    def _result_file(self, action: ev.Upload) -> Path:
+        return self._blobs.cache.directory.with_name("out") / action.digest
+
+    async def _store_result(self, action: ev.Upload) -> Payload:
+        """Errors: BlobUnavailable, OSError."""
+        if action.size_bytes > self._max_blob_bytes and not self._blobs.cluster_takes_chunks:
+            raise BlobUnavailable(
+                f"the result has {action.size_bytes} bytes pickled; allowed: {self._max_blob_bytes} (the setting "
+                "max_blob_bytes), until all masters and agents run Depalma 0.4"
+            )
+        return await self._blobs.add(self._result_file(action), action.durable)

@@ -121,7 +121,7 @@ def test_an_exception_that_is_too_large_is_named() -> None:
 
 def test_older_clients_read_a_plain_pickle() -> None:
     assert pickle.loads(results.dump_error(KeyError("k"), LIMIT)).args == ("k",)
-    assert pickle.loads(results.dump_value(range(3), LIMIT)) == range(3)
+    assert pickle.loads(b"".join(results.dump_pieces(range(3)))) == range(3)
 
 
 def test_a_missing_module_names_package_host_and_command() -> None:
@@ -134,7 +134,7 @@ def test_a_missing_module_names_package_host_and_command() -> None:
 
 def test_what_another_python_made_names_both_versions(of_the_host: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(results, "PYTHON", "3.9")
-    fine, *unreadable = (results.dump_value(value, LIMIT) for value in (range(3), of_the_host(), lambda: 1))
+    fine, *unreadable = (b"".join(results.dump_pieces(value)) for value in (range(3), of_the_host(), lambda: 1))
     raised = results.dump_error(ModuleNotFoundError("No module named 'pathlib._local'", name="pathlib._local"), LIMIT)
     monkeypatch.undo()
     both = f"Python 3.9, this program Python {results.PYTHON}"
@@ -148,6 +148,4 @@ def test_what_another_python_made_names_both_versions(of_the_host: Any, monkeypa
 
 def test_a_result_that_cannot_go_says_why() -> None:
     with pytest.raises(RuntimeError, match=r"result\['rows'\] is a generator: return plain data"):
-        results.dump_value({"rows": (n for n in "a")}, LIMIT)
-    with pytest.raises(RuntimeError, match=r"allowed: 1048576 .*Return this bytes in parts"):
-        results.dump_value(bytes(LIMIT), LIMIT)
+        b"".join(results.dump_pieces({"rows": (n for n in "a")}))
