@@ -19,7 +19,7 @@ from typing import Any
 
 #: A Python that was compiled without the headers of their libraries lacks them.
 MODULES = ("ssl", "sqlite3", "ctypes", "zlib", "venv")
-RELEASE_BYTES = 150 * 1024**2  #: the release, and its wheels while it is installed
+RELEASE_BYTES = 200 * 1024**2  #: the release, and its wheels while it is installed
 #: Certificates are valid from an hour before they are made.
 BEHIND_S = 3600
 NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "fuse.sshfs", "fuse.glusterfs")

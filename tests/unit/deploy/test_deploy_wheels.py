@@ -55,3 +55,18 @@ def test_requirements_leave_extras_out() -> None:
     assert {"pysyncobj", "aiohttp", "cryptography"} <= names
     assert "pytest" not in names
     assert {"idna", "multidict", "cffi"} <= set(wheels.required("depalma", deep=True))
+
+
+@pytest.mark.one_python
+def test_the_program_uv_is_sent_but_no_script_with_this_machines_python(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wheels, "required", lambda name, deep: ["uv", "pytest"])
+
+    members = []
+    for wheel in wheels.pack_dependencies(tmp_path):
+        with zipfile.ZipFile(wheel) as archive:
+            members += [each for each in archive.infolist() if ".data/scripts/" in each.filename]
+
+    modes = {Path(each.filename).name: each.external_attr >> 16 & 0o777 for each in members}
+    assert modes == {"uv": 0o755, "uvx": 0o755}
