@@ -1,0 +1,362 @@
+"""Installs the environments that the leader asks for, tells it which there are, and removes them when unused."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import re
+import secrets
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from depalma.agent.code.host_commands import HostCommandResult, HostCommands, Interrupted
+from depalma.agent.core import events as ev
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.files.blob_cache import Derived
+from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
+from depalma.agent.files.disk_space import shortage
+from depalma.agent.files.trees import HostTrees
+from depalma.agent.host.host_facts import printable
+from depalma.agent.projects import pythons
+from depalma.agent.projects.directory import (
+    BROUGHT,
+    DESCRIPTION,
+    EXIT_CODES,
+    FROM_OTHER_HOST,
+    EnvironmentDirectory,
+    runtime_directory,
+    users_with_files,
+)
+from depalma.agent.sandboxes.task_directories import TaskDirectories
+from depalma.errors import DepalmaError
+from depalma.files.package_files import is_reachable, this_platform
+from depalma.model import protocol
+from depalma.model.environments import ENVIRONMENT_NEED, MAX_ENVIRONMENTS, FailureKind, digest_of, user_of
+from depalma.model.features import LEVEL_0_4
+
+log = logging.getLogger(__name__)
+
+UNUSED_FOR_S = 14 * 86_400
+#: An environment counts as needed for so long after its last task, or after the leader last said that a job waits for
+#: it. Until then it is not evicted, and its installation goes on.
+NEEDED_FOR_S = 120.0
+#: After an installation, the user's files are left alone for so long: a second try finds the downloads of the first.
+_SETTLE_S = 600.0
+_UPKEEP_S = 10.0
+_FETCH_FOR_S = 30.0
+_INSTALL_FOR_S = 6 * 3600.0
+_PRUNE_FOR_S = 600.0
+_REACH_S = 3.0
+_INSTALLER = os.path.join(os.path.dirname(__file__), "installer.py")
+#: The agent's variables that say how this host reaches package servers.
+_NETWORK_VARIABLES = re.compile(
+    r"(?i:https?_proxy|no_proxy)|UV_(DEFAULT_INDEX|NATIVE_TLS|SYSTEM_CERTS|PYTHON_(DOWNLOADS\w*|INSTALL_MIRROR))"
+)
+
+
+class Failure(NamedTuple):
+    """Why an environment is not there."""
+
+    kind: FailureKind | None  #: None = it was only interrupted
+    error: str
+
+
+class ProjectEnvironments:
+    """The environments of all users, by their keys (model/environments.py)."""
+
+    def __init__(
+        self,
+        root: Path,
+        core: AgentCore,
+        commands: HostCommands,
+        task_directories: TaskDirectories,
+        blobs: BlobTransfer,
+        trees: HostTrees,
+        send: Callable[[protocol.FromAgent], None],
+        deliver: Callable[[ev.AnyEvent], None],
+    ) -> None:
+        self._root = root
+        self._core = core
+        self._commands = commands
+        self._task_directories = task_directories
+        self._blobs = blobs
+        self._trees = trees
+        self._send = send
+        self._deliver = deliver
+        self._leader_listens = False
+        self._used_at: dict[str, float] = {}  #: of each complete environment
+        self._installations: dict[str, asyncio.Task[Failure | None]] = {}
+        self._wanted_at: dict[str, float] = {}  #: of each installation
+        self._checked: set[str] = set()  #: environments that the core takes to be here, without asking
+        self._size_bytes: dict[str, int] = {}  #: by user
+        self._prune_at: dict[str, float] = {}  #: by user
+        self._pruning: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)  #: by user
+        for user in users_with_files(root):
+            self._prune_at[user] = time.time() + _SETTLE_S
+            try:
+                self._used_at |= {f"{user}@{digest}": at for digest, at in self._directory(user).recover().items()}
+            except OSError as error:
+                log.warning("the environments of %r cannot be used: %s", user, error)
+        blobs.count_in_budget(self._budget_entries)
+
+    def _directory(self, user: str) -> EnvironmentDirectory:
+        return EnvironmentDirectory(self._root, user)
+
+    # ------------------------------------------------------------ the leader
+
+    def welcomed(self, welcome: protocol.Welcome) -> None:
+        """Tells a new leader what is here."""
+        self._leader_listens = welcome.feature_level >= LEVEL_0_4
+        self._tell_leader()
+
+    def _tell_leader(self) -> None:
+        if self._leader_listens:
+            ready, installing = tuple(self._used_at), tuple(self._installations)
+            self._send(protocol.EnvironmentList(this_platform(), ready, installing))
+
+    async def take(self, frame: protocol.ToEnvironments) -> None:
+        """Does what the leader asks for."""
+        match frame:
+            case protocol.InstallEnvironment():
+                await self._install_and_tell(frame)
+            case protocol.EnvironmentsWanted():
+                for key in frame.keys:
+                    self._note_need(key)
+            case protocol.AskPackageFiles():
+                self._send(protocol.PackageFiles(frame.request, await self._share(frame.key)))
+            case protocol.AskReach():
+                self._send(await _reach(frame))
+
+    async def _share(self, key: str) -> str:
+        """Puts the files of an environment into the store. Returns their digest; empty if that is not possible."""
+        archive = self._root / "blobs" / "out" / f"packages.{secrets.token_hex(8)}"
+        try:
+            await asyncio.to_thread(self._directory(user_of(key)).pack_files, digest_of(key), archive)
+            return (await self._blobs.add(archive, durable=False)).digest
+        except (BlobUnavailable, OSError) as error:
+            log.warning("the packages of environment %s cannot be passed on: %s", key, error)
+            return ""
+        finally:
+            with contextlib.suppress(OSError):
+                archive.unlink()
+
+    # ------------------------------------------------------------ installing
+
+    async def _install_and_tell(self, order: protocol.InstallEnvironment) -> None:
+        key, user = order.key, user_of(order.key)
+        if key in self._used_at or key in self._installations:
+            self._tell_leader()
+            return
+        installation = self._installations[key] = asyncio.create_task(self._install(order))
+        self._wanted_at[key] = time.time()
+        self._tell_leader()
+        try:
+            await asyncio.wait([installation])
+        finally:
+            installation.cancel()
+            del self._installations[key], self._wanted_at[key]
+        failure = Failure(None, "no job needs it any more") if installation.cancelled() else installation.result()
+        self._size_bytes.pop(user, None)
+        self._prune_at[user] = time.time() + _SETTLE_S
+        if failure is None:
+            log.info("environment %s is installed", key)
+            self._used_at[key] = time.time()
+        else:
+            log.info("environment %s is not installed: %s", key, failure.error.rpartition("\n")[2])
+            with contextlib.suppress(OSError):
+                self._directory(user).remove(digest_of(key))
+            if failure.kind is not None:
+                self._send(protocol.InstallationFailed(key, failure.kind, printable(failure.error)))
+        self._tell_leader()
+        if failure is not None and failure.kind == "host":
+            await self._prune(user)  # At once, since it may have filled the disk.
+
+    async def _install(self, order: protocol.InstallEnvironment) -> Failure | None:
+        user, digest = user_of(order.key), digest_of(order.key)
+        directory = self._directory(user)
+        given = directory.given / digest
+        try:
+            self._task_directories.prepare(user)  # This refuses users who may run nothing here.
+            async with self._pruning[user]:
+                await asyncio.to_thread(directory.begin_writing)
+            await self._fetch_inputs(order, given)
+            done = await self._run_installer(user, "install", digest, str(given), str(runtime_directory(self._root)))
+            lacking = shortage(self._root)  # Then the host would get no tasks, and the installer may have been mute.
+            if lacking:
+                return Failure("host", lacking)
+            if done.exit_code:
+                kind = next((kind for kind, code in EXIT_CODES.items() if code == done.exit_code), None)
+                return Failure(kind or "host", (done.output if kind else f"{done.output}{done.reason}").strip())
+            await asyncio.to_thread(directory.mark_ready, digest)
+        except Interrupted as error:
+            return Failure(None, str(error))
+        except (DepalmaError, OSError) as error:
+            return Failure("host", str(error) or type(error).__name__)
+        finally:
+            with contextlib.suppress(OSError):
+                directory.discard(given)
+        return None
+
+    async def _fetch_inputs(self, order: protocol.InstallEnvironment, given: Path) -> None:
+        """Fetches what the installer reads. It gets hard links, so the store may evict its own files meanwhile."""
+        (given / BROUGHT).mkdir(parents=True)
+        os.link(await self._blobs.have(digest_of(order.key), _FETCH_FOR_S), given / DESCRIPTION)
+        if order.brought:
+            for file in (await self._trees.have(order.brought, user_of(order.key), "package files")).iterdir():
+                os.link(file, given / BROUGHT / file.name, follow_symlinks=False)
+        if order.of_other_host:
+            try:
+                os.link(await self._blobs.have(order.of_other_host, _FETCH_FOR_S), given / FROM_OTHER_HOST)
+                self._blobs.spare(order.of_other_host)
+            except (BlobUnavailable, TimeoutError) as error:
+                log.warning("the packages of environment %s are downloaded again: %s", order.key, error)
+
+    async def _run_installer(self, user: str, *arguments: str, timeout_s: float = _INSTALL_FOR_S) -> HostCommandResult:
+        own = self._directory(user).own
+        # An address with an `@` holds credentials, which the code of a package could read.
+        variables = {
+            name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name) and "@" not in value
+        }
+        variables |= {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
+        self._task_directories.prepare(user)
+        argv, output = [sys.executable, _INSTALLER, *arguments], own / f"{secrets.token_hex(8)}.log"
+        try:
+            return await self._commands.run(argv, output, cwd=own, variables=variables, timeout_s=timeout_s, user=user)
+        finally:
+            output.unlink(missing_ok=True)
+
+    # ------------------------------------------------------------ using
+
+    async def prepare(self, need: str) -> None:
+        """Tells the core whether an environment is here. If not, the tasks go back, and the leader has it installed."""
+        key = need.removeprefix(ENVIRONMENT_NEED)
+        if key in self._used_at and not await self._is_intact(key) and not self._has_started_tasks(need):
+            log.warning("environment %s was changed after its installation, so it is removed", key)
+            self._remove(key)
+        if key in self._used_at:
+            self._note_need(key)
+            self._checked.add(key)
+            self._deliver(ev.Prepared(need, ""))
+        else:
+            self._tell_leader()
+            self._deliver(ev.Unprepared(need, "its environment has to be installed again"))
+
+    async def _is_intact(self, key: str) -> bool:
+        try:
+            return await asyncio.to_thread(self._directory(user_of(key)).is_intact, digest_of(key))
+        except OSError:
+            return False
+
+    def _has_started_tasks(self, need: str) -> bool:
+        return any(
+            need in attempt.job.needs and attempt.state != "preparing" for attempt in self._core.attempts.values()
+        )
+
+    def _note_need(self, key: str) -> None:
+        if key in self._wanted_at:
+            self._wanted_at[key] = time.time()
+        elif key in self._used_at:
+            self._used_at[key] = time.time()
+            with contextlib.suppress(OSError):
+                self._directory(user_of(key)).mark_used(digest_of(key))
+
+    def _keys_in_use(self) -> set[str]:
+        jobs = {attempt.job for attempt in self._core.attempts.values()}
+        return {need.removeprefix(ENVIRONMENT_NEED) for job in jobs for need in job.needs}.intersection(self._used_at)
+
+    # ------------------------------------------------------------ removing
+
+    def _budget_entries(self) -> Iterator[Derived]:
+        """Yields the environments for the host's disk budget. Those of a user share files, so each counts equally."""
+        for user, size_bytes in list(self._size_bytes.items()):
+            used_at = {key: at for key, at in self._used_at.items() if user_of(key) == user}
+            for key, at in used_at.items():
+                yield Derived(digest_of(key), size_bytes // len(used_at), at, partial(self._evict, key))
+
+    def _evict(self, key: str) -> bool:
+        """Removes an environment unless it is needed. Returns whether it is gone."""
+        if time.time() < self._used_at.get(key, 0.0) + NEEDED_FOR_S or key in self._keys_in_use():
+            return False
+        self._remove(key)
+        self._size_bytes.pop(user_of(key), None)
+        self._prune_at[user_of(key)] = 0.0
+        return True
+
+    def _remove(self, key: str) -> None:
+        self._used_at.pop(key, None)
+        self._deliver(ev.Evicted(ENVIRONMENT_NEED + key))
+        try:
+            self._directory(user_of(key)).remove(digest_of(key))
+        except OSError as error:
+            log.warning("environment %s cannot be removed: %s", key, error)
+        self._tell_leader()
+
+    async def watch(self) -> None:
+        """Removes what is unused and measures what stays, for ever."""
+        while True:
+            self._drop_unneeded()
+            for user in set(map(user_of, self._used_at)) - self._size_bytes.keys():
+                self._size_bytes[user] = await asyncio.to_thread(self._directory(user).size_bytes)
+            if self._size_bytes:
+                self._blobs.cache.evict()
+            for user in [user for user, at in self._prune_at.items() if at <= time.time()]:
+                await self._prune(user)
+            await asyncio.sleep(_UPKEEP_S)
+
+    def _drop_unneeded(self) -> None:
+        for key in self._keys_in_use():
+            self._note_need(key)
+        while self._checked:  # The next task has it checked again, and so counts as a use, however short it is.
+            self._deliver(ev.Evicted(ENVIRONMENT_NEED + self._checked.pop()))
+        now = time.time()
+        for key, installation in self._installations.items():
+            if now > self._wanted_at[key] + NEEDED_FOR_S:
+                installation.cancel()
+        newest_first = sorted(self._used_at.items(), key=lambda item: -item[1])
+        for place, (key, used_at) in enumerate(newest_first):
+            if place >= MAX_ENVIRONMENTS or now > used_at + UNUSED_FOR_S:
+                self._evict(key)
+
+    async def _prune(self, user: str) -> None:
+        """Removes the packages that none of a user's environments has, and makes the rest safe from a power cut."""
+        directory = self._directory(user)
+        async with self._pruning[user]:
+            if user in map(user_of, self._installations):
+                return
+            self._prune_at.pop(user, None)
+            kept = [digest_of(key) for key in self._used_at if user_of(key) == user]
+            try:
+                if not kept:
+                    directory.clear()
+                    return
+                done = await self._run_installer(user, "prune", *kept, timeout_s=_PRUNE_FOR_S)
+                if done.exit_code:
+                    raise OSError(done.output or done.reason)
+                await asyncio.to_thread(directory.sync)
+            except (Interrupted, OSError) as error:
+                log.warning("the unused packages of %r cannot be removed: %s", user, error)
+                self._prune_at[user] = time.time() + _SETTLE_S
+            finally:
+                self._size_bytes.pop(user, None)
+
+
+async def _reach(question: protocol.AskReach) -> protocol.Reach:
+    """Finds out which package servers this host reaches."""
+
+    async def reaches(url: str) -> bool:
+        try:  # The time limit of a socket does not cover the look-up of a name.
+            return await asyncio.wait_for(asyncio.to_thread(is_reachable, url, _REACH_S), _REACH_S)
+        except TimeoutError:
+            return False
+
+    has_python = await asyncio.to_thread(pythons.has_python, question.python)
+    answers = await asyncio.gather(*map(reaches, question.urls))
+    reachable = tuple(url for url, answer in zip(question.urls, answers, strict=True) if answer)
+    return protocol.Reach(question.request, reachable, has_python)
