@@ -53,6 +53,7 @@ from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.death_notice import TELL_S
 from depalma.agent.monitor.messages import ProcessExit
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
+from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.runner import Runner
 from depalma.agent.sandboxes.account_risks import keys_in_reach
 from depalma.agent.sandboxes.layout import Sandboxes
@@ -63,6 +64,7 @@ from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.model import AttemptRef
+from depalma.model.environments import ENVIRONMENT_NEED
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
     AskLeases,
@@ -72,6 +74,7 @@ from depalma.model.protocol import (
     Refused,
     Started,
     ToAgent,
+    ToEnvironments,
     ToExecSession,
     Welcome,
 )
@@ -239,6 +242,16 @@ class Agent:
         )
         self._inputs = AttemptInputs(self._root, self._core, self._blobs, self._staging, self.deliver)
         self._code_reconciler = self._make_code_reconciler()
+        self._environments = ProjectEnvironments(
+            self._root,
+            self._core,
+            self._host_commands,
+            self._runner.directories,
+            self._blobs,
+            self._inputs.trees,
+            self._session.send,
+            self.deliver,
+        )
         tails = OutputTails(self._runner.output, self._blobs)
         self._task_data = TaskData(
             self._blobs, self._code_reconciler.sync, self._staging, tails, self._core.uses_blob, self.deliver
@@ -281,6 +294,7 @@ class Agent:
             self._session.run(),
             self._blob_link.run(),
             self._code_reconciler.watch(),
+            self._environments.watch(),
             self._owner_watch.watch(),
             self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
             self._runner.scratch_meter.watch(),
@@ -528,8 +542,12 @@ class Agent:
             self._session.send_heartbeat()
 
     def _prepare(self, action: ev.Prepare) -> None:
-        part = self._inputs if action.need.startswith(AttemptInputs.NEEDS) else self._task_data
-        self._spawn(part.prepare(action.need))
+        if action.need.startswith(ENVIRONMENT_NEED):
+            self._spawn(self._environments.prepare(action.need))
+        elif action.need.startswith(AttemptInputs.NEEDS):
+            self._spawn(self._inputs.prepare(action.need))
+        else:
+            self._spawn(self._task_data.prepare(action.need))
 
     async def _make_room(self, is_short: Callable[[], bool]) -> None:
         self._task_data.evict(is_short)
@@ -642,6 +660,8 @@ class Agent:
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
             self._exec_sessions.take(frame)
+        elif isinstance(frame, ToEnvironments):
+            self._spawn(self._environments.take(frame))
         elif isinstance(frame, CheckpointAnswer):
             self._committer.take_answer(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these
@@ -651,6 +671,7 @@ class Agent:
             if isinstance(frame, Welcome):
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
+                self._environments.welcomed(frame)
                 self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 notes = AgentNotes(self._runner.socket_name, frame)

@@ -23,6 +23,7 @@ from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report
+from depalma.model.environments import ENVIRONMENT_NEED, environment_key
 from depalma.model.jobs import has_staged_files
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
@@ -376,6 +377,9 @@ class AgentCore:
         if spec.kind == "function" and spec.python and spec.python != self.python:
             problem = f"HostMismatch: made by Python {spec.python}, this host runs Python {self.python}"
         needs = []
+        environment = environment_key(spec, authenticated=bool(template.person))
+        if environment:
+            needs.append(ENVIRONMENT_NEED + environment)
         if template.code_index > 0:
             needs.append(f"tree:{template.code_index}")
         if spec.kind == "function" and spec.function_pickle is not None and spec.function_pickle.digest:
