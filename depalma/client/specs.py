@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import numbers
 import os
 import re
@@ -11,13 +10,14 @@ from datetime import datetime
 from enum import Enum
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from msgspec import Struct
 
 from depalma.client import functions
 from depalma.client.alternatives import alternatives_of
 from depalma.client.functions import Function
+from depalma.client.job_inputs import split_inputs
 from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
@@ -25,6 +25,7 @@ from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.arrays import Array as Array
 from depalma.model.arrays import parse_array
 from depalma.model.function_names import name_of
+from depalma.model.jobs import DataVersion
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
 from depalma.model.signals import parse_signal_option
@@ -107,6 +108,14 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
     if "env" in values:
         values["env"] = {str(name): str(value) for name, value in values["env"].items()}
     after = (*dependencies("after", values.pop("after", ())), *dependencies("after_each", values.pop("after_each", ())))
+    if "inputs" in values:
+        values["inputs"], sources = split_inputs(values["inputs"])
+        for source in sources:
+            if not source.job.isdecimal():
+                raise bad_option("inputs", f"job:{source.job}", "the id of a job, as in job:42")
+            after += (Dependency(int(source.job), files=source.directory),)
+    if "data" in values:
+        values["data"] = tuple(map(DataVersion, dict.fromkeys(texts("data", values["data"]))))
     if after:
         values["after"] = after
     return values
@@ -211,23 +220,18 @@ def login_name() -> str:
         return str(os.getuid())
 
 
-def packed_inputs(values: dict[str, Any]) -> bytes:
-    """Takes `inputs` out of the options and returns them packed; nothing if there are none. Errors: ArchiveError."""
-    given = values.pop("inputs", None)
-    if not given:
-        return b""
+def packed_inputs(values: dict[str, Any]) -> IO[bytes] | None:
+    """Takes `inputs` out of the options and returns them packed; None if there are none. Errors: ArchiveError."""
+    paths = values.pop("inputs", None)
+    if not paths:
+        return None
     from depalma.archive import ArchiveError
-    from depalma.files import task_files
+    from depalma.client.task_archives import pack_inputs
 
-    target = io.BytesIO()
-    if isinstance(given, Mapping) or not isinstance(given, str | os.PathLike | Iterable):
-        raise bad_option("inputs", given, "a list of paths, or of PATH=NAME")
-    entries = [given] if isinstance(given, str | os.PathLike) else list(given)
     try:
-        task_files.pack(task_files.input_members(entries), target, task_files.INPUT_BYTES)
+        return pack_inputs(paths)
     except ArchiveError as error:
         raise ArchiveError(f"inputs: {error}") from error
-    return target.getvalue()
 
 
 def read_stdin(values: dict[str, Any]) -> bytes:
@@ -286,7 +290,7 @@ class PreparedJob(Struct, frozen=True):
     spec: JobSpec
     function: bytes = b""
     arguments: Sequence[bytes] | None = None
-    inputs: bytes = b""
+    inputs: IO[bytes] | None = None
     stdin: bytes = b""
     echo: bool | None = None
     project_options: dict[str, Any] = {}  #: for `ClientProjects.attach`

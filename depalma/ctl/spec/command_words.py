@@ -136,7 +136,7 @@ def _must_be_sent(path: str, head: bytes, options: dict[str, Any]) -> bool:
     if b"\n#DEPALMA" in head or b"\n# /// script" in head:
         return True
     runs_in_scratch = any(options[name] for name in ("in_scratch", "outputs", "scratch", "checkpoint"))
-    may_be_found = options["inputs"] or options["cwd"] or os.path.isabs(path)
+    may_be_found = options["inputs"] or options["data"] or options["cwd"] or os.path.isabs(path)
     return runs_in_scratch and not may_be_found
 
 

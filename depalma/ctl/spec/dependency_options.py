@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from depalma.client.job_inputs import split_inputs
 from depalma.ctl import ids
 from depalma.ctl.option_values import AnyType
 from depalma.ctl.session import CliSession
@@ -59,3 +60,9 @@ def put_after(session: CliSession, spec: dict[str, Any], options: dict[str, Any]
     named += [(job, when, True) for listed in options.get("after_each") or () for job, when in listed]
     if named:
         spec["after"] = [{"job": ids.job_id(session, job), "when": when, "each": each} for job, when, each in named]
+    for source in split_inputs(options.get("inputs")).jobs:
+        if ":" in source.job or not re.match(_AFTER, source.job):
+            raise click.BadParameter(
+                f"job:{source.job} names no job (such as job:42, job:last)", param_hint="'--input'"
+            )
+        spec.setdefault("after", []).append({"job": ids.job_id(session, source.job), "files": source.directory})

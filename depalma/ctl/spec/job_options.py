@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import getpass
-import io
 import os
 import posixpath
 from collections.abc import Callable, Sequence
@@ -13,6 +12,7 @@ from typing import Any, TypeVar
 import click
 
 from depalma.client import submit_directory
+from depalma.client.job_inputs import split_inputs
 from depalma.ctl.option_values import (
     ALL,
     DURATION,
@@ -104,7 +104,14 @@ _COMMON = (
         "inputs",
         multiple=True,
         metavar="PATH[=NAME]",
-        help="A file or directory to put into the scratch directory first. May be repeated.",
+        help="A file or directory to put into the scratch directory first. job:42 waits for that job, and brings its "
+        "output files. May be repeated.",
+    ),
+    click.option(
+        "--data",
+        multiple=True,
+        metavar="NAME",
+        help="A data set, which tasks find as the read-only directory NAME. May be repeated.",
     ),
     click.option(
         "--output",
@@ -283,7 +290,7 @@ def build_spec(
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
         raise click.UsageError("give --cwd or --in-scratch, not both")
-    has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "outputs", "scratch"))
+    has_directory = any(options.get(name) for name in ("cwd", "in_scratch", "inputs", "data", "outputs", "scratch"))
     has_snapshot = project is not None and project.source is not None
     if not (has_directory or has_snapshot) and (script or submit_directory.is_program_here(argv)):
         if options.get("checkpoint"):
@@ -317,6 +324,7 @@ def build_spec(
         "max_files": options.get("max_files"),
         "max_output_bytes": options.get("max_output"),
         "scratch_bytes": options.get("scratch"),
+        "data": [{"name": name} for name in dict.fromkeys(options.get("data") or ())],
         "outputs": [checked_output(glob) for glob in options.get("outputs") or ()],
         "cwd": _absolute(os.path.expanduser(cwd)) if cwd else None,
         "restartable": False if options.get("not_restartable") else None,
@@ -356,8 +364,9 @@ def checked_output(text: str) -> str:
 def stage_files(session: CliSession, options: dict[str, Any], spec: dict[str, Any]) -> None:
     """Uploads the local files that a job needs, and names them in its specification. Errors: click.BadParameter."""
     stdin = _stdin(options.get("stdin"))  # before anything is sent
-    if options["inputs"]:
-        _stage_inputs(session, options["inputs"], spec)
+    paths = split_inputs(options["inputs"]).paths
+    if paths:
+        _stage_inputs(session, paths, spec)
     if stdin:
         spec["stdin"] = stored(session, stdin)
 
@@ -389,17 +398,17 @@ def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
     return stored(session, items.pack([argument.encode("utf-8", "surrogateescape") for argument in arguments]))
 
 
-def _stage_inputs(session: CliSession, paths: Sequence[str], spec: dict[str, Any]) -> None:
+def _stage_inputs(session: CliSession, paths: Sequence[str | os.PathLike[str]], spec: dict[str, Any]) -> None:
     from depalma.archive import ArchiveError
-    from depalma.files import task_files
+    from depalma.client.task_archives import pack_inputs, upload_inputs
 
-    packed = io.BytesIO()
+    progress = False if session.quiet else None
     try:
-        digest, size_bytes = task_files.pack(task_files.input_members(paths), packed, task_files.INPUT_BYTES)
+        packed = pack_inputs(paths, progress)
     except (ArchiveError, OSError) as error:
         raise click.BadParameter(str(error), param_hint="'--input'") from error
-    session.put_blob(digest, packed.getvalue())
-    spec["inputs"] = {"digest": digest, "size_bytes": size_bytes}
+    archive = session.run(upload_inputs(packed, progress))
+    spec["inputs"] = {"digest": archive.digest, "size_bytes": archive.size_bytes}
 
 
 def _file(name: str | None, cwd: str | None) -> str | None:
