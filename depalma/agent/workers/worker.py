@@ -12,7 +12,6 @@ It imports little, because each worker pays for that; cloudpickle only when a va
 from __future__ import annotations
 
 import faulthandler
-import hashlib
 import marshal
 import os
 import pickle
@@ -23,6 +22,7 @@ import traceback
 import warnings
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
+from os import urandom
 from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any
 
@@ -293,7 +293,7 @@ class Worker:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
                 clients.send_all()  # what the task has submitted and not waited for
-            return self._pack(results.dump_value(value, self.result_limit_bytes))
+            return self._pack(*results.dump_pieces(value))
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
@@ -360,22 +360,22 @@ class Worker:
         if job.python_path:  # What a relative entry means depends on the task's working directory.
             add_python_path(job.python_path, relative=True)
 
-    def _pack(self, data: bytes) -> Outcome:
+    def _pack(self, *pieces: results.Data) -> Outcome:
         """Returns a pickled result, or where it was put if it is large. Errors: OSError."""
-        if len(data) <= _INLINE_BYTES:
-            return Outcome(inline=data, size_bytes=len(data))
-        digest = hashlib.sha256(data).hexdigest()
-        target = f"{self.root}/blobs/out/{digest}"
-        temporary = f"{target}.{self.pid}"
+        size_bytes = sum(map(len, pieces))
+        if size_bytes <= _INLINE_BYTES:
+            return Outcome(inline=b"".join(pieces), size_bytes=size_bytes)
+        name = urandom(32).hex()  # It looks like a digest. The agent computes the real one.
+        path = f"{self.root}/blobs/out/{name}"
         try:
-            with open(temporary, "wb") as file:
-                file.write(data)
-            os.rename(temporary, target)
+            with open(f"{path}.{self.pid}", "wb") as file:
+                file.writelines(pieces)
+            os.rename(f"{path}.{self.pid}", path)
         except OSError:
             with suppress(OSError):
-                os.unlink(temporary)
+                os.unlink(f"{path}.{self.pid}")
             raise
-        return Outcome(digest=digest, size_bytes=len(data))
+        return Outcome(digest=name, size_bytes=size_bytes)
 
     def _pack_exception(self, problem: BaseException, error: str) -> Outcome:
         try:
