@@ -254,7 +254,7 @@ class Agent:
         )
         tails = OutputTails(self._runner.output, self._blobs)
         self._task_data = TaskData(
-            self._blobs, self._code_reconciler.sync, self._staging, tails, self._core.uses_blob, self.deliver
+            self._blobs, self._code_reconciler.sync, self._staging, tails, self._settings.max_blob_bytes, self.deliver
         )
 
     def _make_request_handlers(self) -> None:
