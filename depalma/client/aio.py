@@ -410,6 +410,14 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         self._first = first
         self._waiters: set[asyncio.Future[None]] = set()
 
+    async def follow(
+        self, index: int | None = None, stream: str = "both", *, tail: int | None = None, grep: str | None = None
+    ) -> AsyncIterator[str]:
+        """Yields the output of a task as it is written. See `JobHandle.follow`."""
+        follower = await self._run(self._follower(index, stream, tail, grep))
+        while text := await self._run(follower.read_text()):
+            yield text
+
     async def checkpoint(self, directory: str | os.PathLike[str] | None = None, index: int | None = None) -> Path:
         """Returns a directory with the newest checkpoint of a task. See `JobHandle.checkpoint`."""
         from depalma.client.task_archives import fetch_checkpoint  # loads tarfile
