@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from html import escape
@@ -13,6 +14,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.background import start_thread
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model import HostView, JobView, MasterView, TaskCounts, TaskView
+from depalma.model.progress import PROGRESS
 
 if TYPE_CHECKING:
     from depalma.client.http.connections import ConnectionPool
@@ -77,17 +79,33 @@ def job_html(job: int, view: JobView | DepalmaError) -> str:
     """Returns a job with its progress."""
     if isinstance(view, DepalmaError):
         return f"<b>Job {job}</b> <i>{escaped(view)}</i>"
-    return bar_html(f"Job {job} {view.name}", view.tasks, job_note(view))
+    return bar_html(f"Job {job} {view.name}", view.tasks, job_note(view), reported_fraction(view))
 
 
 def job_note(view: JobView) -> str:
-    """Returns the state of a job, and why."""
-    return f"{view.state}: {view.reason}" if view.reason else view.state
+    """Returns the state of a job, why it is so, and what its tasks have reported."""
+    parts = [f"{view.state}: {view.reason}" if view.reason else view.state]
+    if view.progress is not None:
+        if view.progress.fraction is not None:
+            parts.append(f"{view.progress.fraction:.0%}")
+        if view.progress.ends_at is not None:
+            minutes, seconds = divmod(max(0, round(view.progress.ends_at - time.time())), 60)
+            parts.append(f"{minutes // 60}:{minutes % 60:02}:{seconds:02} left")
+        for name, value in view.progress.values.items():
+            if name != PROGRESS:
+                parts.append(f"{name}=nan" if value is None else f"{name}={value:g}")
+    return ", ".join(parts)
 
 
-def bar_html(title: str, counts: TaskCounts, note: str) -> str:
-    """Returns a progress bar."""
-    bar = f'<progress value="{ended(counts)}" max="{max(1, counts.total)}"></progress>'
+def reported_fraction(view: JobView) -> float | None:
+    """Returns how far a job is by the reports of its tasks; None if they do not say."""
+    return view.progress.fraction if view.progress else None
+
+
+def bar_html(title: str, counts: TaskCounts, note: str, fraction: float | None = None) -> str:
+    """Returns a progress bar, filled by the reported `fraction` or else by the tasks that have ended."""
+    done = ended(counts) if fraction is None else round(fraction * counts.total, 3)
+    bar = f'<progress value="{done}" max="{max(1, counts.total)}"></progress>'
     return f"<b>{escaped(title)}</b> {bar} {counts_text(counts)} <i>{escaped(note)}</i>"
 
 

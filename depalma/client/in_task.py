@@ -1,17 +1,20 @@
-"""What a running task asks of its agent: `depalma.checkpoint()` and `depalma.should_stop()`."""
+"""What a running task asks of its agent: `depalma.checkpoint()` and `depalma.should_stop()`.
+
+Standard library only, so that it works in any project. The requests and the answer are those of model/checkpoints.py.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import time
 from functools import lru_cache
-
-import msgspec
+from typing import Any
 
 from depalma.errors import CheckpointFailed
-from depalma.model.checkpoints import CHECKPOINT_VARIABLE, SOCKET_SUFFIX, AgentAnswer, CommitRequest, WarningRequest
-from depalma.model.nesting import AGENT_SOCKET
+from depalma.model.in_task import CHECKPOINT_VARIABLE, SOCKET_SUFFIX
+from depalma.model.nesting import AGENT_SOCKET, own_attempt
 
 #: `should_stop` asks at most this often, so that a loop may call it at every step.
 _ASK_EVERY_S = 0.2
@@ -31,12 +34,12 @@ def checkpoint() -> None:
         return
     if CHECKPOINT_VARIABLE not in os.environ:
         raise CheckpointFailed("this job has no checkpoint directory; submit it with --checkpoint DIR or checkpoint=")
-    request = CommitRequest(_own_attempt(), time.clock_gettime_ns(time.CLOCK_BOOTTIME))
+    request = {"type": "commit", "attempt": _own_attempt(), "asked_ns": time.clock_gettime_ns(time.CLOCK_BOOTTIME)}
     for _ in range(int(_AGENT_AWAY_S / _ASK_EVERY_S)):
         try:
-            problem = _ask(request, timeout_s=None).problem
+            problem = _ask(request, timeout_s=None)["problem"]
             break
-        except (ConnectionError, msgspec.DecodeError):  # the agent has ended, before or during the request
+        except (ConnectionError, ValueError):  # the agent has ended, before or during the request
             time.sleep(_ASK_EVERY_S)
     else:
         problem = "the agent of this host does not answer"
@@ -61,7 +64,7 @@ class _Warning:
     """The agent's last answer about one attempt."""
 
     def __init__(self, attempt: tuple[int, int, int]) -> None:
-        self._request = WarningRequest(attempt)
+        self._request = {"type": "warning", "attempt": attempt}
         self._has_come = False
         self._next_question_s = 0.0
 
@@ -69,10 +72,10 @@ class _Warning:
         if not self._has_come and time.monotonic() >= self._next_question_s:
             pause_s = _ASK_EVERY_S
             try:
-                self._has_come = _ask(self._request, _ANSWER_S).should_stop
+                self._has_come = _ask(self._request, _ANSWER_S)["should_stop"]
             except TimeoutError:
                 pause_s = _AFTER_SILENCE_S
-            except (OSError, msgspec.DecodeError):
+            except (OSError, ValueError):
                 pass  # without an agent nobody warns; the next one is asked again
             self._next_question_s = time.monotonic() + pause_s
         return self._has_come
@@ -82,14 +85,13 @@ _warning_of = lru_cache(maxsize=1)(_Warning)  # a worker runs one attempt after 
 
 
 def _own_attempt() -> tuple[int, int, int]:
-    names = "DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT"
-    job, task, attempt = (int(os.environ.get(name, 0)) for name in names)
+    job, task, attempt = (int(number or 0) for number in own_attempt(os.environ))
     return job, task, attempt
 
 
-def _ask(request: CommitRequest | WarningRequest, timeout_s: float | None) -> AgentAnswer:
+def _ask(request: object, timeout_s: float | None) -> Any:
     with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
         agent.settimeout(timeout_s)
         agent.connect(f"\0{os.environ[AGENT_SOCKET]}{SOCKET_SUFFIX}")
-        agent.sendall(msgspec.json.encode(request) + b"\n", socket.MSG_NOSIGNAL)
-        return msgspec.json.decode(answer.read(), type=AgentAnswer)
+        agent.sendall(json.dumps(request).encode() + b"\n", socket.MSG_NOSIGNAL)
+        return json.loads(answer.read())

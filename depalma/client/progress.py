@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
-from typing import Any
+from typing import Any, NamedTuple
 
 from depalma.client import calls, display, lifetime
 from depalma.client.job import JobHandle
@@ -20,12 +20,20 @@ PERIOD_S = 0.2
 LOG_PERIOD_S = 10.0
 _BAR_WIDTH = 20
 
-_Step = tuple[TaskCounts, str, bool]  #: counts, a note, and whether it is the last
+
+class _Step(NamedTuple):
+    """What the bar shows at one moment."""
+
+    counts: TaskCounts
+    note: str = ""
+    is_last: bool = False
+    fraction: float | None = None  #: by the reports of the tasks
 
 
 def progress(work: JobHandle | Future[Any] | Iterable[Future[Any]], timeout: float | None = None) -> None:
     """Shows a progress bar until a job, or all of the futures, have ended; failed tasks are counted, not raised.
 
+    The bar of a job follows what its tasks tell by `depalma.report`, and shows the estimated time left.
     Interrupting it leaves the work alone. Errors: TimeoutError; NoLeader after the client's `patience_s`.
     """
     if isinstance(work, JobHandle):
@@ -35,13 +43,13 @@ def progress(work: JobHandle | Future[Any] | Iterable[Future[Any]], timeout: flo
     bar = _NotebookBar() if lifetime.is_notebook() else _TextBar()
     began = time.monotonic()
     try:
-        for counts, note, last in steps:
+        for step in steps:
             elapsed_s = time.monotonic() - began
-            bar.draw(title, counts, f"({elapsed_s:.0f} s) {note}".strip(), last)
-            if last:
+            bar.draw(title, step._replace(note=f"({elapsed_s:.0f} s) {step.note}".strip()))
+            if step.is_last:
                 return
             if timeout is not None and elapsed_s >= timeout:
-                raise TimeoutError(f"{display.counts_text(counts)} after {timeout:g} s")
+                raise TimeoutError(f"{display.counts_text(step.counts)} after {timeout:g} s")
     finally:
         bar.close()
 
@@ -57,18 +65,20 @@ def _futures(work: object) -> set[Future[Any]]:
 
 def _steps_of_job(job: JobHandle) -> Iterator[_Step]:
     counts, heard_at = _counts(job._count or 0), time.monotonic()
-    yield counts, "", False
+    yield _Step(counts)
     while True:
-        view = display.glance(job._core.connections, calls.job_as_known(job.id))
+        view = display.glance(job._core.connections, calls.job(job.id))  # only the leader knows what tasks report
+        if isinstance(view, DepalmaError):
+            view = display.glance(job._core.connections, calls.job_as_known(job.id))
         if not isinstance(view, DepalmaError):
             counts, heard_at = view.tasks, time.monotonic()
-            yield counts, display.job_note(view), view.state in FINAL_STATES
+            yield _Step(counts, display.job_note(view), view.state in FINAL_STATES, display.reported_fraction(view))
         elif not isinstance(view, NoLeader):
             job.view()  # raises, unless it was a master that lags behind
         elif time.monotonic() - heard_at > job._core.stream.patience_s:
             raise view
         else:
-            yield counts, str(view), False
+            yield _Step(counts, str(view))
         time.sleep(PERIOD_S)
 
 
@@ -88,7 +98,7 @@ def _steps_of_futures(futures: set[Future[Any]]) -> Iterator[_Step]:
                 outcome = "failed"
             tally[outcome] += 1
         counts = _counts(len(futures), **tally)
-        yield counts, "", not counts.queued
+        yield _Step(counts, is_last=not counts.queued)
         time.sleep(PERIOD_S)
 
 
@@ -96,9 +106,10 @@ def _counts(total: int, succeeded: int = 0, failed: int = 0, cancelled: int = 0)
     return TaskCounts(total, total - succeeded - failed - cancelled, 0, succeeded, failed, cancelled, 0)
 
 
-def _line(title: str, counts: TaskCounts, note: str) -> str:
-    filled = _BAR_WIDTH * display.ended(counts) // max(1, counts.total)
-    line = f"{title} [{'#' * filled:.<{_BAR_WIDTH}}] {display.counts_text(counts)} {note}"
+def _line(title: str, step: _Step) -> str:
+    fraction = display.ended(step.counts) / max(1, step.counts.total) if step.fraction is None else step.fraction
+    filled = int(_BAR_WIDTH * fraction)
+    line = f"{title} [{'#' * filled:.<{_BAR_WIDTH}}] {display.counts_text(step.counts)} {step.note}"
     return "".join(character if character.isprintable() else " " for character in line)
 
 
@@ -108,8 +119,11 @@ class _NotebookBar:
     def __init__(self) -> None:
         self._output: Any = None
 
-    def draw(self, title: str, counts: TaskCounts, note: str, last: bool) -> None:
-        data = {"text/html": display.bar_html(title, counts, note), "text/plain": _line(title, counts, note)}
+    def draw(self, title: str, step: _Step) -> None:
+        data = {
+            "text/html": display.bar_html(title, step.counts, step.note, step.fraction),
+            "text/plain": _line(title, step),
+        }
         if self._output is None:
             self._output = sys.modules["IPython.display"].display(data, raw=True, display_id=True)
         else:
@@ -126,12 +140,12 @@ class _TextBar:
         self._at_terminal = sys.stderr.isatty()
         self._next_at = 0.0
 
-    def draw(self, title: str, counts: TaskCounts, note: str, last: bool) -> None:
-        line = _line(title, counts, note)
+    def draw(self, title: str, step: _Step) -> None:
+        line = _line(title, step)
         if self._at_terminal:
             width = shutil.get_terminal_size().columns - 1
             sys.stderr.write(f"\r{line[:width]:{width}}")
-        elif last or time.monotonic() >= self._next_at:
+        elif step.is_last or time.monotonic() >= self._next_at:
             self._next_at = time.monotonic() + LOG_PERIOD_S
             sys.stderr.write(f"{line}\n")
         sys.stderr.flush()

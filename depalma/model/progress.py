@@ -89,3 +89,22 @@ class JobCurves(Struct, frozen=True):
 
     tasks: list[TaskCurves]
     missing: list[str]  #: hosts that did not answer
+
+
+def thinned(points: list[Point]) -> list[Point]:
+    """Returns at most MAX_POINTS of a curve: both ends, and the lowest and highest point of equal spans of time.
+
+    So a spike stays visible however often a growing curve is thinned.
+    """
+    if len(points) <= MAX_POINTS:
+        return points
+    begin, end = min(points)[0], max(points)[0]
+    span_s = (end - begin) / (MAX_POINTS // 3) or 1.0  # leaves a third of the room for new points
+    spans: dict[int, list[int]] = {}
+    for place, (at, _) in enumerate(points):
+        spans.setdefault(int((at - begin) / span_s), []).append(place)
+    kept = {0, len(points) - 1}
+    for places in spans.values():
+        places.sort(key=lambda place: points[place][1])
+        kept.update((places[0], places[-1]))
+    return [points[place] for place in sorted(kept)]

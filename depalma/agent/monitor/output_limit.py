@@ -34,13 +34,13 @@ def shorten(path: str, limit_bytes: int, *, running: bool = False) -> None:
             return
         if limit_bytes < _LEAST_BYTES:
             os.ftruncate(fd, limit_bytes)
-        elif not (running and _punch(fd, limit_bytes, size_bytes - _END_BYTES)):
+        elif not (running and punch_hole(fd, limit_bytes, size_bytes - _END_BYTES)):
             _move_up(fd, size_bytes, limit_bytes)
     finally:
         os.close(fd)
 
 
-def _punch(fd: int, start: int, stop: int) -> bool:
+def punch_hole(fd: int, start: int, stop: int) -> bool:
     """Frees a part of a file; returns whether its file system can."""
     if stop <= start:
         return True

@@ -22,21 +22,23 @@ from depalma.agent.monitor.namespaces import call
 #: The most that a program without privileges can make a pipe hold, so one read empties it.
 _PIPE_BYTES = 1024 * 1024
 #: Pipes that stayed empty are kept for the next commands: new ones would cost a short command a tenth more.
-_MOST_SPARE = 4
+_MOST_SPARE = 6
 _PR_SET_NAME = 15
+_REPORT_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 _buffer = memoryview(bytearray(_PIPE_BYTES))
 
 
 class OutputPipe:
     """A pipe, and the file that it is copied to. With the writing end kept open, its end wakes nobody."""
 
-    __slots__ = ("errno", "file", "reader", "stderr_of", "was_used", "writer")
+    __slots__ = ("errno", "file", "reader", "report_file", "stderr_of", "was_used", "writer")
 
     def __init__(self, reader: int, writer: int, file: int = -1) -> None:
         self.reader = reader
         self.writer = writer
         self.file = file
         self.stderr_of = ""  #: for stderr, the path of both spool files without their ending
+        self.report_file = ""  #: for reported lines: opened when the first one comes, since few commands have any
         self.was_used = False
         self.errno = 0  #: why some output could not be written
 
@@ -51,6 +53,8 @@ class OutputPipe:
             output_order.before_stderr(self.stderr_of)
         written = 0
         try:
+            if self.file < 0 and self.report_file:
+                self.file = os.open(self.report_file, _REPORT_FLAGS, 0o600)
             while written < size_bytes:
                 written += os.write(self.file, _buffer[written:size_bytes])
         except OSError as error:
@@ -61,7 +65,8 @@ class OutputPipe:
         """Copies the rest, and closes the file."""
         self.copy()
         try:
-            os.close(self.file)
+            if self.file >= 0:
+                os.close(self.file)
         except OSError as error:  # NFS may report a full disk only now
             self.errno = error.errno or 0
 
@@ -104,6 +109,12 @@ class OutputCopier:
                 pipes.append(output)
             streams[number] = by_file[file_id].writer
 
+    def report_pipe(self, path: str) -> OutputPipe:
+        """Returns a pipe for the lines that a command reports. Errors: OSError."""
+        output = self._spare.pop() if self._spare else self._new_pipe()
+        output.report_file = path
+        return output
+
     def _new_pipe(self) -> OutputPipe:
         reader, writer = os.pipe2(os.O_CLOEXEC)
         try:
@@ -128,7 +139,7 @@ class OutputCopier:
             output = pipes.pop(0)  # stdout first, so that a last error message is the end of the output
             output.close_file()
             output.file = -1
-            output.stderr_of = ""
+            output.stderr_of = output.report_file = ""
             errno = errno or output.errno
             if reusable and not (output.was_used or output.errno) and len(self._spare) < _MOST_SPARE:
                 os.set_blocking(output.writer, True)  # the command may have changed that

@@ -260,7 +260,7 @@ class Monitor:
         except SpawnError as error:
             process.cut_lifeline()
             self._discard_group(process)
-            self.output.finish(process.pipes)
+            self.output.finish(process.pipes + process.report_pipes)
             if process.relay is not None:
                 process.relay.cut_lifeline()
             self.slot_directories.finish(process)  # its inputs may be there already
@@ -612,6 +612,7 @@ class Monitor:
 
     def _finish_output(self, process: SpawnedProcess) -> LimitExceeded | None:
         """Copies the rest of the output. If some is lost the task fails: its program saw no error."""
+        self.output.finish(process.report_pipes, reusable=process.ended_alone)  # lost reports fail nothing
         errno = self.output.finish(process.pipes, reusable=process.ended_alone)
         if process.relay is not None and not errno:
             errno = os.waitstatus_to_exitcode(process.relay.status or 0)
@@ -691,7 +692,7 @@ class Monitor:
         for process in self.by_key.values():
             self._discard_group(process)
             process.start_failure()
-            self.output.finish(process.pipes)
+            self.output.finish(process.pipes + process.report_pipes)
             if problem := self.slot_directories.finish(process):
                 say(f"a killed task: {problem}")
         for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):

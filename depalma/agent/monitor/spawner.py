@@ -45,6 +45,7 @@ SANDBOX = -3
 HELPER = -4
 NO_TASKS = (FORK_SERVER, SANDBOX, HELPER)
 _helper_keys = itertools.count(-(1 << 50), -1)  # far from all keys of the agent
+_REPORT_FD = b"DEPALMA_REPORT_FD"
 _SETTLED_S = 0.5
 _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
 
@@ -96,6 +97,7 @@ class SpawnedProcess:
         "pid",
         "pipes",
         "relay",
+        "report_pipes",
         "slot",
         "started_at",
         "status",
@@ -129,6 +131,7 @@ class SpawnedProcess:
         self.leaf: TaskGroup | None = None  #: its control group, once it has run for a while
         self.lifeline = -1  #: of a sandbox (`lifeline.py`) or a relay: they end when it is closed
         self.pipes: list[OutputPipe] = []  #: of its output, as far as the monitor copies it
+        self.report_pipes: list[OutputPipe] = []  #: that of its reported lines, if it has one
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
         self.ended_alone = False  #: no other process of it was there when its main one ended
@@ -358,6 +361,10 @@ class Spawner:
             scratch = self.slots.scratch_of(slot, request.inputs) if slot >= 0 else ""
             stdin = self._stdin(request.stdin, opened)
             streams = (stdin, *self._outputs(slot, *request.outputs), *((fd,) if fd >= 0 else ()))
+            if request.report_file:
+                process.report_pipes.append(self.output.report_pipe(request.report_file))
+                environment[_REPORT_FD] = b"%d" % len(streams)
+                streams = (*streams, process.report_pipes[0].writer)
             if slot == SANDBOX:  # `sudo` passes on the standard streams only
                 stdin, process.lifeline = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
                 opened.append(stdin)

@@ -138,9 +138,9 @@ class LimitWatch:
         living = pids()
         if processes and len(living) > limits.processes:
             return limits.exceeded("process_limit")
-        if memory and sum(map(_resident_bytes, living)) > limits.memory_bytes:
+        if memory and sum(map(resident_bytes_of, living)) > limits.memory_bytes:
             return limits.exceeded("memory_limit")
-        if cpu and sum(map(_cpu_s, living)) > limits.cpu_s:
+        if cpu and sum(map(cpu_time_of, living)) > limits.cpu_s:
             return limits.exceeded("cpu_time_limit")
         return None
 
@@ -208,12 +208,13 @@ def _sizes(directory: str) -> Iterator[int]:
                 yield found.st_blocks * 512
 
 
-def _resident_bytes(pid: int) -> int:
+def resident_bytes_of(pid: int) -> int:
+    """Returns the resident memory of a process; 0 if it is gone."""
     words = process_tree.read(f"/proc/{pid}/statm").split()
     return int(words[1]) * _PAGE_BYTES if len(words) > 1 else 0
 
 
-def _cpu_s(pid: int) -> float:
+def cpu_time_of(pid: int) -> float:
     """Returns the CPU time of a process, and of its children that it has reaped."""
     return sum(map(int, process_tree.stat_fields(f"/proc/{pid}/stat")[11:15])) / _TICKS
 

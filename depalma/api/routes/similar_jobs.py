@@ -63,7 +63,9 @@ async def _wanted_spec(api: Api, request: web.Request) -> JobSpec:
         job = find_job(api, request.match_info["job"])
     except ForgottenJob as forgotten:
         raise ForgottenJob(forgotten.job, "the archive has neither its environment nor its files") from None
-    if not api.caller.owns(job):  # the copy could print the secrets in its environment
+    # A copy could print the secrets in its environment, which are hidden even from administrators.
+    is_of_another_user = job.submitted_by and api.caller.name not in (job.submitted_by, job.spec.user)
+    if not api.caller.owns(job) or is_of_another_user:
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
     spec = with_normalised_names(_copy_of(job, changes))
@@ -81,9 +83,12 @@ def _copy_of(job: Job, changes: dict[str, Any]) -> JobSpec:
     if "inputs" in changes and "argv" not in changes and shown_argv(job.spec) != job.spec.argv:
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     env = {name: value for name, value in job.spec.env.items() if name != PARENT}
-    spec = replace(job.spec, after=(), hold=False, start_at=0.0, open=False)
+    inputs_from_jobs = tuple(dependency for dependency in job.spec.after if dependency.files)
+    spec = replace(job.spec, after=inputs_from_jobs, hold=False, start_at=0.0, open=False)
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())
+    if "after" in changes and not any(dependency.files for dependency in changes["after"]):
+        changes = changes | {"after": inputs_from_jobs + changes["after"]}
     return changed_spec(spec, changes | {"env": env | changes.get("env", {})})
 
 

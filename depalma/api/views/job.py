@@ -60,7 +60,7 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
         for group in cache.failures.largest(_GROUPS):
             for index, _ in group.examples:
                 if index not in cache.arguments:
-                    cache.arguments[index] = await _argument(reader, job, index)
+                    cache.arguments[index] = await argument_text(reader, job, index)
                     await asyncio.sleep(0)
             examples = [FailedTask(f"{job.id}.{index}", host, cache.arguments[index]) for index, host in group.examples]
             hosts = dict(group.hosts.most_common(5))
@@ -78,7 +78,7 @@ async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
         record = job.outcome(index)
         # All that a command says about its failure is in its output.
         if record is not None and record.tail is not None and job.spec.kind == "command" and not record.error_code:
-            groups.add(index, record, await reader.stderr(record.tail) or "", await _argument(reader, job, index))
+            groups.add(index, record, await reader.stderr(record.tail) or "", await argument_text(reader, job, index))
         else:
             groups.add(index, record)
         if not groups.count % 50:
@@ -88,10 +88,11 @@ async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
 async def argument(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the argument of a task, shortened."""
     reader = FailureReader(api.services.blobs)
-    return api.reply(request, TaskArgument(await _argument(reader, *find_task(api, request.match_info["task"]))))
+    return api.reply(request, TaskArgument(await argument_text(reader, *find_task(api, request.match_info["task"]))))
 
 
-async def _argument(reader: FailureReader, job: Job, index: int) -> str:
+async def argument_text(reader: FailureReader, job: Job, index: int) -> str:
+    """Returns the argument of a task in a few words."""
     data = await reader.argument(job, index, _ARGUMENT_BYTES) or b""
     if job.spec.kind == "function" and data:
         return call_text(data)

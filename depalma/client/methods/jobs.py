@@ -17,6 +17,7 @@ from depalma.client.options import ChangeOptions
 from depalma.client.specs import JobOptions, login_name
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
+from depalma.model.progress import JobCurves, Sweep, TaskProgress
 
 if TYPE_CHECKING:
     from depalma.client.core import ClientCore
@@ -187,6 +188,20 @@ class JobHandleMethods:
             index, _ = yield from self._indices()
         note = logging.getLogger(__name__).info
         return OutputFollower(f"{self.id}.{index}", stream, note=note, warn=warnings.warn, tail=tail, search=search)
+
+    @api_method
+    def reports(self, sort: str = "index", limit: int = 1000) -> ApiCall[list[TaskProgress]]:
+        """Returns the tasks that have called `depalma.report`, with their last values; at most 1,000.
+
+        `sort="loss"` puts the lowest loss first, and `"-loss"` the highest. `tasks()` has the values of all tasks.
+        """
+        return (yield from calls.typed(f"/v1/jobs/{self.id}/progress", Sweep, {"sort": sort, "limit": limit})).tasks
+
+    @api_method
+    def curves(self, *indices: int) -> ApiCall[JobCurves]:
+        """Returns what up to 20 tasks have reported and used over time; by default the first that report or run."""
+        tasks = ",".join(map(str, indices)) or None
+        return (yield from calls.typed(f"/v1/jobs/{self.id}/curves", JobCurves, {"tasks": tasks}))
 
     @api_method
     def why(self) -> ApiCall[str]:

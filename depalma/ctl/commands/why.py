@@ -1,4 +1,4 @@
-"""`why`, and its hidden twins: what keeps a job waiting, what would help, and how a job ended."""
+"""`why`, and its hidden twin `explain`: what keeps a job waiting, what would help, and how a job ended."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import click
 
 from depalma.ctl import ids
 from depalma.ctl.command import command
-from depalma.ctl.commands.search import LIMIT, show_jobs
+from depalma.ctl.commands.search import show_jobs
 from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
@@ -17,14 +17,6 @@ from depalma.ctl.time_options import MOMENT
 
 _QUEUE_ROWS = 50
 _IN_THE_WAY_ROWS = 5
-
-
-@command("queue", examples=("depalmactl queue", "depalmactl queue --limit 500 -o wide"))
-@LIMIT
-@click.pass_obj
-def queue(session: CliSession, limit: int) -> None:
-    """List the jobs that wait for a host: by priority, then by their users' shares, then by age."""
-    show_jobs(session, "/v1/queue", limit)
 
 
 @command(

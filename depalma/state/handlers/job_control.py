@@ -26,6 +26,7 @@ from depalma.state.handlers.job_changes import (
 )
 from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, range_problem, tags_problem, text_problem
 from depalma.state.jobs import Job, Suspension
+from depalma.state.queue import sources as task_sources
 from depalma.state.queue.dependencies import watch
 from depalma.state.queue.gangs import failed_members
 from depalma.state.steps import Steps
@@ -178,6 +179,8 @@ def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
     state.events.add("job.retried", command.at, job=job.id, detail=detail)
     if reruns:
         yield from watch(state, job, command.at)
+        for number in range(len(job.sources.groups) if job.sources else 0):
+            yield from task_sources.watch(state, job, number, command.at)
     yield from state.settle_in_steps(job, command.at)
     return True
 

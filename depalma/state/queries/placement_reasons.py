@@ -60,9 +60,9 @@ def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
         if task.ref[:2] == (job.id, index)
     ]
     if host.suspends(restartable=job.spec.restartable):
-        lines.append(f"stands still: {host.shown_reason}")
+        lines.append(f"is suspended: {host.shown_reason}")
     if job.suspension is not None:
-        lines.append(f"stands still: its job is {suspended_reason(job)}")
+        lines.append(f"its job is {suspended_reason(job)}")
     if job.cancelled:
         lines.append(_cancel_line(job))
     elif index in job.cancelling:
@@ -230,7 +230,8 @@ def _history_lines(job: Job, index: int) -> list[str]:
     lines = [f"{dropped} earlier attempts are no longer kept"] if dropped else []
     for past in history.attempts:
         why = f": {past.reason.strip().splitlines()[-1]}" if past.reason.strip() else ""
-        lines.append(f"attempt {past.number} on {past.host}: {past.state}{why}; queued again")
+        again = "queued again, which uses no retry" if past.state == "returned" else "queued again"
+        lines.append(f"attempt {past.number} on {past.host}: {past.state}{why}; {again}")
     used = history.failures - (history.timeouts if job.spec.timeout_retries >= 0 else 0)
     if job.states[index - job.first] == QUEUED and job.spec.retries and used:
         lines.append(f"{used} of {job.spec.retries} retries are used")

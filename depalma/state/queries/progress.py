@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from math import inf
+from typing import NamedTuple
+
 from depalma.model.progress import PROGRESS, CurrentUse, LastValues, Progress, TaskSample
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
+from depalma.state.steps import BATCH, Steps, batches
+
+#: Each task may report other names.
+_MAX_NAMES = 100
 
 
 def live_samples(state: ClusterState, job: Job) -> list[TaskSample]:
@@ -78,3 +86,44 @@ def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
     starts = {index: attempt.started_at or now for index, attempt in job.running.items()}
     starts.update((sample.task, sample.counted_since) for sample in live_samples(state, job))
     return max(0, round(job.spec.timeout_s - max(0.0, now - min(starts.values()))))
+
+
+class Ranking(NamedTuple):
+    """The tasks of a job that have reported."""
+
+    names: list[str]
+    total: int
+    first: list[int]  #: indices
+
+
+def ranking(state: ClusterState, job: Job, name: str, most: int, *, descending: bool = False) -> Steps[Ranking]:
+    """Sorts them by a value, or by `index`. Tasks without that value come last."""
+    names: dict[str, None] = {}
+    best: list[tuple[float, int]] = []
+    total = 0
+    for batch in batches(_last_values(state, job)):
+        for index, values in batch:
+            if not values:
+                continue
+            total += 1
+            by_name = dict(values)
+            if len(names) < _MAX_NAMES or (name in by_name and name not in names):
+                names.update(dict.fromkeys(by_name))
+            value = index if name == "index" else by_name.get(name)
+            if value is None:
+                best.append((inf, index))
+            else:
+                best.append((-value if descending else value, index))
+        best.sort()
+        del best[most:]
+        yield
+    return Ranking(list(names), total, [index for _, index in best])
+
+
+def _last_values(state: ClusterState, job: Job) -> Iterator[tuple[int, LastValues]]:
+    rows = job.done.rows if job.done.has_values else 0  # of this moment, so that no task is seen running and ended
+    for sample in live_samples(state, job):
+        yield sample.task, sample.values
+    for start in range(0, rows, BATCH):
+        for index, outcome, _, _ in job.done.attempts(start, min(rows, start + BATCH)):
+            yield index, outcome.values

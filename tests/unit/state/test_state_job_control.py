@@ -104,7 +104,7 @@ def test_nothing_of_a_suspended_job_begins_and_all_of_it_says_so(bench):
     assert [view.reason for view in task_views(bench.state, job, "suspended")] == [words] * 3
     assert list(task_views(bench.state, job, "running")) == list(task_views(bench.state, job, "queued")) == []
     assert explain(bench.state, job) == ["suspended: 1 tasks on hosts, 2 queued", words]
-    assert f"stands still: its job is {words}" in explain(bench.state, job, 5)
+    assert f"its job is {words}" in explain(bench.state, job, 5)
     assert words in explain(bench.state, job, 6)
     bench.host("h2")
     assert bench.plan() == []

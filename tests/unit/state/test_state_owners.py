@@ -102,7 +102,7 @@ def test_tasks_that_stand_still_are_shown_as_suspended(bench):
     assert words() == ["running", "running", "assigned"]
     bench.ok(note(bench, step="suspended", suspended=True))
     assert words() == ["suspended", "suspended", "assigned"]
-    assert "stands still: input at tty1; tasks stand still" in explain(bench.state, bench.state.jobs[2], 0)
+    assert "is suspended: input at tty1; tasks stand still" in explain(bench.state, bench.state.jobs[2], 0)
     bench.ok(note(bench, step="warned", suspended=True))
     assert words() == ["running", "suspended", "assigned"], "what is to end goes on until then"
     bench.ok(c.SetOwner("", "h1", {"requeue_all": True}, bench.tick()))

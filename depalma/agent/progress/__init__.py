@@ -1,0 +1,1 @@
+"""What tasks report, and what they use while they run (docs/progress.md)."""

@@ -1,0 +1,117 @@
+"""/v1/jobs/{job}/progress and /v1/jobs/{job}/curves: what the tasks of a job have reported, side by side."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from aiohttp import web
+
+from depalma.api.context import Api
+from depalma.api.problems import Problem, bad_field
+from depalma.api.request_parsing import integer
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.views.job import argument_text
+from depalma.api.views.parameters import PAGE_QUERY, page_of, text_of, with_job
+from depalma.event_loop import Slices, in_slices
+from depalma.leader.task_failures import FailureReader
+from depalma.model import AttemptRef, TaskView
+from depalma.model.progress import (
+    MAX_CURVE_TASKS,
+    AttemptCurves,
+    JobCurves,
+    Point,
+    Sweep,
+    TaskCurves,
+    TaskProgress,
+    thinned,
+)
+from depalma.state.jobs import Job
+from depalma.state.queries.progress import ranking
+from depalma.state.queries.views import task_view
+
+#: Clients ask again after a second.
+_ANSWER_S = 0.8
+#: Most attempts whose curves one request asks the hosts for, which bounds the size of their frames.
+_MAX_ATTEMPTS = 100
+
+
+@with_job
+async def sweep(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Lists the tasks that have reported, sorted by one of their values."""
+    sort, page = text_of(request.query, "sort", is_name=False) or "index", page_of(request)
+    name = sort.removeprefix("-")
+    ranked = await in_slices(ranking(api.state, job, name, page.stop, descending=sort.startswith("-")))
+    if ranked.names and name not in ("index", *ranked.names):
+        raise bad_field("sort", sort, f"index, {', '.join(ranked.names)}; with a minus before it for descending order")
+    rows, reader, slices = [], FailureReader(api.services.blobs), Slices()
+    for index in ranked.first[page]:
+        view = task_view(api.state, job, index)
+        if view.progress is not None:
+            argument = await argument_text(reader, job, index)
+            rows.append(TaskProgress(view.id, index, view.state, view.host, argument, view.progress))
+        await slices.pause_if_due()
+    return api.reply(request, Sweep(ranked.names, ranked.total, page.start, rows))
+
+
+@with_job
+async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
+    """Shows what some tasks have reported and used over time, as their hosts have it."""
+    name = text_of(request.query, "name", is_name=False)
+    views = [task_view(api.state, job, index) for index in await _wanted_tasks(api, request, job)]
+    by_host: dict[str, list[AttemptRef]] = {}
+    for view in views:
+        started = [attempt for attempt in view.attempts if attempt.state != "returned"]
+        for attempt in started[-(_MAX_ATTEMPTS // len(views)) :]:
+            by_host.setdefault(attempt.host, []).append((job.id, view.index, attempt.number))
+    ask = api.services.sessions.queries.curves
+    answers = await asyncio.gather(*(ask(host, tuple(refs), _ANSWER_S) for host, refs in by_host.items()))
+    found: dict[AttemptRef, AttemptCurves] = {}
+    for refs, answer in zip(by_host.values(), answers, strict=True):
+        found.update(zip(refs, answer, strict=False))
+    tasks = []
+    for view in views:
+        tasks.append(_joined(view, [found[ref] for ref in sorted(found) if ref[1] == view.index], name))
+        await asyncio.sleep(0)
+    missing = sorted(host for host, refs in by_host.items() if refs[0] not in found)
+    return api.reply(request, JobCurves(tasks, missing))
+
+
+async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
+    if "tasks" not in request.query:
+        ranked = await in_slices(ranking(api.state, job, "index", MAX_CURVE_TASKS))
+        return sorted({*ranked.first, *job.running})[:MAX_CURVE_TASKS] or list(job.finished_order[:MAX_CURVE_TASKS])
+    texts = request.query["tasks"].split(",")
+    if len(texts) > MAX_CURVE_TASKS:
+        raise bad_field("tasks", f"{len(texts)} indices", f"up to {MAX_CURVE_TASKS}")
+    indices = list(dict.fromkeys(integer(text, "tasks") for text in texts))
+    for index in indices:
+        if not job.has(index):
+            raise Problem("unknown_task", f"job {job.id} has no task {index}")
+    return indices
+
+
+def _joined(view: TaskView, attempts: list[AttemptCurves], only_name: str) -> TaskCurves:
+    """Puts the curves of a task's attempts one after the other, so that they go on when it has moved."""
+    starts = [attempt.started_at for attempt in view.attempts if attempt.started_at is not None]
+
+    def join(parts: Iterable[list[Point]]) -> list[Point]:
+        points = thinned([point for part in parts for point in part])
+        start = starts[0] if starts else min(points, default=(0.0, 0.0))[0]
+        return [(round(max(0.0, at - start), 4), value) for at, value in points]
+
+    names = dict.fromkeys(name for attempt in attempts for name in attempt.curves if only_name in ("", name))
+    return TaskCurves(
+        task=view.id,
+        curves={name: join(attempt.curves.get(name, []) for attempt in attempts) for name in names},
+        cpus=join(attempt.cpus for attempt in attempts),
+        memory_bytes=join(attempt.memory_bytes for attempt in attempts),
+    )
+
+
+ROUTES = (
+    Route("GET", "/v1/jobs/{job}/progress", Permission.OUTPUT, sweep, Mode.READ,
+          "List the last values that a job's tasks have reported", query=PAGE_QUERY | {"sort"}, returns=Sweep),
+    Route("GET", "/v1/jobs/{job}/curves", Permission.OUTPUT, curves, Mode.READ,
+          "Show what tasks have reported and used over time", query=READ_QUERY | {"tasks", "name"}, returns=JobCurves),
+)  # fmt: skip

@@ -1,0 +1,22 @@
+"""Keeps what agents tell of their running attempts where views find it. A new leader has it again within seconds."""
+
+from __future__ import annotations
+
+from depalma.leader.agent_session import AgentSession
+from depalma.model.progress import TaskSample
+from depalma.state.cluster_state import ClusterState
+
+
+def replace_samples(state: ClusterState, session: AgentSession, samples: tuple[TaskSample, ...]) -> None:
+    """Replaces all that came over one connection. A host speaks only for its own attempts."""
+    for old in session.samples:
+        of_job = state.samples.get(old.job, {})
+        if of_job.get(old.task) is old:  # another connection may have told of the task since
+            del of_job[old.task]
+            if not of_job:
+                del state.samples[old.job]
+    session.samples = samples
+    host = state.hosts.get(session.host)
+    for sample in samples:
+        if host is not None and (sample.job, sample.task, sample.attempt) in host.attempts:
+            state.samples.setdefault(sample.job, {})[sample.task] = sample

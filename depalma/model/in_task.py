@@ -1,0 +1,19 @@
+"""Names on which a task and its agent agree. Standard library only: a project has none of our packages. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+#: The variable of a task that holds the absolute path of its checkpoint directory.
+CHECKPOINT_VARIABLE = "DEPALMA_CHECKPOINT"
+#: Added to the name of the agent's socket for tasks, it gives the socket for checkpoints and warnings.
+SOCKET_SUFFIX = "-checkpoints"
+#: The variable with the directory in which each attempt may have a file of reported lines.
+REPORT_DIRECTORY = "DEPALMA_REPORT_DIR"
+REPORT_SUFFIX = ".report"
+MAX_NAME_BYTES = 64
+
+
+def report_file_name(attempt: Iterable[int | str]) -> str:
+    """Returns the name of that file, for a job, a task and an attempt."""
+    return ".".join(map(str, attempt)) + REPORT_SUFFIX
