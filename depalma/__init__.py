@@ -16,6 +16,7 @@ No cluster yet? `with LocalCluster() as cluster, cluster.client() as client:` st
     JobHandle, TaskHandle   results, state and output
     JobOptions              what a job may ask for: cpus, memory, gpus, retries, timeout_s and more
     progress                a progress bar for a job or futures, also in notebooks
+    report                  inside a task: tell how far it is, and other numbers
     checkpoint, should_stop inside a long task: save its state, and learn when it has to leave its host
     DepalmaError            the base of all errors; JobFailed has the remote exception as its cause
 """
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from depalma.client.methods.cluster import CodeVersion as CodeVersion
     from depalma.client.options import JobOptions
     from depalma.client.progress import progress
+    from depalma.client.reporting import report as report
     from depalma.errors import (
         CheckpointFailed,
         ConfigError,
@@ -77,6 +79,7 @@ _HOME = {
     "JobHandle": "depalma.client.job",
     "TaskHandle": "depalma.client.job",
     "progress": "depalma.client.progress",
+    "report": "depalma.client.reporting",
     "checkpoint": "depalma.client.in_task",
     "should_stop": "depalma.client.in_task",
     "CheckpointFailed": "depalma.errors",

@@ -53,6 +53,7 @@ from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.death_notice import TELL_S
 from depalma.agent.monitor.messages import ProcessExit
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
+from depalma.agent.progress.tracker import PROGRESS_TREES, ProgressTracker
 from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.runner import Runner
 from depalma.agent.sandboxes.account_risks import keys_in_reach
@@ -67,6 +68,7 @@ from depalma.model import AttemptRef
 from depalma.model.environments import ENVIRONMENT_NEED
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
+    AskCurves,
     AskLeases,
     CheckpointAnswer,
     MastersChanged,
@@ -176,7 +178,7 @@ class Agent:
             self._root,
             self._host.name,
             self._link,
-            self.deliver,
+            lambda event: self.deliver(self._progress.with_values(event)),
             settings.output_limit_bytes,
             settings.max_blob_bytes,
             users_only=settings.run_as == "person",
@@ -260,6 +262,7 @@ class Agent:
     def _make_request_handlers(self) -> None:
         """Makes the parts that respond to the leader's queries, exec sessions, tasks and the host's owner."""
         core, runner, session = self._core, self._runner, self._session
+        self._progress = ProgressTracker(core, runner, session.send)
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
@@ -296,6 +299,7 @@ class Agent:
             self._code_reconciler.watch(),
             self._environments.watch(),
             self._owner_watch.watch(),
+            self._progress.watch(),
             self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
             self._runner.scratch_meter.watch(),
         )
@@ -427,6 +431,7 @@ class Agent:
         self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
         self._owner_watch.welcomed(inheritance.notes.welcome)
+        self._progress.feature_level = inheritance.notes.welcome.feature_level
         # Not by `deliver`: the runner has to know the attempts before it can carry out an action on them.
         actions = self._core.handle(inheritance.event(), boottime())
         self._runner.take_over(inheritance, self._core.attempts)
@@ -650,13 +655,17 @@ class Agent:
                     self._task_access.take_trees(trees)
                 case ("trees", number, trees) if number == HEALTH_TREES:
                     self._spawn(self._health.take_trees(self._runner.tasks_of(trees), self._core.attempts))
+                case ("trees", number, trees) if number == PROGRESS_TREES:
+                    self._spawn(self._progress.take_trees(trees))
                 case ("trees", number, trees):
                     self._spawn(self._leader_queries.answer_processes(number, trees))
 
     # ------------------------------------------------------------ the leader
 
     def _receive(self, url: str, frame: ToAgent) -> None:
-        if isinstance(frame, Question):
+        if isinstance(frame, AskCurves):
+            self._session.send_bulk(self._progress.answer(frame))
+        elif isinstance(frame, Question):
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
             self._exec_sessions.take(frame)
@@ -672,6 +681,7 @@ class Agent:
                 self._code_reconciler.welcomed(frame.takes_problems)
                 self._owner_watch.welcomed(frame)
                 self._environments.welcomed(frame)
+                self._progress.feature_level = frame.feature_level
                 self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 notes = AgentNotes(self._runner.socket_name, frame)

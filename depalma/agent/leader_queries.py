@@ -29,7 +29,6 @@ from depalma.model.protocol import (
     LoadHistoryAnswer,
     Output,
     Processes,
-    Question,
 )
 from depalma.model.working_directory import LEFT_BYTES, LEFT_INDEX
 from depalma.shipping.installed_modules import installed_among
@@ -61,7 +60,7 @@ class LeaderQueries:
         # Threads of the loop's own pool may all be busy with large files.
         self._thread = ThreadPoolExecutor(1, "ps")
 
-    def ask(self, frame: Question) -> None:
+    def ask(self, frame: AskProcesses | AskLoadHistory | AskInstalled | AskOutput) -> None:
         """Takes a question. Only the monitor knows the processes of tasks."""
         if isinstance(frame, AskProcesses):
             self._asked[frame.request] = frame.job

@@ -58,8 +58,8 @@ from depalma.agent.workers.worker_handle import (
     task_variables,
 )
 from depalma.model import AttemptRef, JobSpec, Report
-from depalma.model.checkpoints import CHECKPOINT_VARIABLE
 from depalma.model.environments import python_of
+from depalma.model.in_task import CHECKPOINT_VARIABLE, REPORT_DIRECTORY, report_file_name
 from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER
@@ -189,6 +189,7 @@ class Runner:
             "DEPALMA_JOB_ID": str(job.id),
             JOB_USER: job.spec.user,
             AGENT_SOCKET: self.socket_name,
+            REPORT_DIRECTORY: f"{self.directories.of(job.template.person).path}/spool",
             "DEPALMA_CPUS": f"{job.spec.cpus:g}",
             "DEPALMA_CODE_INDEX": str(job.code_index),
             "DEPALMA_CODE_DIR": self.code_dir(job.code_index),
@@ -233,7 +234,19 @@ class Runner:
             limits = encode(limits_of(job.spec))
             inputs, keep_scratch = self.staging_paths(attempt, directory)
             request = SpawnRequest(
-                key, argv, job.key, extra, cwd, files, slot, limits, inputs, keep_scratch, stdin, person=user
+                key,
+                argv,
+                job.key,
+                extra,
+                cwd,
+                files,
+                slot,
+                limits,
+                inputs,
+                keep_scratch,
+                stdin,
+                person=user,
+                report_file=f"{directory.path}/spool/{report_file_name(attempt.ref)}",
             )
             self.link.send(("spawn", *request))
 

@@ -70,6 +70,7 @@ from depalma.api.routes import (
 )
 from depalma.api.routes.result_streams import CompletionStreams
 from depalma.api.services import Services
+from depalma.api.views import progress
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import (
     CommandTooLarge,
@@ -95,6 +96,7 @@ ROUTES: tuple[Route, ...] = (
     *job_control.ROUTES,
     *task_cancellation.ROUTES,
     *running_tasks.ROUTES,
+    *progress.ROUTES,
     *similar_jobs.ROUTES,
     *leftover_files.ROUTES,
     *mail.ROUTES,

@@ -13,6 +13,7 @@ from aiohttp import WSCloseCode, web
 from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.progress import TaskSample
 from depalma.model.protocol import Answer, Refused, ReportsCommitted, ToAgent
 
 log = logging.getLogger(__name__)
@@ -43,6 +44,7 @@ class AgentSession:
         self.incarnation = incarnation
         self.facts = facts
         self.load = Load()
+        self.samples: tuple[TaskSample, ...] = ()  #: the agent's latest
         self.free_slots = facts.slots
         self.sent_jobs: dict[int, int] = {}  #: by job, the revision of the template that this connection has had
         self.code_sent = 0  #: the last code index that was sent over this connection

@@ -28,6 +28,7 @@ from depalma.leader.host_health import HostHealth
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
+from depalma.leader.samples import replace_samples
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages, frames_of, warns_gangs
 from depalma.model import AttemptRef, Load, Report, protocol
@@ -39,6 +40,7 @@ from depalma.model.protocol import (
     CodeAcknowledged,
     CodeLog,
     CodeProblem,
+    CurvesAnswer,
     ExecEnded,
     ExecMessage,
     Forget,
@@ -55,6 +57,7 @@ from depalma.model.protocol import (
     Processes,
     Refused,
     Reports,
+    Samples,
     Started,
     Welcome,
 )
@@ -211,6 +214,7 @@ class AgentSessions:
             writer.cancel()
             session.abandon()
             self.exec_sessions.lost(session)
+            replace_samples(self._context.state, session, ())
             if self.by_host.get(host) is session:
                 del self.by_host[host]
                 self.capacity_version += 1
@@ -366,7 +370,9 @@ class AgentSessions:
             case OwnerReport(reason, step, suspended):
                 told = NoteOwner(session.host, session.incarnation, reason, step, suspended, self._context.wall())
                 self._spawn(self._propose(session, told))
-            case Processes() | LoadHistoryAnswer() | Installed() | Output():
+            case Samples():
+                replace_samples(self._context.state, session, frame.tasks)
+            case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
             case protocol.PackageFiles() | protocol.Reach():
                 session.answered(frame)

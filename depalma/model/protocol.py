@@ -21,6 +21,7 @@ from depalma.model.health import HealthReport
 from depalma.model.jobs import Alternative
 from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.progress import AttemptCurves, TaskSample
 
 PROTOCOL_VERSION = 1
 MAX_FRAME_BYTES = 16 * 1024 * 1024
@@ -138,6 +139,19 @@ class Output(Frame, frozen=True, tag="output"):
     #: the lengths of the stretches of `data`, from stderr and stdout by turns; None from agents before 0.4
     runs: tuple[int, ...] | None = None
     lines_before: int | None = None  #: line feeds before the offset, if they were asked for and could be counted
+
+
+class Samples(Frame, frozen=True, tag="samples"):
+    """All running attempts of the host, but for very young ones. Only for clusters of level 0.4."""
+
+    tasks: tuple[TaskSample, ...]
+
+
+class CurvesAnswer(Frame, frozen=True, tag="curves"):
+    """Answers AskCurves, in the order of its attempts."""
+
+    request: int
+    curves: tuple[AttemptCurves, ...]
 
 
 class OwnerReport(Frame, frozen=True, tag="owner"):
@@ -381,6 +395,13 @@ class AskInstalled(Frame, frozen=True, tag="ask_installed"):
     modules: tuple[str, ...]
 
 
+class AskCurves(Frame, frozen=True, tag="ask_curves"):
+    """What these attempts have reported and used over time. Only for agents since 0.4."""
+
+    request: int
+    attempts: tuple[AttemptRef, ...]
+
+
 class AskOutput(Frame, frozen=True, tag="ask_output"):
     request: int
     job: int
@@ -452,8 +473,8 @@ class ExecMessage(Frame, frozen=True, tag="visit"):
 
 
 #: What answers a question, and what is one.
-Answer = Processes | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
-Question = AskProcesses | AskLoadHistory | AskInstalled | AskOutput
+Answer = Processes | CurvesAnswer | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
+Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput
 ToEnvironments = InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach
 FromExecSession = ExecMessage | ExecEnded
 ToExecSession = OpenExec | ExecMessage | CloseExec
@@ -467,6 +488,7 @@ FromAgent = (
     | CodeProblem
     | CheckpointStored
     | OwnerReport
+    | Samples
     | EnvironmentList
     | InstallationFailed
     | Answer

@@ -16,6 +16,7 @@ from depalma.model import AttemptRef, JobSpec, Payload, Report, slots_of
 from depalma.model.code_tree import CodeEntry
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.output_tail import OutputTail
+from depalma.model.progress import LastValues
 from depalma.model.protocol import (
     Assign,
     Assignment,
@@ -103,6 +104,7 @@ class WorkerEnded(Event, frozen=True):
     tail: OutputTail | None = None  #: the end of the output of the task that it ran
     error_code: str = ""  #: see `ProcessExit`
     folder: DirectoryReport | None = None
+    values: dict[AttemptRef, LastValues] = {}  #: what its tasks had reported
 
 
 class Prepared(Event, frozen=True):

@@ -61,6 +61,7 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         signal=event.signal,
         started_at=event.at - age_s,
         finished_at=event.at,
+        values=event.values.get(attempt.ref, ()),
         error_code=_CODES.get(outcome, ""),
     )
 

@@ -217,7 +217,7 @@ def _files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
         for place, entry in enumerate(entries, 1):
             if place % _AT_ONCE == 0:
                 time.sleep(_PAUSE_S)
-            if entry.name.endswith((".out", ".err", ".order", leftover_files.ENDING)):
+            if entry.name.endswith((".out", ".err", ".order", ".curves", leftover_files.ENDING)):
                 with contextlib.suppress(FileNotFoundError):
                     yield entry.path, entry.stat(follow_symlinks=False)
 
