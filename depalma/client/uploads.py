@@ -13,7 +13,8 @@ from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import BYTES, JSON, Request
 from depalma.errors import Rejected
 from depalma.model.attachments import MOST_DIGESTS, NOTHING, Attached, AttachmentsMissing, AttachmentsToSend, header
-from depalma.shipping.pickling import Packed, self_contained
+from depalma.model.digests import is_chunked
+from depalma.shipping.pickling import Packed, self_contained, without_chunks
 
 if TYPE_CHECKING:
     from depalma.shipping.large_data import Blob
@@ -47,25 +48,31 @@ class Uploaded(NamedTuple):
 
     code: bool = False
     data: bool = False
+    chunked: bool = True  #: False: they know large blobs by their SHA-256
 
     def function(self, pickled: bytes) -> bytes:
         """Returns the bytes of a job's function."""
         if not isinstance(pickled, Packed) or (pickled.code is None and pickled.parts is None):
             return bytes(pickled)
-        return b"".join((header([self._attached(pickled)]), pickled if self.data else self_contained(pickled)))
+        return b"".join((header([self._attached(pickled)]), self._sent(pickled)))
 
     def arguments(self, calls: Sequence[bytes]) -> bytes:
         """Returns the packed arguments of tasks."""
         if Packed not in set(map(type, calls)):
             return items.pack(calls)
-        return items.pack(calls if self.data else list(map(self_contained, calls)), header(map(self._attached, calls)))
+        return items.pack(list(map(self._sent, calls)), header(map(self._attached, calls)))
+
+    def _sent(self, pickled: bytes) -> bytes:
+        if not self.data:
+            return self_contained(pickled)
+        return pickled if self.chunked else without_chunks(pickled)
 
     def _attached(self, pickled: bytes) -> Attached:
         if not isinstance(pickled, Packed):
             return NOTHING
         bundle = pickled.code.bundle() if self.code and pickled.code else None
-        data = tuple(blob.digest for blob in pickled.blobs) if self.data and pickled.blobs else ()
-        return Attached((bundle.digest,) if bundle else (), data)
+        data = tuple(blob.name(chunked=self.chunked) for blob in pickled.blobs) if self.data else ()
+        return Attached((bundle.sha256,) if bundle else (), data)
 
 
 _NONE = Uploaded()
@@ -77,7 +84,7 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
     if not packed:
         return _NONE
     bundles = (version.bundle() for version in {one.code for one in packed} if version is not None)
-    code = {blob.digest: blob for blob in bundles if blob is not None}
+    code = {blob.sha256: blob for blob in bundles if blob is not None}
     blobs = code | {blob.digest: blob for one in packed for blob in one.blobs}
     if not blobs:
         return _NONE
@@ -88,6 +95,10 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
     asked_at = time.time()
     try:
         answer = yield from _ask(list(blobs))
+        chunked = answer.chunked or not any(map(is_chunked, blobs))
+        if not chunked:
+            blobs = {blob.sha256: blob for blob in blobs.values()}
+            answer = yield from _ask(list(blobs))
     except Rejected as error:
         if error.code == "not_found":
             return _NONE
@@ -95,13 +106,13 @@ def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = N
     asked_s = time.monotonic()
     for digest in answer.missing:
         if answer.everywhere or digest in code:
-            yield from _upload(blobs[digest], answer.limit_bytes, is_code=digest in code)
+            yield from _upload(blobs[digest], digest, answer.limit_bytes, is_code=digest in code)
         if time.monotonic() - asked_s > _REMIND_S:
             yield from _ask(list(blobs))
             asked_s = time.monotonic()
     if confirmed is not None and answer.everywhere:
         confirmed.add(blobs, asked_at)
-    return Uploaded(code=True, data=answer.everywhere)
+    return Uploaded(code=True, data=answer.everywhere, chunked=chunked)
 
 
 def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:
@@ -114,7 +125,13 @@ def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:
     return msgspec.structs.replace(answer, missing=tuple(missing))
 
 
-def _upload(blob: Blob, limit_bytes: int, *, is_code: bool) -> ApiCall[None]:
+def _upload(blob: Blob, digest: str, limit_bytes: int, *, is_code: bool) -> ApiCall[None]:
+    if is_chunked(digest) and blob.manifest is not None:
+        from depalma.client.blobs import upload_chunks  # loads the hash library
+
+        data = memoryview(blob.data)
+        yield from upload_chunks(blob.manifest, lambda chunk: data[chunk.offset : chunk.offset + chunk.size_bytes])
+        return
     if len(blob.data) > limit_bytes:
         what, advice = (
             ("your own code", "List what tasks do not need in .depalmaignore")
@@ -125,4 +142,4 @@ def _upload(blob: Blob, limit_bytes: int, *, is_code: bool) -> ApiCall[None]:
             f"{what} has {len(blob.data)} bytes; allowed: {limit_bytes} (the setting max_blob_bytes). {advice}",
             code="too_large",
         )
-    yield Request("PUT", f"/v1/blobs/{blob.digest}", blob.data, BYTES)
+    yield Request("PUT", f"/v1/blobs/{digest}", blob.data, BYTES)
