@@ -11,6 +11,7 @@ from depalma.backup.directory import DIRECTORY, ENDING, BackupDirectory, copy_na
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest
 from depalma.backup.master_directories import load_whole
+from depalma.blobs.backup import BlobFile
 from depalma.errors import DepalmaError
 
 Tell = Callable[[str], None]
@@ -34,10 +35,21 @@ class Choice:
         return self.files.get(self.manifest.cluster_file or "") if self.manifest else None
 
     @property
-    def blobs(self) -> dict[str, Path]:
-        """The files that are blobs."""
-        named = self.manifest.blobs if self.manifest else ()
-        return {digest: self.files[digest] for digest in named if digest in self.files}
+    def blobs(self) -> dict[str, BlobFile]:
+        """The blobs whose files are sound."""
+        if self.manifest is None:
+            return {}
+        files = self.files
+        found = {digest: BlobFile.whole(digest, files[digest]) for digest in self.manifest.blobs if digest in files}
+        for digest, blob in self.manifest.chunked_blobs.items():
+            if blob.data in files and blob.manifest in files:
+                found[digest] = BlobFile.whole(digest, files[blob.data], files[blob.manifest])
+        return found
+
+    @property
+    def blobs_on_hosts(self) -> tuple[str, ...]:
+        """The blobs that were only on hosts when the backup was saved."""
+        return self.manifest.blobs_on_hosts if self.manifest else ()
 
 
 def is_backup(source: Path) -> bool:

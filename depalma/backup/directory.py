@@ -112,12 +112,22 @@ class BackupDirectory:
             return True
         if not self._matches(source, digest):
             return False
+        self._link(source, digest)
+        return True
+
+    def link_new(self, source: Path) -> str:
+        """Does the same for a file whose SHA-256 is not known, and returns that; empty if the file is gone."""
+        digest = self._sha256(source)
+        if digest and self.size(digest) is None:
+            self._link(source, digest)
+        return digest
+
+    def _link(self, source: Path, digest: str) -> None:
         try:
             os.link(source, self.path(digest))
         except OSError:  # another file system, or one without links
             with source.open("rb") as file:
                 self.add(file, digest)
-        return True
 
     def commit(self, manifest: Manifest) -> None:
         """Makes a backup of files that are here."""
@@ -172,6 +182,9 @@ class BackupDirectory:
         return found.hexdigest()
 
     def _matches(self, path: Path, digest: str) -> bool:
+        return self._sha256(path) == digest
+
+    def _sha256(self, path: Path) -> str:
         found = hashlib.sha256()
         try:
             with path.open("rb") as file:
@@ -181,8 +194,8 @@ class BackupDirectory:
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.EIO):
                 raise
-            return False
-        return found.hexdigest() == digest
+            return ""
+        return found.hexdigest()
 
 
 def _sync_if_supported(directory: Path) -> None:

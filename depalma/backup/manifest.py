@@ -18,6 +18,13 @@ Digest = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 FileName = Annotated[str, Meta(pattern=r"\A\w[\w.-]*\Z")]
 
 
+class ChunkedBlob(Struct, frozen=True):
+    """The two files of a chunked blob."""
+
+    data: Digest
+    manifest: Digest
+
+
 class Manifest(Struct, frozen=True, kw_only=True):
     """One backup: a snapshot, and further files by their SHA-256. Fields are only added, with defaults."""
 
@@ -29,6 +36,8 @@ class Manifest(Struct, frozen=True, kw_only=True):
     snapshot: Digest
     access: Access = Access()
     blobs: tuple[Digest, ...] = ()
+    chunked_blobs: dict[Digest, ChunkedBlob] = {}
+    blobs_on_hosts: tuple[Digest, ...] = ()  #: those that it does not hold, as the master did not have them
     archive: dict[str, Digest] = {}  #: blocks of finished jobs
     audit: dict[FileName, Digest] = {}
     history: Digest | None = None

@@ -16,9 +16,10 @@ from msgspec import Struct, structs
 from depalma import __version__
 from depalma.backup.errors import DirectoryOccupied, converted_errors
 from depalma.backup.secrets_removal import NO_STATE_HASH
-from depalma.backup.snapshot_inspection import Loaded, load
-from depalma.blobs.attached import attachments_of, table_at
-from depalma.blobs.backup import CHUNK_BYTES, BlobWriter, chunks_of
+from depalma.backup.snapshot_inspection import Loaded, load, owners_of
+from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
+from depalma.blobs.backup import CHUNK_BYTES, BlobFile, BlobWriter, chunks_of
+from depalma.blobs.chunked_files import manifest_path
 from depalma.blobs.store import BlobStore
 from depalma.config import ClusterConfig
 from depalma.consensus import recovery
@@ -26,9 +27,11 @@ from depalma.consensus.disk import FileDisk
 from depalma.consensus.identity import ReplicaIdentity
 from depalma.consensus.snapshot_format import Header
 from depalma.errors import DepalmaError
+from depalma.model.digests import BadBlob, is_chunked
+from depalma.model.manifests import Chunk, Manifest
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot.new_cluster import NUMBERS_JUMP, blobs_of
+from depalma.state.snapshot.new_cluster import NUMBERS_JUMP
 
 #: The directories of the log and of the blobs in a master's directory.
 _RAFT, _BLOBS = "raft", "blobs"
@@ -52,6 +55,7 @@ class RestoreResult(Struct, frozen=True, kw_only=True):
     term: int
     requeued: int  #: attempts that were running when the snapshot was taken
     next_job: int
+    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts have
 
 
 class RecoverResult(Struct, frozen=True, kw_only=True):
@@ -71,9 +75,10 @@ class RecoverResult(Struct, frozen=True, kw_only=True):
 class Additions(Struct, frozen=True):
     """What a backup has besides its snapshot."""
 
-    blobs: dict[str, Path] = {}
+    blobs: dict[str, BlobFile] = {}
     newest_version: int = 0  #: that the cluster is known to have reached, perhaps after other restores
     amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
+    blobs_on_hosts: tuple[str, ...] = ()
 
 
 _NO_ADDITIONS = Additions()
@@ -98,7 +103,7 @@ def restore(
     loaded = load_whole(file)
     for master_id in ids:
         _check_free(_raft_directory(config, master_id), force)
-    blobs = partial(_copied, file, loaded, additions.blobs)
+    blobs = [*(BlobFile(file, blob) for blob in loaded.blobs), *additions.blobs.values()]
     return _found(config, ids, loaded.machine, loaded.saved.header, "before-restore", blobs, additions)
 
 
@@ -133,7 +138,7 @@ def recover(config: ClusterConfig, master_id: str) -> RecoverResult:
     saved = ""
     if len(config.masters) > 1:
         saved = str(_save(Path(found.directory), machine, header))
-    founded = _found(config, [master_id], machine, header, "before-recover", lambda: iter(()))
+    founded = _found(config, [master_id], machine, header, "before-recover", [])
     return structs.replace(found, saved=saved, founded=founded)
 
 
@@ -147,7 +152,9 @@ def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path
             writer = BlobWriter(file)
             for digest in sorted(_named(machine, store)):
                 if (size_bytes := store.size(digest)) is not None:
-                    writer.add(digest, size_bytes, _read(store.path(digest)))
+                    path = store.path(digest)
+                    manifest = manifest_path(path).read_bytes() if is_chunked(digest) else b""
+                    writer.add(digest, size_bytes, _read(path), manifest)
             writer.finish()
             file.flush()
             os.fsync(file.fileno())
@@ -157,7 +164,7 @@ def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path
 
 
 def _named(machine: ClusterStateMachine, store: BlobStore) -> set[str]:
-    return blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
+    return durable_blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
 
 
 def _read(path: Path) -> Iterator[bytes]:
@@ -194,7 +201,7 @@ def _found(
     machine: ClusterStateMachine,
     header: Header,
     suffix: str,
-    blobs: Callable[[], Iterator[tuple[str, Iterator[bytes]]]],
+    blobs: Sequence[BlobFile],
     additions: Additions = _NO_ADDITIONS,
 ) -> RestoreResult:
     """Creates the masters' directories. The result depends on the state only, so masters that are restored on different
@@ -207,11 +214,14 @@ def _found(
     if additions.amend is not None:
         additions.amend(machine.state)
     return RestoreResult(
-        masters=tuple(_prepare(config, master_id, founding, machine, suffix, blobs()) for master_id in ids),
+        masters=tuple(
+            _prepare(config, master_id, founding, machine, suffix, blobs, additions.blobs_on_hosts) for master_id in ids
+        ),
         index=founding.index,
         term=founding.term,
         requeued=requeued,
         next_job=machine.state.next_job,
+        only_on_hosts=owners_of(machine.state, additions.blobs_on_hosts),
     )
 
 
@@ -245,12 +255,13 @@ def _prepare(
     founding: Header,
     machine: ClusterStateMachine,
     suffix: str,
-    blobs: Iterable[tuple[str, Iterator[bytes]]],
+    blobs: Iterable[BlobFile],
+    on_hosts: Iterable[str],
 ) -> PreparedDirectory:
     """Creates one master's directory. Blobs first, so that the state never references missing ones."""
     directory = config.master(master_id).directory
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine))
+    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine)).difference(on_hosts)
     with _held(directory / _RAFT), converted_errors():
         aside = recovery.create_directory(
             directory / _RAFT,
@@ -264,16 +275,21 @@ def _prepare(
     )
 
 
-async def _store(
-    directory: Path, blobs: Iterable[tuple[str, Iterator[bytes]]], machine: ClusterStateMachine
-) -> set[str]:
+async def _store(directory: Path, blobs: Iterable[BlobFile], machine: ClusterStateMachine) -> set[str]:
     """Copies blobs into a master's directory; returns the referenced ones that are still missing."""
     store = BlobStore(directory)
     try:
-        for digest, chunks in blobs:
-            if store.size(digest) is None:
-                await store.put(_stream(chunks), digest, _BLOB_LIMIT_BYTES)
+        for path, blob in blobs:
+            with path.open("rb") as file:
+                if is_chunked(blob.digest):
+                    manifest = Manifest(blob.manifest, blob.digest)
+                    await store.chunked.begin(manifest, (), partial(_read_chunk, file.fileno(), blob.offset))
+                    await store.chunked.finish(blob.digest)
+                elif store.size(blob.digest) is None:
+                    await store.put(_stream(chunks_of(file, blob)), blob.digest, _BLOB_LIMIT_BYTES)
         return {digest for digest in _named(machine, store) if store.size(digest) is None}
+    except BadBlob as error:
+        raise DepalmaError(f"the blobs cannot be restored: {error}") from error
     finally:
         store.close()
 
@@ -283,12 +299,8 @@ async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _copied(file: Path, loaded: Loaded, others: dict[str, Path]) -> Iterator[tuple[str, Iterator[bytes]]]:
-    with file.open("rb") as opened:
-        for blob in loaded.blobs:
-            yield blob.digest, chunks_of(opened, blob)
-    for digest, path in others.items():
-        yield digest, _read(path)
+def _read_chunk(descriptor: int, blob_offset: int, chunk: Chunk) -> bytes:
+    return os.pread(descriptor, chunk.size_bytes, blob_offset + chunk.offset)
 
 
 def _stamp() -> str:

@@ -25,7 +25,9 @@ def restore_masters(
 ) -> RestoreResult:
     """Creates the directories of these masters. Errors: as `offline.restore.restore`."""
     manifest, files = choice.manifest, choice.files
-    additions = Additions(choice.blobs, choice.newest_version, lambda state: impose(choice.access, state))
+    additions = Additions(
+        choice.blobs, choice.newest_version, lambda state: impose(choice.access, state), choice.blobs_on_hosts
+    )
     done = restore(choice.snapshot, config, ids, force=force, additions=additions)
     if manifest is not None:
         for master in done.masters:

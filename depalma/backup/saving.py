@@ -14,15 +14,17 @@ from depalma.audit.files import file_names
 from depalma.backup.access import access_of
 from depalma.backup.databases import DatabaseFailed, export_archive, export_history
 from depalma.backup.directory import BackupDirectory
-from depalma.backup.manifest import Manifest
+from depalma.backup.manifest import ChunkedBlob, Manifest
 from depalma.backup.snapshot_inspection import load
-from depalma.blobs.attached import attachments_of, table_at
+from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
+from depalma.blobs.chunked_files import manifest_path, verify_file
 from depalma.blobs.store import blob_path
 from depalma.config import ClusterConfig, Settings
+from depalma.model.attachments import Table
+from depalma.model.digests import BadBlob, is_chunked
 from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file
 from depalma.security.secret_files import TOKEN_FILES
 from depalma.state.cluster_state import ClusterState
-from depalma.state.snapshot.new_cluster import blobs_of
 
 
 class NewBackup:
@@ -35,6 +37,8 @@ class NewBackup:
         self._master_id = master_id
         self._directory = config.master(master_id).directory
         self._secrets = secrets
+        self._chunked: dict[str, ChunkedBlob] = {}
+        self._on_hosts: set[str] = set()
         self._previous = next(iter(directory.manifests()), None)
 
     def save(self, snapshot: IO[bytes], at: float) -> Manifest:
@@ -43,6 +47,7 @@ class NewBackup:
         snapshot.seek(0)
         digest = directory.add(snapshot)
         state = load(directory.path(digest)).machine.state
+        blobs = self._blobs(state)
         made = Manifest(
             name=f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(at))}-{state.version}",
             cluster=self._config.cluster,
@@ -51,7 +56,9 @@ class NewBackup:
             version=state.version,
             snapshot=digest,
             access=access_of(state),
-            blobs=self._blobs(state),
+            blobs=blobs,
+            chunked_blobs=self._chunked,
+            blobs_on_hosts=tuple(sorted(self._on_hosts)),
             archive=self._archive(),
             audit=self._audit(),
             history=self._history(),
@@ -59,22 +66,42 @@ class NewBackup:
             cluster_file=directory.add_bytes(self._cluster_file(state)),
         )
         named = (*made.archive.values(), *made.audit.values(), *made.secrets.values())
-        files = filter(None, (digest, made.history, made.cluster_file, *named, *made.blobs))
+        chunked = (file for blob in self._chunked.values() for file in (blob.data, blob.manifest))
+        files = filter(None, (digest, made.history, made.cluster_file, *named, *made.blobs, *chunked))
         made = replace(made, sizes={file: directory.path(file).stat().st_size for file in files})
         directory.commit(made)
         return made
 
     def _blobs(self, state: ClusterState) -> tuple[str, ...]:
-        def linked(digests: set[str]) -> set[str]:
-            return {each for each in digests if self._folder.link(blob_path(self._directory / "blobs", each), each)}
+        """Adds the blobs of both kinds, and returns the plain ones."""
 
-        named = blobs_of(state)
-        found = linked(named)
-        attached = attachments_of(state, lambda digest: table_at(self._folder.path(digest)))
-        found |= linked(attached)
-        if missing := (named | attached) - found:
+        def table(digest: str) -> Table:
+            return table_at(self._folder.path(self._chunked[digest].data if digest in self._chunked else digest))
+
+        named = durable_blobs_of(state)
+        found = set(filter(self._add_blob, named))
+        attached = attachments_of(state, table)
+        found.update(filter(self._add_blob, attached - named))
+        if missing := (named | attached) - found - self._on_hosts:
             self.lacks.append(f"{len(missing)} of its blobs, which are missing or damaged on this master")
-        return tuple(sorted(found))
+        return tuple(sorted(found - self._chunked.keys()))
+
+    def _add_blob(self, digest: str) -> bool:
+        folder, path = self._folder, blob_path(self._directory / "blobs", digest)
+        if not is_chunked(digest):
+            return folder.link(path, digest)
+        known = self._previous.chunked_blobs.get(digest) if self._previous else None
+        if known and folder.size(known.data) is not None and folder.size(known.manifest) is not None:
+            self._chunked[digest] = known
+        elif not manifest_path(path).exists():
+            self._on_hosts.add(digest)
+        else:
+            with contextlib.suppress(BadBlob, FileNotFoundError):
+                data = folder.link_new(path)
+                verify_file(path, folder.progress)
+                if data:
+                    self._chunked[digest] = ChunkedBlob(data, folder.add_bytes(manifest_path(path).read_bytes()))
+        return digest in self._chunked
 
     def _still_here(self, files: dict[str, str]) -> dict[str, str]:
         return {name: digest for name, digest in files.items() if self._folder.size(digest) is not None}

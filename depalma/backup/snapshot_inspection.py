@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
@@ -13,14 +13,15 @@ from typing import BinaryIO
 from msgspec import Struct
 
 from depalma.backup.errors import Damaged
-from depalma.blobs.attached import attachments_of, table_at, table_in_file
-from depalma.blobs.backup import BackupDamaged, StoredBlob, check, read_blobs
+from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at, table_in_file
+from depalma.blobs.backup import BackupDamaged, BlobFile, StoredBlob, check, read_blobs
 from depalma.consensus import SnapshotDamaged, SnapshotTooNew
 from depalma.consensus.recovery import SavedSnapshot, read_file
 from depalma.errors import DepalmaError
 from depalma.model.attachments import Table
+from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
-from depalma.state.snapshot.new_cluster import blobs_of
+from depalma.state.snapshot.new_cluster import blobs_of_job
 
 _TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost")
 
@@ -45,7 +46,8 @@ class Inspection(Struct, frozen=True, kw_only=True):
     blobs_named: int  #: referenced by jobs, results and code entries
     blobs_included: int
     blob_bytes: int  #: of those included
-    blobs_missing: tuple[str, ...]  #: referenced, but not included
+    blobs_missing: tuple[str, ...]  #: referenced, but neither included nor known to be on hosts
+    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts have
 
 
 class Loaded(Struct):
@@ -65,7 +67,9 @@ def load(path: Path) -> Loaded:
             return Loaded(saved, machine, tuple(_checked(file, saved.end)))
 
 
-def inspect(path: Path, beside: Mapping[str, Path] = MappingProxyType({})) -> Inspection:
+def inspect(
+    path: Path, beside: Mapping[str, BlobFile] = MappingProxyType({}), on_hosts: Collection[str] = ()
+) -> Inspection:
     """Returns the summary of a saved snapshot; `beside`: blobs in files of their own. Errors: Damaged, OSError."""
     loaded = load(path)
     saved, state = loaded.saved, loaded.machine.state
@@ -78,11 +82,11 @@ def inspect(path: Path, beside: Mapping[str, Path] = MappingProxyType({})) -> In
 
         def table(digest: str) -> Table:
             if digest in beside:
-                return table_at(beside[digest])
+                return table_at(beside[digest].path)
             return table_in_file(file, offsets[digest]) if digest in offsets else ()
 
         attached = attachments_of(state, table)
-    named, included = blobs_of(state) | attached, {*offsets, *beside}
+    named, included = durable_blobs_of(state) | attached, {*offsets, *beside}
     return Inspection(
         file=str(path),
         size_bytes=os.stat(path).st_size,
@@ -100,9 +104,26 @@ def inspect(path: Path, beside: Mapping[str, Path] = MappingProxyType({})) -> In
         code_index=state.code_index,
         blobs_named=len(named),
         blobs_included=len(included),
-        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs) + sum(map(os.path.getsize, beside.values())),
-        blobs_missing=tuple(sorted(named - included)),
+        blob_bytes=sum(blob.size_bytes for blob in loaded.blobs)
+        + sum(each.blob.size_bytes for each in beside.values()),
+        blobs_missing=tuple(sorted(named.difference(included, on_hosts))),
+        only_on_hosts=owners_of(state, on_hosts),
     )
+
+
+def owners_of(state: ClusterState, digests: Collection[str]) -> tuple[str, ...]:
+    """Returns in words what these blobs belong to, such as `data set images` and `job 42`."""
+    wanted, named, owners = set(digests), set[str](), []
+    for name, data_set in state.data_sets.items():
+        if data_set.tree.digest in wanted:
+            named.add(data_set.tree.digest)
+            owners.append(f"data set {name}")
+    wanted -= named
+    for job in state.jobs.values() if wanted else ():
+        if own := wanted.intersection(blobs_of_job(job)):
+            named |= own
+            owners.append(f"job {job.id}")
+    return (*owners, *(f"blob {digest[:12]}" for digest in sorted(wanted - named)))
 
 
 def _sorted(counts: Counter[str]) -> dict[str, int]:

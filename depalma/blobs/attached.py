@@ -15,6 +15,7 @@ from depalma.model.attachments import Table, digests_in, table_of
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
+from depalma.state.snapshot.new_cluster import blobs_of, blobs_of_job
 from depalma.state.task_states import CANCELLED, SUCCEEDED
 
 _MAY_RUN = re.compile(b"[^%c%c]" % (SUCCEEDED, CANCELLED))
@@ -52,6 +53,14 @@ def transient_results(job: Job) -> Iterator[str]:
         outcome = job.outcome(index) if task_state == SUCCEEDED else None
         digest = outcome.result.digest if outcome is not None and outcome.result is not None else ""
         yield digest if is_chunked(digest) else ""
+
+
+def durable_blobs_of(state: ClusterState) -> set[str]:
+    """Returns the blobs that the state names, without the results that may be lost."""
+    transient = {digest for job in state.jobs.values() for digest in transient_results(job) if digest}
+    for job in state.jobs.values() if transient else ():
+        transient -= set(blobs_of_job(job)).difference(transient_results(job))  # another job may have an equal one
+    return blobs_of(state) - transient
 
 
 def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -> set[str]:

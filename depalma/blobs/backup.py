@@ -1,7 +1,7 @@
-"""The blobs that may follow the snapshot in a saved file; the SHA-256 of each is also its checksum.
+"""The blobs that may follow the snapshot in a saved file; the digest of each is also its checksum.
 
 magic
-SHA-256, length, bytes        for each blob
+digest, length, bytes        for each blob; a chunked one has two entries, the first with its manifest
 32 zero bytes, number of blobs
 """
 
@@ -11,9 +11,12 @@ import hashlib
 import os
 import struct
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from depalma.errors import DepalmaError
+from depalma.model.digests import BadBlob, is_chunked
+from depalma.model.manifests import Manifest, chunk_hash
 
 MAGIC = b"DEPALMA-BLOBS-01"
 _ENTRY = struct.Struct("<32sQ")
@@ -31,6 +34,19 @@ class StoredBlob(NamedTuple):
     digest: str
     offset: int
     size_bytes: int
+    manifest: bytes = b""  #: of a chunked blob
+
+
+class BlobFile(NamedTuple):
+    """A blob and the file that it is in."""
+
+    path: Path
+    blob: StoredBlob
+
+    @classmethod
+    def whole(cls, digest: str, path: Path, manifest: Path | None = None) -> BlobFile:
+        """Returns a blob that has a file to itself. Errors: OSError."""
+        return cls(path, StoredBlob(digest, 0, path.stat().st_size, manifest.read_bytes() if manifest else b""))
 
 
 class BlobWriter:
@@ -41,16 +57,18 @@ class BlobWriter:
         self._count = 0
         file.write(MAGIC)
 
-    def add(self, digest: str, size_bytes: int, chunks: Iterable[bytes]) -> None:
+    def add(self, digest: str, size_bytes: int, chunks: Iterable[bytes], manifest: bytes = b"") -> None:
         """Appends a blob. Errors: BackupDamaged if the bytes do not match the digest; the file is unusable then."""
+        if is_chunked(digest):
+            self._file.write(_ENTRY.pack(bytes.fromhex(digest), len(manifest)) + manifest)
         self._file.write(_ENTRY.pack(bytes.fromhex(digest), size_bytes))
-        found, written = hashlib.sha256(), 0
-        for chunk in chunks:
-            self._file.write(chunk)
-            found.update(chunk)
-            written += len(chunk)
-        if (found.hexdigest(), written) != (digest, size_bytes):
-            raise BackupDamaged(f"blob {digest} has {written} bytes with SHA-256 {found.hexdigest()}")
+
+        def written() -> Iterator[bytes]:
+            for chunk in chunks:
+                self._file.write(chunk)
+                yield chunk
+
+        _verify(StoredBlob(digest, 0, size_bytes, manifest), written())
         self._count += 1
 
     def finish(self) -> None:
@@ -69,7 +87,7 @@ def read_blobs(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
     if os.pread(file.fileno(), len(MAGIC), offset) != MAGIC:
         raise BackupDamaged(f"there is neither an end nor a blob at byte {offset}")
     offset += len(MAGIC)
-    count = 0
+    count, manifest = 0, b""
     while True:
         entry = os.pread(file.fileno(), _ENTRY.size, offset)
         if len(entry) < _ENTRY.size:
@@ -80,9 +98,12 @@ def read_blobs(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
             break
         if offset + length > size:
             raise BackupDamaged(f"blob {digest.hex()} is truncated")
-        yield StoredBlob(digest.hex(), offset, length)
+        if is_chunked(digest.hex()) and not manifest:
+            manifest = os.pread(file.fileno(), length, offset)
+        else:
+            yield StoredBlob(digest.hex(), offset, length, manifest)
+            count, manifest = count + 1, b""
         offset += length
-        count += 1
     if (offset, length) != (size, count):
         raise BackupDamaged("its end mark does not match")
 
@@ -97,8 +118,33 @@ def chunks_of(file: BinaryIO, blob: StoredBlob) -> Iterator[bytes]:
 
 def check(file: BinaryIO, blob: StoredBlob) -> None:
     """Returns if the bytes match the digest. Errors: BackupDamaged."""
-    found = hashlib.sha256()
-    for chunk in chunks_of(file, blob):
-        found.update(chunk)
-    if found.hexdigest() != blob.digest:
+    _verify(blob, chunks_of(file, blob))
+
+
+def _verify(blob: StoredBlob, pieces: Iterator[bytes]) -> None:
+    matches = _matches_manifest if is_chunked(blob.digest) else _matches_sha256
+    if not matches(blob, pieces):
         raise BackupDamaged(f"the bytes of blob {blob.digest} do not match its digest")
+
+
+def _matches_sha256(blob: StoredBlob, pieces: Iterator[bytes]) -> bool:
+    found, size_bytes = hashlib.sha256(), 0
+    for piece in pieces:
+        found.update(piece)
+        size_bytes += len(piece)
+    return (found.hexdigest(), size_bytes) == (blob.digest, blob.size_bytes)
+
+
+def _matches_manifest(blob: StoredBlob, pieces: Iterator[bytes]) -> bool:
+    try:
+        manifest = Manifest(blob.manifest, blob.digest)
+    except BadBlob:
+        return False
+    buffer = bytearray()
+    for chunk in manifest:
+        while len(buffer) < chunk.size_bytes and (piece := next(pieces, b"")):
+            buffer += piece
+        if chunk_hash(buffer[: chunk.size_bytes]) != chunk.hash:
+            return False
+        del buffer[: chunk.size_bytes]
+    return manifest.size_bytes == blob.size_bytes

@@ -57,10 +57,10 @@ def read_manifest(blob: Path) -> Manifest:
     return Manifest(manifest_path(blob).read_bytes(), blob.stem)
 
 
-def verify_file(blob: Path) -> None:
+def verify_file(blob: Path, progress: Callable[[], None] = lambda: None) -> None:
     """Reads a blob's whole file. Errors: BadBlob if it or its manifest is damaged; OSError."""
     manifest = read_manifest(blob)
-    if blob.stat().st_size != manifest.size_bytes or _wrong_chunks(blob, manifest):
+    if blob.stat().st_size != manifest.size_bytes or _wrong_chunks(blob, manifest, progress):
         raise BadBlob(f"the bytes of blob {manifest.digest} do not match its digest")
 
 
@@ -399,9 +399,14 @@ def _write_chunks(path: Path, chunks: list[tuple[Chunk, memoryview]], *, flush: 
             os.posix_fadvise(file.fileno(), begin, max(1, file.tell() - begin), os.POSIX_FADV_DONTNEED)
 
 
-def _wrong_chunks(path: Path, manifest: Manifest) -> set[int]:
+def _wrong_chunks(path: Path, manifest: Manifest, progress: Callable[[], None] = lambda: None) -> set[int]:
+    wrong = set()
     with path.open("rb") as file:
-        return {n for n, chunk in enumerate(manifest) if chunk_hash(file.read(chunk.size_bytes)) != chunk.hash}
+        for number, chunk in enumerate(manifest):
+            if chunk_hash(file.read(chunk.size_bytes)) != chunk.hash:
+                wrong.add(number)
+            progress()
+    return wrong
 
 
 def _prepare_part(part: Path, manifest: Manifest, bases: list[Path], reuse: Reuse | None) -> set[int]:

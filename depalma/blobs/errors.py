@@ -25,7 +25,7 @@ class NoRoom(BadBlob):
     """The blob does not fit on a disk, or into its budget."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, code="no_room")
+        super().__init__(message, code="too_large")
 
 
 class Unreachable(BadBlob):
@@ -39,6 +39,6 @@ def error_of(code: str, message: str) -> UnknownBlob | BadBlob:
     """Returns the exception for an error that another machine has reported."""
     if code == UnknownBlob.code:
         return UnknownBlob("", message)
-    if code in ("no_room", "disk_full"):
+    if code in ("too_large", "disk_full"):
         return NoRoom(message)
     return BadBlob(message, code=code)

@@ -48,6 +48,16 @@ class HostCopies:
         kept = (digest for digest in link.blobs if link.keeps(digest) and digest not in self._unreferenced_since)
         return [digest for digest in kept if self.count(digest) - self._stays(host) < self.wanted]
 
+    def drain_obstacle(self, host: str) -> str:
+        """Returns why a host cannot be switched off yet; empty if no blob depends on it."""
+        if self._links.of(host) is None and host in self._links.awaited():
+            return "its agent has not yet said which data it keeps"
+        needed = self.needed_from(host)
+        if not needed:
+            return ""
+        problem = next((f": {self.problems[digest]}" for digest in needed if digest in self.problems), "")
+        return f"waiting for other hosts to copy its data ({len(needed)} left){problem}"
+
     def _stays(self, name: str) -> bool:
         host = self._links.state().hosts.get(name)
         return host is not None and host.drain is None and not host.removing

@@ -6,9 +6,7 @@ uploaded. Knowing a digest is not enough.
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict, defaultdict
-from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -23,7 +21,6 @@ if TYPE_CHECKING:
 
 UPLOADER_PATH = "/internal/blob-uploaders"
 _UPLOADS_PER_USER = 2 * MOST_DIGESTS
-_TELL_S = 0.5
 
 
 class Uploader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -82,15 +79,9 @@ class Readers:
         """Records that the caller has sent a blob's bytes, on all masters: another may lead when the job comes."""
         if not is_restricted(caller):
             return
-        uploader, blobs = Uploader(caller.name, digest), self._blobs
+        uploader = Uploader(caller.name, digest)
         self.add(uploader)
-        body = msgspec.msgpack.encode(uploader)
-        telling = [
-            blobs.tasks.start((peer, uploader), partial(blobs.ask_peer, peer, UPLOADER_PATH, body))
-            for peer in blobs.peers()
-        ]
-        if telling:
-            await asyncio.wait(telling, timeout=_TELL_S)
+        await self._blobs.tell_peers(UPLOADER_PATH, uploader)
 
     def add(self, uploader: Uploader) -> None:
         """Records an upload on this master."""

@@ -16,6 +16,7 @@ from collections import OrderedDict
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
+from operator import methodcaller
 from pathlib import Path
 from typing import TypeVar
 
@@ -27,6 +28,7 @@ from depalma.blobs.chunked_files import budget_of
 from depalma.blobs.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
+from depalma.blobs.plain_names import PlainNames
 from depalma.blobs.pulling import HttpBlobs, Source, pull
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
@@ -64,6 +66,7 @@ TRUST_S = 20.0
 TAKES_ATTACHMENTS = "Depalma-Attachments"
 _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
+_TELL_S = 0.5
 _TABLES = 4096
 #: Where a master says which of some blobs it has.
 HELD_PATH = "/internal/held-blobs"
@@ -96,6 +99,7 @@ class BlobService:
         self.budget_bytes = budget_of(store.directory, budget_bytes)  #: for all chunked blobs
         self.referenced = ReferencedBlobs(state, self)
         self.readers = Readers(self)
+        self.plain_names = PlainNames(self)
         self.uploads = Uploads(self)
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
@@ -383,6 +387,13 @@ class BlobService:
             log.info("master %s does not answer %s: %s", peer, path, error or type(error).__name__)
         return None
 
+    async def tell_peers(self, path: str, news: msgspec.Struct) -> None:
+        """Posts something to all other masters, and waits a moment for them to take it."""
+        body = msgspec.msgpack.encode(news)
+        telling = [self.tasks.start((peer, body), partial(self.ask_peer, peer, path, body)) for peer in self._peers]
+        if telling:
+            await asyncio.wait(telling, timeout=_TELL_S)
+
     async def _send(self, peer: str, digest: str) -> bool:
         if is_chunked(digest):
             return await self._ask_to_fetch(peer, digest)
@@ -457,6 +468,14 @@ class BlobService:
                 problems.append(str(error))
         self._holders.pop(digest, None)
         raise Unreachable(f"blob {digest[:12]} cannot be read: {'; '.join(problems)}")
+
+    async def stream(self, manifest: Manifest, begin: int, end: int) -> AsyncIterator[bytes]:
+        """Yields a range of a chunked blob from wherever it is, verified. Errors: UnknownBlob, BadBlob."""
+        for numbers in manifest.batches(manifest.covering(begin, end)):
+            data = await self.read_chunked(manifest.digest, methodcaller("read", manifest.digest, numbers))
+            await asyncio.to_thread(manifest.verified, numbers, data)
+            offset = manifest[numbers[0]].offset
+            yield data[max(0, begin - offset) : end - offset]
 
     async def on_no_master(self, digests: set[str]) -> set[str]:
         """Returns those of the blobs that no master has, and notes who has the others.

@@ -43,7 +43,6 @@ class BlobUpkeep:
     ) -> None:
         self._blobs = blobs
         self._state = state
-        blobs.referenced = type(blobs.referenced)(state, blobs)
         self.referenced = blobs.referenced
         self._newest = newest
         self._grace_s = grace_s
@@ -79,6 +78,7 @@ class BlobUpkeep:
         grace_s = self._grace_s + self._longest_outage_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)
         self._blobs.uploads.expire()
+        self._blobs.plain_names.keep_only(referenced)
         missing = self.referenced.durable(referenced) - here
         try:
             on_no_master = await self._blobs.on_no_master(set(filter(is_chunked, missing)))

@@ -38,7 +38,7 @@ def takes_chunks() -> ApiCall[bool]:
 
 
 def upload(source: Bytes | IO[bytes], progress: Progress | None = None) -> ApiCall[Payload]:
-    """Stores bytes, or a whole seekable file, durably. Errors: Rejected (no_room, too_few_hosts, too_large)."""
+    """Stores bytes, or a whole seekable file, durably. Errors: Rejected (too_large, too_few_hosts)."""
     size_bytes = memoryview(source).nbytes if isinstance(source, Bytes) else source.seek(0, os.SEEK_END)
 
     def read(offset: int, count: int) -> Bytes:
@@ -66,7 +66,7 @@ def upload_chunks(
 
     `read` is called for the missing chunks in order; after a change of the leader it may start over.
     `base`: the digest of an earlier version; without it, blobs of similar size are searched for chunks.
-    Errors: Rejected (no_room, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
+    Errors: Rejected (too_large, too_few_hosts; bad_digest if `read` returns other bytes than the manifest says).
     """
     path = f"/v1/blobs/{manifest.digest}"
     begin = Request("PUT", f"{path}/manifest?base={base}", manifest.encoded, BYTES, wait_s=POLL_S)

@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import secrets
 import ssl
+import tempfile
 import time
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING
@@ -75,8 +75,8 @@ class Peers:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
-        # `ssl` reads keys only from files. This one is on no disk, where a task might find it.
-        with open(os.memfd_create("key"), "wb", buffering=0) as file:
+        # `ssl` reads keys only from files. This one has no name by which a task might find it.
+        with tempfile.TemporaryFile(buffering=0) as file:
             file.write(self._key + self._certificate)
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
         return context

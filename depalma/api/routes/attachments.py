@@ -10,11 +10,9 @@ from depalma.api.context import Api
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import check_digest
-from depalma.blobs.service import BlobService, UnknownBlob
+from depalma.blobs.service import UnknownBlob
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
-from depalma.model.features import (
-    LEVEL_0_2,
-)
+from depalma.model.features import LEVEL_0_2, LEVEL_0_4
 from depalma.state.cluster_state import ClusterState
 
 _ASKED = BodyDecoder(AttachmentsToSend)
@@ -29,21 +27,30 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
         some = asked.digests[first : first + _AT_ONCE]
         for digest in some:
             check_digest(digest, "digests")
-        held = await asyncio.gather(*(_is_held(blobs, digest) for digest in some))
+        held = await asyncio.gather(*(_is_held(api, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
     everywhere = _agents_take_attachments(api.state) and await api.features.allows(LEVEL_0_2)
-    return api.reply(request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes))
+    return api.reply(
+        request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes, _all_take_chunks(api.state))
+    )
 
 
-async def _is_held(blobs: BlobService, digest: str) -> bool:
+async def _is_held(api: Api, digest: str) -> bool:
+    blobs = api.services.blobs
     # Others are not asked for what is not here: it is mostly new, and a frozen one would hold up every new blob.
-    if not blobs.has(digest):
+    if not (blobs.has(digest) or blobs.copies.keepers(digest)) or not await blobs.readers.may_read(api.caller, digest):
         return False
     try:
         await blobs.ensure_majority(digest)
     except UnknownBlob:
         return False
     return True
+
+
+def _all_take_chunks(state: ClusterState) -> bool:
+    """Here a machine that is switched off counts: plain blobs work too, and it may come back without an upgrade."""
+    known = (host.feature_level for host in state.hosts.values() if host.facts is not None)
+    return min([state.feature_level, *known]) >= LEVEL_0_4
 
 
 def _agents_take_attachments(state: ClusterState) -> bool:

@@ -47,6 +47,8 @@ async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
 async def get(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a blob, fetched from another master if necessary. Supports ranges; `check=1` verifies the digest first."""
     digest = digest_in(request)
+    if api.caller.role != "agent":
+        digest = api.services.blobs.plain_names.resolve(digest)
 
     async def respond() -> web.StreamResponse:
         if query_choice(request, "check", ("1",)) and not is_chunked(digest):  # chunks are verified anyway
@@ -121,14 +123,11 @@ async def _send_chunked(api: Api, request: web.Request, digest: str, headers: Ma
     await response.prepare(request)
     if request.method == "HEAD":
         return response
-    for numbers in manifest.batches(manifest.covering(begin, end)):
-        try:
-            data = await blobs.read_chunked(digest, methodcaller("read", digest, numbers))
-            await asyncio.to_thread(manifest.verified, numbers, data)
-        except (UnknownBlob, BadBlob) as error:
-            raise ConnectionResetError(str(error)) from error  # it is too late for an error response
-        offset = manifest[numbers[0]].offset
-        await response.write(data[max(0, begin - offset) : end - offset])
+    try:
+        async for data in blobs.stream(manifest, begin, end):
+            await response.write(data)
+    except (UnknownBlob, BadBlob) as error:
+        raise ConnectionResetError(str(error)) from error  # it is too late for an error response
     return response
 
 

@@ -13,6 +13,7 @@ from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.blobs import digest_in, if_permitted, whole_body
 from depalma.api.schemas import Empty
+from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
 from depalma.blobs.pulling import Source
 from depalma.blobs.readers import UPLOADER_PATH, Uploader, is_restricted
 from depalma.blobs.service import HELD_PATH
@@ -25,6 +26,7 @@ from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Manifest, p
 from depalma.model.protocol import HOST_HEADER
 
 _DIGESTS = BodyDecoder(AttachmentsToSend)
+_PLAIN_NAME = BodyDecoder(PlainName)
 _UPLOADER = BodyDecoder(Uploader)
 
 
@@ -128,6 +130,12 @@ async def uploader(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, Empty())
 
 
+async def plain_name(api: Api, request: web.Request) -> web.StreamResponse:
+    """Notes the name under which an older client will ask for a chunked blob."""
+    api.services.blobs.plain_names.add(await api.parsed(request, _PLAIN_NAME))
+    return api.reply(request, Empty())
+
+
 _PUBLIC, _INTERNAL = "/v1/blobs/{digest}", "/internal/blobs/{digest}"
 _NUMBERS, _TICKET = frozenset({"numbers"}), frozenset({"ticket"})
 ROUTES = (
@@ -149,4 +157,6 @@ ROUTES = (
           body=_DIGESTS, returns=list[str]),
     Route("POST", UPLOADER_PATH, Permission.MASTER, uploader, Mode.LOCAL, "Note who has uploaded a blob",
           body=_UPLOADER, returns=Empty),
+    Route("POST", PLAIN_NAME_PATH, Permission.MASTER, plain_name, Mode.LOCAL, "Note the SHA-256 of a chunked blob",
+          body=_PLAIN_NAME, returns=Empty),
 )  # fmt: skip

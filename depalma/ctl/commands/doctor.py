@@ -18,6 +18,7 @@ from depalma.ctl import failures
 from depalma.ctl.command import command
 from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.ctl.commands.doctor_finding import Finding
+from depalma.ctl.commands.doctor_storage import storage_findings
 from depalma.ctl.commands.doctor_trust import trust_findings
 from depalma.ctl.releases import fetch_releases, in_words
 from depalma.ctl.render.output import Column, show_rows
@@ -40,7 +41,7 @@ _LOOPBACK = ("127.0.0.1", "localhost", "::1")
 @command("doctor", examples=("depalmactl doctor", "depalmactl doctor -o json", "depalmactl --context lab doctor"))
 @click.pass_obj
 def doctor(session: CliSession) -> None:
-    """Check the context, every master, the token, the leader, versions, clocks, hosts, their accounts, and code.
+    """Check the context, every master, the token, the leader, versions, clocks, hosts, their accounts, code and data.
 
     Each line is ok, warn or fail, and says what to do. Exit code 1 when one is fail.
     """
@@ -75,6 +76,7 @@ def _findings(session: CliSession) -> Iterator[Finding]:
         return
     for check, probe in (("leader", _leader), ("versions", _versions), ("hosts", _hosts), ("code", _code)):
         yield from _guarded(check, probe, session)
+    yield from _guarded("data", storage_findings, session)
     yield from _guarded("certificates", trust_findings, session)
 
 
