@@ -42,7 +42,7 @@ def _submission_problem(state: ClusterState, spec: JobSpec) -> CommandRejected |
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Makes the next job, of a spec that was checked."""
     job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
-    job.submitted_by = state.authenticated_user
+    job.set_submitter(state.authenticated_user)
     state.next_job += 1
     state.timers.add_job(job)
     if job.total:
