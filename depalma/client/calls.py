@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import sys
 import time
-import warnings
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -291,20 +290,6 @@ def output_chunk(
         attempt=int(answer.headers.get("depalma-attempt") or 0),
         note=answer.headers.get("depalma-note", ""),
     )
-
-
-def log(task: str, stream: str) -> ApiCall[bytes]:
-    """Returns what a task has written so far; warns of what is missing (UserWarning)."""
-    parts: list[bytes] = []
-    chunk = yield from output_chunk(task, stream)
-    if chunk.note:
-        warnings.warn(chunk.note, stacklevel=2)
-    while chunk.data:
-        parts.append(chunk.data)
-        if chunk.ended:
-            break
-        chunk = yield from output_chunk(task, stream, chunk.next_offset, attempt=chunk.attempt or None)
-    return b"".join(parts)
 
 
 def blob(payload: Payload) -> ApiCall[bytes | bytearray]:

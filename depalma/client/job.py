@@ -156,6 +156,22 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
             position += 1
             yield TaskHandle(self._client, self.id, result)
 
+    def follow(
+        self, index: int | None = None, stream: str = "both", *, tail: int | None = None, grep: str | None = None
+    ) -> Iterator[str]:
+        """Yields the output of a task as it is written, across retries, until it ends. The arguments are as for `logs`.
+
+        ```python
+        for text in job.follow(tail=10):
+            print(text, end="")
+        ```
+
+        Errors: NoLeader if no master answers for the client's `deadline_s`.
+        """
+        follower = self._run(self._follower(index, stream, tail, grep))
+        while text := self._run(follower.read_text()):
+            yield text
+
     def wait(self, timeout: float | None = None) -> JobHandle:
         """Returns this job when it is over. Errors: TimeoutError."""
         if self._view is None or self._view.state not in FINAL_STATES:
