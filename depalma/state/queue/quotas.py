@@ -102,8 +102,3 @@ def in_units(name: str, most: float) -> float:
 def in_words(name: str, number: float) -> str:
     """Returns an amount, as it is counted, for humans."""
     return counted(number, "CPU") if name == SLOTS else described(name, int(number))
-
-
-def figure(number: float) -> str:
-    """Returns a number, whole ones with all their digits."""
-    return str(int(number)) if number == int(number) else f"{number:g}"
