@@ -142,11 +142,13 @@ def _download(session: CliSession, path: str, into: BinaryIO, *, wait_s: float) 
 
 
 def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> None:
-    """Puts blobs, and the attachments that they name, behind the snapshot, as far as a master has them."""
+    """Puts blobs, and the attachments that they name, behind the snapshot, from masters or hosts."""
     from depalma.blobs.attached import table_in_file
     from depalma.blobs.backup import BlobWriter
+    from depalma.client import blobs
     from depalma.errors import Rejected
     from depalma.model.attachments import digests_in
+    from depalma.model.digests import is_chunked
 
     wanted, seen = list(digests), set(digests)
     with file.open("ab") as snapshot_file:
@@ -154,13 +156,14 @@ def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> No
         for digest in wanted:
             with tempfile.TemporaryFile(dir=file.parent) as blob:
                 try:
+                    manifest = session.run(blobs.manifest(digest)).encoded if is_chunked(digest) else b""
                     length = _download(session, f"/v1/blobs/{digest}", blob, wait_s=_READ_S)
                 except Rejected as refusal:
                     if refusal.code != "unknown_blob":
                         raise
                     continue
                 blob.seek(0)
-                writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""))
+                writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""), manifest)
                 blob.flush()
                 attached = digests_in(table_in_file(blob)) - seen
                 seen |= attached
@@ -191,7 +194,7 @@ def inspect_command(session: CliSession, file: Path) -> None:
         choice = choose(file, "", damage.append)
         if damage:
             raise failures.Failure(f"{'; '.join(damage)}. A restore would take {choice.path}", code="damaged")
-        value = {**_fields(inspect(choice.snapshot, choice.blobs)), "file": str(choice.path)}
+        value = {**_fields(inspect(choice.snapshot, choice.blobs, choice.blobs_on_hosts)), "file": str(choice.path)}
     else:
         value = _fields(inspect(file))
     show_value(session, value, _lines(value), key="state_hash")
@@ -230,6 +233,8 @@ def _fields(found: Inspection | RestoreResult) -> dict[str, Any]:
 
 def _lines(value: dict[str, Any]) -> list[tuple[str, object]]:
     blobs = f"{value['blobs_named']} named, {value['blobs_included']} included ({size(value['blob_bytes'])})"
+    if value["only_on_hosts"]:
+        blobs += f"; only on hosts: {listed(value['only_on_hosts'], limit=10)}"
     return [
         ("File", f"{value['file']} ({size(value['size_bytes'])})"),
         ("Format", f"{value['format']}, written by release {value['release'] or 'of the first format'}"),
@@ -358,6 +363,11 @@ def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: 
         session.warn(
             f"{count(len(missing), 'blob')} that the state names are in no directory here: "
             "tasks that need them will wait or fail; copy `blobs` of an old master, or restore a file with blobs"
+        )
+    if done.only_on_hosts:
+        session.warn(
+            f"the backup does not hold the data of {listed(done.only_on_hosts, limit=10)}; "
+            "it lives only on hosts, and is back when their agents connect"
         )
     if elsewhere:
         session.narrate(
