@@ -301,6 +301,9 @@ class Worker:
             return self._pack_exception(problem, error)._replace(error=error)
         finally:
             script.end_task()
+            reporting = sys.modules.get("depalma.client.reporting")
+            if reporting is not None:
+                reporting.end_task()
 
     def _call(self, task: WorkerTask) -> Any:
         job, argument = self.jobs[task.job_key], task.argument
