@@ -15,6 +15,7 @@ from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentUse, Progress
+from depalma.model.storage import HostedBlob
 from depalma.model.working_directory import LeftoverFiles
 
 
@@ -103,6 +104,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     verdict: str = ""  #: why tasks of it wait, in one line
     after: tuple[Dependency, ...] = ()
     dependents: tuple[int, ...] = ()  #: the first jobs that name it in their `after`
+    kept_on_hosts: tuple[HostedBlob, ...] = ()  #: its data that is too much for the masters; the first 100 blobs
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):

@@ -23,6 +23,7 @@ from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report
+from depalma.model.digests import is_chunked, is_digest
 from depalma.model.environments import ENVIRONMENT_NEED, environment_key
 from depalma.model.jobs import has_staged_files
 from depalma.model.output_tail import not_kept
@@ -471,6 +472,8 @@ class AgentCore:
         self.needs[event.need] = None
         if event.need.startswith("stage:"):
             del self.needs[event.need]  # no other attempt will ever need it
+        elif is_digest(event.need) and is_chunked(event.need):
+            del self.needs[event.need]  # later attempts have the cache check again that its file is unchanged
         for attempt in waiting:
             attempt.missing_needs -= 1
         for attempt in waiting:

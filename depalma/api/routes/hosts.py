@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
@@ -56,6 +58,7 @@ from depalma.state.queries.views import host_view
 ASK_S = 0.8
 HISTORY_S = 3600.0  #: what agents keep
 MAX_DEADLINE_S = 366 * 86_400.0
+_COPIES_POLL_S = 0.2
 _ADD = BodyDecoder(HostToAdd)
 _CHANGE = BodyDecoder(HostChange)
 _DRAIN = BodyDecoder(DrainToBegin)
@@ -68,7 +71,16 @@ def view_of(api: Api, host: Host) -> HostView:
     """Returns a host with its load and last contact, which only the leader knows."""
     sessions = api.services.sessions
     view = host_view(api.state, host, sessions.load_of(host.name), sessions.last_seen_s(host.name))
+    obstacle = _copies_obstacle(api, host)
+    if obstacle:
+        view = replace(view, state="draining", reason=f"{view.reason}; {obstacle}")
     return replace(view, problems=sessions.health.problems_of(host.name), outliving=_outliving(api, host))
+
+
+def _copies_obstacle(api: Api, host: Host) -> str:
+    """A host without tasks is drained for the state, which does not know where the copies of blobs are."""
+    blobs = api.services.blobs
+    return blobs.copies.drain_obstacle(host.name) if blobs.leads and host.shown_state == "drained" else ""
 
 
 def _outliving(api: Api, host: Host) -> int:
@@ -101,7 +113,10 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
             host = api.state.hosts.get(name)
             return host is None or host.drain is None or host.drain.done_at is not None
 
+        deadline_s = time.monotonic() + query_wait_s(request)
         await api.wait_until(ready, (HOSTS,), query_wait_s(request))
+        while _copies_obstacle(api, find_host(api, name)) and time.monotonic() < deadline_s:
+            await api.wait_until(bool, (), _COPIES_POLL_S)  # a pause that fails if this master stops leading
     return api.reply(request, view_of(api, find_host(api, name)))
 
 
@@ -208,6 +223,11 @@ async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a host."""
     name, by = request.match_info["host"], request.query.get("by", "")
+    copies = api.services.blobs.copies
+    has_last_copy = any(len(copies.keepers(digest)) == 1 for digest in copies.needed_from(name))
+    if has_last_copy and not query_flag(request, "force"):
+        advice = f"let other hosts copy it (depalmactl host drain {name} --wait), or lose it with --force"
+        raise Problem("wrong_state", f"host {name} has the last copy of some data; {advice}")
     applied = await api.execute(RemoveHost(idempotency_key(request), name, query_flag(request, "force"), now(), by))
     assert isinstance(applied.value, int)
     return api.reply(request, HostRemoval(not applied.value, applied.value), version=applied.version)

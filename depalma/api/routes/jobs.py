@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_data import spec_with_data_versions
@@ -12,6 +13,7 @@ from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, q
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
 from depalma.api.routes.job_listing import MAX_PAGE
+from depalma.api.routes.storage import hosted_blobs_of
 from depalma.api.schemas import Empty, JobCreated, JobsCancelled, JobsToCancel, Lines, TasksAdded, TasksToAdd
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import prepare_items, prepare_spec
@@ -116,6 +118,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     view, version = job_view(api.state, job), api.state.version
     if not until:
         view = await with_details(api, request, job, view)
+        view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id))
     (view,) = await with_failures(api.state, api.services.blobs, [view])
     return api.reply(request, view, version=version)
 
