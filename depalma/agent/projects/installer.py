@@ -18,7 +18,9 @@ import shutil
 import sys
 import tarfile
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from contextlib import contextmanager
 from pathlib import Path
 
 if __name__ == "__main__":  # Started by file name: the package is found above this file.
@@ -139,14 +141,13 @@ class Installation:
             raise PackageProblem(f"the conda environment was solved for {', '.join(self._wanted.conda)}, not {name}")
         micromamba = self._micromamba()
         files = [package_files.package_file(package.url, package.sha256) for package in self._wanted.conda[name]]
-        paths = self._have_all(files)
+        with _download_threads() as threads:
+            paths = list(threads.map(self._have_checked, files))
         self._used += paths
-        with tempfile.NamedTemporaryFile("w", suffix=".txt") as explicit:
-            explicit.write("\n".join(["@EXPLICIT", *(f"file://{path}" for path in paths)]))
-            explicit.flush()
+        with _text_file(["@EXPLICIT", *(f"file://{path}" for path in paths)]) as explicit:
             options = ["--yes", "--quiet", "--offline", "--no-rc", "--root-prefix", str(self._own / "mamba")]
             variables = {"HOME": str(self._own / "mamba")}  # It would register the environment in the real one.
-            run_tool(micromamba, "create", *options, "-p", self._path, "-f", explicit.name, variables=variables)
+            run_tool(micromamba, "create", *options, "-p", self._path, "-f", explicit, variables=variables)
 
     def _micromamba(self) -> Path:
         installed = shutil.which("micromamba")
@@ -164,25 +165,49 @@ class Installation:
     def _install_packages(self) -> None:
         version = run_tool(self._python, "-I", "-S", "-c", _PRINT_VERSION)
         files = package_files.files_of(self._wanted.pylock, version, self._platform)
-        wheels = self._have_all([file for file in files if file.is_wheel])
-        wheels += [self._wheel_of(file, Target(version, self._platform)) for file in files if not file.is_wheel]
-        self._used += wheels
-        if wheels:
-            options = ["--quiet", "--no-config", "--no-index", "--no-deps", "--link-mode=hardlink"]
-            run_tool(uv_program(), "pip", "install", *options, "--python", self._python, *wheels)
+        with _download_threads() as threads:
+            pending = {threads.submit(self._have, file): file for file in files if file.is_wheel}
+            while pending:  # What has arrived is unpacked while the rest is downloaded.
+                arrived = wait(pending, return_when=FIRST_COMPLETED).done
+                self._install_wheels({each.result(): pending.pop(each) for each in arrived})
+        for source in [file for file in files if not file.is_wheel]:
+            wheel = self._wheel_of(source, Target(version, self._platform))
+            self._run_uv_install([wheel.as_uri()])
+            self._used.append(wheel)
 
-    def _have_all(self, files: list[PackageFile]) -> list[Path]:
-        with ThreadPoolExecutor(package_files.PARALLEL_DOWNLOADS) as threads:
-            return list(threads.map(self._have, files))
+    def _install_wheels(self, wheels: dict[Path, PackageFile]) -> None:
+        requirements = [
+            f"{path.as_uri()} --hash=sha256:{file.sha256}" if file.sha256 else path.as_uri()
+            for path, file in wheels.items()
+        ]
+        try:
+            self._run_uv_install(requirements)
+        except PackageProblem as error:
+            if _disk_error(error):
+                raise
+            for file in wheels.values():  # One that is left from an earlier installation may have been damaged.
+                self._have_checked(file)
+            self._run_uv_install(requirements)
+        self._used += wheels
+
+    def _run_uv_install(self, requirements: list[str]) -> None:
+        options = ["--quiet", "--no-config", "--no-index", "--no-deps", "--link-mode=hardlink"]
+        with _text_file(requirements) as path:
+            run_tool(uv_program(), "pip", "install", *options, "--python", self._python, "-r", path)
 
     def _have(self, file: PackageFile) -> Path:
         """Returns where a file is. The path is always the same, so uv unpacks it only once for all environments."""
-        directory = self._directory_of(file)
-        path = directory / file.name
-        is_here = path.exists() and package_files.has_right_hash(file, path)
-        if not is_here and not self._given.copy(file, directory):
+        path = self._directory_of(file) / file.name
+        if not path.exists() and not self._given.copy(file, path.parent):
             package_files.download_file(file, path, {})
         return path
+
+    def _have_checked(self, file: PackageFile) -> Path:
+        """Does the same, but reads a file that is here already, and replaces it if it is damaged."""
+        path = self._directory_of(file) / file.name
+        if path.exists() and not package_files.has_right_hash(file, path):
+            path.unlink()
+        return self._have(file)
 
     def _wheel_of(self, source: PackageFile, target: Target) -> Path:
         """Returns a wheel for a source distribution, which is built only if no machine has done that yet."""
@@ -194,7 +219,7 @@ class Installation:
         if built_elsewhere is not None:
             self._given.copy(PackageFile(built_elsewhere, "", ""), directory)
             return directory / built_elsewhere
-        archive = self._have(source)
+        archive = self._have_checked(source)
         try:
             return package_files.build_wheel(archive, str(self._python), directory)
         except PackageProblem as error:
@@ -208,6 +233,23 @@ class Installation:
         directory = self._own / "files" / hashlib.sha256(identity.encode()).hexdigest()[:32]
         directory.mkdir(exist_ok=True)
         return directory
+
+
+@contextmanager
+def _download_threads() -> Iterator[ThreadPoolExecutor]:
+    threads = ThreadPoolExecutor(package_files.PARALLEL_DOWNLOADS)
+    try:
+        yield threads
+    finally:
+        threads.shutdown(wait=False, cancel_futures=True)  # A failure is told without waiting for other downloads.
+
+
+@contextmanager
+def _text_file(lines: list[str]) -> Iterator[str]:
+    with tempfile.NamedTemporaryFile("w", suffix=".txt") as file:
+        file.write("\n".join(lines))
+        file.flush()
+        yield file.name
 
 
 def prune(own: Path, kept: list[str]) -> None:
@@ -266,4 +308,4 @@ def main(command: str, *arguments: str) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    os._exit(main(*sys.argv[1:]))  # `sys.exit` would wait for the threads that still download.
