@@ -161,7 +161,7 @@ def test_an_interval_waits_until_the_writer_has_closed_its_file(client, wait_unt
 @pytest.mark.parametrize(
     ("damage", "cause"),
     [
-        ("truncate -s 100G ckpt/big", "max_blob_bytes"),
+        ("truncate -s 8T ckpt/big", "free to pack it"),
         ("rm -r ckpt", "No such file"),
         ("rm ckpt/a", "is empty"),
         ("touch ckpt/A", "rename one of them"),

@@ -9,6 +9,7 @@ import contextlib
 import fcntl
 import os
 import re
+import shutil
 import signal
 import stat
 from collections.abc import Iterator
@@ -58,6 +59,11 @@ class CheckpointDirectory(NamedTuple):
 
     def pack(self, expected: Listing, target: Path) -> None:
         """Writes an archive of exactly the files of a listing."""
+        size_bytes, free_bytes = sum(file.size_bytes for file in expected), shutil.disk_usage(target.parent).free
+        if size_bytes > free_bytes:  # filling the disk first would harm the other tasks
+            raise CheckpointFailed(
+                f"it has {size_bytes:,} bytes, and this host has only {free_bytes:,} free to pack it"
+            )
         as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
         with self._opened() as path:
             try:

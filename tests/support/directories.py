@@ -1,0 +1,28 @@
+"""Makes and compares directories."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+
+def write_files(root: Path, files: dict[str, bytes]) -> Path:
+    """Writes files below a directory, and returns the directory."""
+    root.mkdir(exist_ok=True)
+    for name, data in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(data)
+    return root
+
+
+def contents_of(root: Path) -> dict[str, object]:
+    """Returns by name: the text of a link, None for a directory, or a file's bytes and whether it is executable."""
+    found: dict[str, object] = {}
+    for directory, directories, files in os.walk(root):
+        for path in (Path(directory, name) for name in directories + files):
+            name = str(path.relative_to(root))
+            if path.is_symlink():
+                found[name] = os.readlink(path)
+            else:
+                found[name] = None if path.is_dir() else (path.read_bytes(), bool(path.stat().st_mode & 0o100))
+    return found

@@ -1,0 +1,202 @@
+"""Directories become trees and directories again; versions share chunks; damaged trees write nothing outside."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import shutil
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from depalma.archive import ArchiveError
+from depalma.files import tree_packing
+from depalma.files.tree_packing import BaseIsGone, TreePacker, scan
+from depalma.files.tree_unpacking import UnpackedTree
+from depalma.files.trees import LARGE_BYTES, MAX_LAYERS, Contents, Entry, Kind, Tree, fingerprint_of
+from depalma.model.manifests import Manifest, chunk_hash
+from tests.support.directories import contents_of, write_files
+
+
+@pytest.fixture(autouse=True)
+def _own_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+
+def packer_of(directory: Path) -> TreePacker:
+    packer = TreePacker(directory)
+    for found in scan(directory):
+        packer.add(found)
+    return packer
+
+
+class Chunks(dict[bytes, bytes]):
+    """Chunks by their hashes."""
+
+    sent_bytes = 0  #: by the last `add`
+
+    def tree(self, manifest: Manifest) -> Tree:
+        return Tree(manifest, lambda chunk: self[chunk.hash])
+
+    def add(self, directory: Path, former: Manifest | None = None) -> Manifest:
+        packer = packer_of(directory)
+        manifest = packer.lay_out(self.tree(former) if former else None)
+        new = {chunk.hash: packer.read(chunk) for chunk in manifest if chunk.hash not in self}
+        self.sent_bytes = len(manifest.encoded) + sum(map(len, new.values()))
+        self.update(new)
+        return manifest
+
+    def add_raw(self, chunks: list[bytes]) -> Manifest:
+        self.update({chunk_hash(data): data for data in chunks})
+        return Manifest.of((chunk_hash(data), len(data)) for data in chunks)
+
+    def unpack(self, manifest: Manifest, target: Path) -> UnpackedTree:
+        unpacked = UnpackedTree(manifest, target, target.with_suffix(".index"))
+        for numbers in (lambda: [len(manifest) - 1], lambda: unpacked.tree.index, unpacked.make_files):
+            for number in numbers():
+                unpacked.write(manifest[number], self[manifest[number].hash])
+        unpacked.finish(read_only=False)
+        return unpacked
+
+
+def change_something(root: Path, rng: random.Random) -> None:
+    directory = rng.choice(sorted(Path(found) for found, _, _ in os.walk(root)))
+    path = directory / rng.choice(["a", "a.b", "A", "é b", "-"])
+    shutil.rmtree(path, ignore_errors=True)
+    path.unlink(missing_ok=True)
+    kind = rng.choice(["file", "file", "directory", "link", "nothing"])
+    if kind == "file":
+        path.write_bytes(rng.randbytes(rng.choice([0, 1, LARGE_BYTES - 1, LARGE_BYTES, 700_000])))
+        path.chmod(rng.choice([0o644, 0o755]))
+    elif kind == "directory":
+        path.mkdir()
+    elif kind == "link":
+        path.symlink_to(rng.choice(["missing", ".", "/no/such/place"]))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_every_version_of_a_changing_directory_comes_back_as_it_was(tmp_path: Path, seed: int) -> None:
+    rng, chunks, manifest = random.Random(seed), Chunks(), None
+    source = write_files(tmp_path / "source", {f"steady{n}": rng.randbytes(4000) for n in range(seed * 12)})
+    for version in range(MAX_LAYERS + 4):
+        manifest = chunks.add(source, manifest)
+        unpacked = chunks.unpack(manifest, tmp_path / f"v{version}")
+
+        assert contents_of(unpacked.directory) == contents_of(source)
+        assert unpacked.is_complete()
+        assert not unpacked.missing(range(len(manifest)))
+        assert chunks.add(source, manifest).digest == manifest.digest
+
+        for _ in range(2):
+            change_something(source, rng)
+        if rng.random() < 0.3:  # as on another machine
+            shutil.rmtree(tmp_path / "cache")
+
+
+@pytest.mark.parametrize("size_bytes", [200, LARGE_BYTES])
+def test_scattered_changes_of_one_percent_send_less_than_three(tmp_path: Path, size_bytes: int) -> None:
+    rng, chunks = random.Random(1), Chunks()
+    source = write_files(tmp_path / "source", {f"{n:04}": rng.randbytes(size_bytes) for n in range(1000)})
+    first = chunks.add(source)
+    write_files(source, {f"{n:04}": rng.randbytes(size_bytes) for n in range(0, 1000, 100)})
+
+    chunks.add(source, first)
+
+    assert chunks.sent_bytes < 0.03 * 1000 * size_bytes
+
+
+def test_unchanged_files_are_not_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
+    source = write_files(tmp_path / "source", {"small": b"1", "deep/large": bytes(10_000)})
+    digest, files = Chunks().add(source).digest, list(scan(source))
+    shutil.rmtree(source)
+    packer = TreePacker(source)
+
+    for found in reversed(files):
+        packer.add(found)
+
+    assert packer.lay_out().digest == digest
+
+
+def test_neither_a_damaged_cache_nor_a_restored_time_hides_an_edit(tmp_path: Path) -> None:
+    chunks, source = Chunks(), write_files(tmp_path / "source", {"a": b"1"})
+    first, before = chunks.add(source), (source / "a").stat()
+    write_files(source, {"a": b"2"})
+    os.utime(source / "a", ns=(before.st_atime_ns, before.st_mtime_ns))
+    second = chunks.add(source)
+    (cache,) = tmp_path.glob("cache/depalma/trees/*")
+    cache.write_bytes(cache.read_bytes().replace(second[1].hash, first[1].hash))
+
+    assert first.digest != second.digest == chunks.add(source).digest
+
+
+@pytest.mark.parametrize("size_bytes", [10, 10_000])
+def test_a_file_that_changes_before_it_is_sent_is_named(tmp_path: Path, size_bytes: int) -> None:
+    source = write_files(tmp_path / "source", {"busy": b"1" * size_bytes})
+    packer = packer_of(source)
+    manifest = packer.lay_out()
+    write_files(source, {"busy": b"2" * size_bytes})
+
+    with pytest.raises(ArchiveError, match="'busy' changed while it was read"):
+        list(map(packer.read, manifest))
+
+
+def test_a_version_can_be_sent_whole_if_the_former_one_is_lost(tmp_path: Path) -> None:
+    chunks, source = Chunks(), write_files(tmp_path / "source", {"a": bytes(1000), "b": b"1"})
+    former = chunks.tree(chunks.add(source))
+    packer = packer_of(write_files(source, {"b": b"2"}))
+    with pytest.raises(BaseIsGone):
+        list(map(packer.read, packer.lay_out(former)))
+
+    assert all(chunk_hash(packer.read(chunk)) == chunk.hash for chunk in packer.lay_out())
+
+
+def test_links_are_made_relative_or_become_the_files_that_they_lead_to(tmp_path: Path) -> None:
+    write_files(tmp_path, {"source/deep/a": b"1", "elsewhere": b"2"})
+    chunks, source = Chunks(), tmp_path / "source"
+    (source / "inside").symlink_to(source / "deep/a")
+    (source / "outside").symlink_to("../elsewhere")
+    os.mkfifo(source / "pipe")
+
+    copy = chunks.unpack(chunks.add(source), tmp_path / "copy").directory
+
+    assert contents_of(copy) == {"deep": None, "deep/a": (b"1", False), "inside": "deep/a", "outside": (b"2", False)}
+
+
+def file(name: str, size_bytes: int = 0) -> Entry:
+    return Entry(name, Kind.FILE, size_bytes, fingerprint_of([chunk_hash(b"")]))
+
+
+@pytest.mark.parametrize(
+    ("entries", "words"),
+    [
+        ([file("../escaped")], "'..'"),
+        ([Entry("a", Kind.LINK, link=".."), file("a/escaped")], "lies in no directory"),
+        ([Entry("a", Kind.LINK, link="../escaped"), file("a")], "out of order"),
+        ([Entry("a", Kind.LINK, link="\0")], "neither a file"),
+        ([Entry("a", Kind.FILE, 0, b"of another file")], "'a' does not match its pack"),
+        ([file("a", 5)], "a listing does not match its pack"),
+        ([file("a", 1 << 50)], "does not match its chunks"),
+    ],
+)
+def test_a_tree_with_bad_entries_is_refused(tmp_path: Path, entries: list[Entry], words: str) -> None:
+    chunks = Chunks()
+    manifest = chunks.add_raw([msgspec.msgpack.encode(entries), b"P", msgspec.msgpack.encode(Contents("tree 1", [1]))])
+
+    with pytest.raises(ArchiveError, match=words):
+        chunks.unpack(manifest, tmp_path / "copy")
+
+    assert not (tmp_path / "escaped").exists()
+
+
+def test_random_bytes_in_the_index_give_no_other_error(tmp_path: Path) -> None:
+    rng, chunks = random.Random(1), Chunks()
+    sound = chunks.add(write_files(tmp_path / "source", {"d/small": b"1", "large": bytes(5000)}))
+    for number in range(300):
+        parts = [bytearray(chunks[chunk.hash]) for chunk in sound]
+        part = rng.choice(parts[1:])
+        part[rng.randrange(len(part))] = rng.randrange(256)
+        with contextlib.suppress(ArchiveError):
+            assert chunks.unpack(chunks.add_raw(list(map(bytes, parts))), tmp_path / str(number)).is_complete()
