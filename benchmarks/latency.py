@@ -23,14 +23,13 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from local_ray import local_ray
 from python_peers import ROOT, SLOTS, enter_environment, timed
 from releases import unpack
 from rows import print_row
 
 Measures = dict[str, Callable[[], object]]
 CALLS = {"submit": 100, "executor": 100, "run": 3, "run_by_context": 3}  #: of one turn
-#: The second makes Ray listen on loopback only, on Linux too.
-RAY_SETTINGS = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 
 
 def nothing() -> None:
@@ -39,10 +38,7 @@ def nothing() -> None:
 
 @contextmanager
 def on_ray() -> Iterator[Measures]:
-    os.environ.update(RAY_SETTINGS)
-    import ray
-
-    with ray.init("local", num_cpus=SLOTS, include_dashboard=False, log_to_driver=False, logging_level="ERROR"):
+    with local_ray(SLOTS) as ray:
         remote = ray.remote(nothing)
         yield {"submit": lambda: ray.get(remote.remote())}
 
