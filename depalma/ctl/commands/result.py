@@ -16,8 +16,8 @@ from depalma.ctl.command import command
 from depalma.ctl.commands.checkpoint import fetch_checkpoints
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
-from depalma.ctl.render.output import Column, print_document, print_json, show_rows
-from depalma.ctl.render.text_format import clean, moment
+from depalma.ctl.render.output import Column, is_read_by_person, print_document, print_json, show_rows
+from depalma.ctl.render.text_format import clean, count, moment
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
@@ -27,19 +27,18 @@ from depalma.errors import Rejected
 @command(
     "result",
     examples=(
-        "depalmactl result 42",
+        "depalmactl result 42 --output results/",
+        "depalmactl result 42 --checkpoint",
         "depalmactl result 42.7",
         "depalmactl result last -o json",
         "depalmactl result 42.7 --raw > value.pickle",
-        "depalmactl result 42 --output results/",
-        "depalmactl result 42 --checkpoint",
     ),
 )
-@click.option("--raw", is_flag=True, help="Write the result's bytes (a pickle) as they are; one task only.")
-@click.option("--output", "folder", metavar="DIR", help="Get the output files instead, into this directory.")
+@click.option("--output", "folder", metavar="DIR", help="Save the job's files in this directory.")
 @click.option("--all", "everything", is_flag=True, help="With --output: also files that the job did not name.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
+@click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
 @click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
 def result(
@@ -51,10 +50,12 @@ def result(
     attempt: int | None,
     checkpoint: bool,
 ) -> None:
-    """Print what a function returned, one line a task (its repr; for programs, JSON where it can be JSON).
+    """Fetch the files of a job, or print what its function returned.
 
-    With --output, the files that the job was asked to keep, or else those that its tasks left in their scratch
-    directories: those of one task into DIR, those of several into DIR/INDEX. Nothing is overwritten or unpickled.
+    --output saves the files that the job was asked to keep, or else those that its tasks left in their scratch
+    directories: those of one task in DIR, those of several in DIR/INDEX. Nothing is overwritten or unpickled.
+
+    Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
     Unpickling runs code that the result names: ask only for results of jobs that you trust. Modules are looked for
     in the current directory too.
@@ -131,7 +132,11 @@ def _get_files(
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
     columns = (Column("TASK", lambda row: row["task"]), Column("DIRECTORY", lambda row: row["folder"]))
-    show_rows(session, rows, columns, key="task")
+    if is_read_by_person(session):
+        whose = f"task {rows[0]['task']}" if len(rows) == 1 else count(len(rows), "task")
+        session.narrate(clean(f"saved the files of {whose} in {directory}"))
+    else:
+        show_rows(session, rows, columns, key="task")
     if not is_complete:
         sys.exit(failures.FAILED)
 
@@ -184,7 +189,11 @@ def _fetch(session: CliSession, task: str) -> bytes:
     except Rejected as error:
         if error.code != "no_result":
             raise
-        raise Rejected(f"{error} (what a command wrote is in: depalmactl logs {task})", code=error.code) from error
+        view = session.get(f"/v1/tasks/{task}")
+        advice = f"what a command wrote is in: depalmactl logs {task}"
+        if view.get("outputs") or view.get("left_files"):
+            advice = f"get its files with: depalmactl result {view['job']} --output DIR"
+        raise Rejected(f"{error} ({advice})", code=error.code) from error
 
 
 def _entry(session: CliSession, task: dict[str, Any]) -> dict[str, Any]:
