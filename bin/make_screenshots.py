@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Takes screenshots of the web UI on a real local cluster. Needs Chromium and the extra `browser`.
 
-bin/make_screenshots.py           the README's, into docs/images
+bin/make_screenshots.py           the manual's, into docs/images
 bin/make_screenshots.py FOLDER    every view empty, filled, with 1,000 hosts and broken; light, dark and on a phone
 """
 
@@ -48,6 +48,17 @@ def shoot_all(page: Page, directory: Path) -> None:
             shoot(page, directory / look / f"{name}.png", look)
 
 
+def shoot_for_manual(page: Page, directory: Path) -> None:
+    pictures = (("/jobs/5?sort=loss", "job", "dark"), ("/jobs/2", "task", "light"), ("/", "overview", "light"))
+    for view, name, look in pictures:
+        show(page, view)
+        shoot(page, directory / f"{name}.png", look, whole=False)
+    page.get_by_role("button", name="Submit a job").click()
+    for label, text in {"Command or script": "python train.py", "Memory": "8G", "Time limit": "2d"}.items():
+        page.get_by_label(label).fill(text)
+    page.locator("dialog").screenshot(path=directory / "submit.png")
+
+
 def shoot_many_hosts(page: Page, lab: Lab, directory: Path) -> None:
     """Adds simulated hosts up to 1,000; some never come, some are drained. They install no code, so they lag."""
     for number in range(992):
@@ -73,13 +84,13 @@ def ruin(lab: Lab) -> None:
 
 def work(lab: Lab) -> None:
     """Lets half a minute happen that is worth looking at."""
-    lab.fill(frames=600, frame_s=1.2)
+    lab.fill(frames=600, frame_s=2.0)
     lab.submit("encode-preview", after=[{"job": 1, "when": "any"}], tags=["film"])
     lab.submit("unit-tests", "sh", "-c", "sleep 1; [ $(($$ % 5)) != 0 ]", user="ada", count=24, priority=2)
     for name in ("fetch-textures", "bake-lighting"):
         lab.submit(name, count=6, priority=2)
     time.sleep(10)
-    lab.submit("sweep-learning-rate", "sleep", "6", user="bob", count=48, max_running=6, priority=1)
+    lab.submit("simulate-cloth", "sleep", "6", user="bob", count=48, max_running=6, priority=1)
     lab.call("POST", "/v1/hosts/h7/drain", {"reason": "new kernel"})
     time.sleep(6)
     leader = lab.cluster.leader()
@@ -112,9 +123,7 @@ def main() -> None:
             ruin(lab)
             shoot_all(page, directory / "broken")
         else:
-            for view, name, look in (("/", "overview", "light"), ("/jobs/1", "job", "dark")):
-                show(page, view)
-                shoot(page, environment.ROOT / "docs" / "images" / f"{name}.png", look, whole=False)
+            shoot_for_manual(page, environment.ROOT / "docs" / "images")
 
 
 if __name__ == "__main__":

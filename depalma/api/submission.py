@@ -94,7 +94,7 @@ async def prepare_payload(payload: Payload, field: str, blobs: BlobService) -> P
         size = await require_blob(payload.digest, payload.size_bytes, field, blobs)
         return payload if payload.size_bytes == size else Payload(digest=payload.digest, size_bytes=size)
     size = len(payload.inline)
-    if size > INLINE_LIMIT_BYTES:
+    if size > INLINE_LIMIT_BYTES or (size and field == "inputs"):  # agents take inputs only as a blob
         return Payload(digest=await blobs.put_bytes(payload.inline), size_bytes=size)
     return payload if payload.size_bytes == size else Payload(inline=payload.inline, size_bytes=size)
 
