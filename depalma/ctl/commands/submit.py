@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import shutil
-import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -128,10 +127,8 @@ def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False, 
             show_value(session, {"id": job, "tasks": tasks}, [], key="id")
         return
     show_ids(session, [job])
-    if not waits or sys.stdout.isatty():
-        session.narrate(
-            f"submitted job {job} ({count(tasks, 'task')})" + ("" if waits else f"; see: depalmactl show {job}")
-        )
+    if not waits:  # While it waits, the bar names the job, and so does the one line at its end.
+        session.narrate(f"submitted job {job} ({count(tasks, 'task')}); see: depalmactl show {job}")
     if indices:
         first, last = f"{job}.0 has index {indices[0]}", f"{job}.{tasks - 1} has index {indices[-1]}"
         session.narrate(f"its tasks are numbered without gaps: {first}, and {last}")
