@@ -31,7 +31,6 @@ COMMANDS = {
     },
     "Control jobs": {
         "wait": Entry("commands.wait:wait", "Wait until jobs have ended"),
-        "exec": Entry("commands.exec:exec_command", "Run a command or a shell inside a running task"),
         "hold": Entry("commands.job_control:hold", "Keep the waiting tasks of jobs from starting"),
         "release": Entry("commands.job_control:release", "Let held jobs start"),
         "suspend": Entry("commands.job_control:suspend", "Pause running jobs"),
@@ -47,6 +46,7 @@ COMMANDS = {
         "events": Entry("commands.events:events", "Show what happened, and who changed what"),
         "load": Entry("commands.load:load", "Show the load of the hosts"),
         "ps": Entry("commands.hosts:ps", "List the processes of running tasks"),
+        "exec": Entry("commands.exec:exec_command", "Run a command or a shell inside a running task"),
         "doctor": Entry("commands.doctor:doctor", "Check the cluster and your connection to it"),
     },
     "Your setup": {

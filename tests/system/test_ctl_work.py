@@ -234,7 +234,7 @@ def test_wait_for_several_jobs(ctl: Ctl, value: Callable[..., Any]) -> None:
 def test_wait_that_times_out(ctl: Ctl) -> None:
     job = ctl("submit", "-q", "--", "sleep", "60").stdout.strip()
     done = ctl("wait", job, "--timeout", "0.3", code=124)
-    assert f"job {job} is not over after 0.3s" in done.stderr
+    assert f"job {job} has not ended after 0.3s" in done.stderr
     ctl("cancel", "-q", job)
     ctl("wait", job, code=None)
 

@@ -51,7 +51,7 @@ def _states(text: str) -> str:
         "depalmactl jobs --failed --since yesterday",
         "depalmactl jobs resnet --sort -finished",
         "depalmactl jobs --tag sweep-7 --state queued --do cancel",
-        "depalmactl retry --memory 8G $(depalmactl jobs --me --failed -o name)",
+        "depalmactl retry --memory 8G $(depalmactl jobs --me --failed --since 1d -o name)",
     ),
 )  # fmt: skip
 @click.option("--me", is_flag=True, help="List only your own jobs.")

@@ -17,7 +17,13 @@ from depalma.ctl.commands.checkpoint import checkpoint_text
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render import working_directories
 from depalma.ctl.render.eta import progress_bar
-from depalma.ctl.render.failed_tasks import failure_details, failure_line, failure_report, with_failure_groups
+from depalma.ctl.render.failed_tasks import (
+    advice_on_limit,
+    failure_details,
+    failure_line,
+    failure_report,
+    with_failure_groups,
+)
 from depalma.ctl.render.job_details import Lines, asked_lines, progress_lines, reported_number, use_lines
 from depalma.ctl.render.job_table import STATES, running_time
 from depalma.ctl.render.output import Column, Row, is_read_by_person, plain_table, show_rows, show_value
@@ -122,12 +128,11 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
         return
     limit = limit or (_ROWS if state is None or is_read_by_person(session) else view["tasks"]["total"])
     tasks = list(islice(ids.tasks(session, view["id"], None, state=state, page_size=limit + 1), limit + 1))
+    if state is None and view["tasks"]["total"] == 1 and is_read_by_person(session):
+        _print_job(session, view, only_task=tasks[0])
+        return
     if not session.structured:
-        where = working_directories.directories_of(session, view["id"])
-        show_value(session, view, _filled([*_job_lines(view, where), *_most_used(session, view)]), key="id")
-        notes = [*failure_report(session, view), *working_directories.notes(session, view, where)]
-        if notes:
-            click.echo("\n".join(["", *notes]))
+        _print_job(session, view)
         if not tasks:
             return
         click.echo("")
@@ -139,6 +144,24 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
     show_rows(session, tasks[:limit], [*columns, *reported, reason], key="id")
     if len(tasks) > limit:
         session.narrate(f"these are the first {limit} tasks; --limit and --tasks STATE show others")
+
+
+def _print_job(session: CliSession, job: Row, only_task: Row | None = None) -> None:
+    """With its `only_task`, the lines say all about that too, so that the job fits a small terminal."""
+    where = working_directories.directories_of(session, job["id"])
+    lines = [*_job_lines(job, where, only_task), *_most_used(session, job)]
+    notes = working_directories.notes(session, job, where)
+    if only_task is None:
+        notes[:0] = failure_report(session, job)
+    else:
+        lines += (
+            [line for line in failure_details(job["failure"]) if line[0] != "Command"] if job.get("failure") else []
+        )
+        lines.append(("Result files", _outputs(only_task)))
+        notes += advice_on_limit(session, job)
+    show_value(session, job, _filled(lines), key="id")
+    if notes:
+        click.echo("\n".join(["", *notes]))
 
 
 def _show_reported_numbers(session: CliSession, job: int, sort: str | None, limit: int) -> None:
@@ -183,9 +206,20 @@ def _filled(lines: Lines) -> Lines:
     return [(heading, text) for heading, text in lines if text not in (None, "", "-")]
 
 
-def _job_lines(job: Row, directories: Row | None) -> Lines:
+def _task_lines(job: Row, only_task: Row | None) -> Lines:
+    if only_task is None:
+        tasks = job["tasks"]
+        counts = [f"{tasks[state]:,} {state}" for state in tasks if state != "total" and tasks[state]]
+        return [("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else ""))]
+    attempt, outage = only_task["attempt"], only_task.get("outage")
+    return [
+        ("Host", outage_text(outage, "this task") if outage else only_task["host"]),
+        ("Attempt", f"{attempt}; see: depalmactl show {only_task['id']}" if attempt > 1 else None),
+    ]
+
+
+def _job_lines(job: Row, directories: Row | None, only_task: Row | None) -> Lines:
     tasks = job["tasks"]
-    counts = [f"{tasks[state]:,} {state}" for state in tasks if state != "total" and tasks[state]]
     project = (job.get("asked") or {}).get("project")
     submitter = job.get("submitted_by")
     return [
@@ -194,7 +228,7 @@ def _job_lines(job: Row, directories: Row | None) -> Lines:
         ("State", job["state"]),
         ("Reason", job.get("verdict") or job.get("reason")),
         ("Exit code", job.get("exit_code")),
-        ("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else "")),
+        *_task_lines(job, only_task),
         *progress_lines(job),
         ("User", job["user"]),
         ("Submitted by", submitter if submitter != job["user"] else None),

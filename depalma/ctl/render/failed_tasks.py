@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import ceil
 from typing import Any
 
 from depalma.ctl.render.text_format import clean, count, listed
@@ -48,7 +49,25 @@ def failure_report(session: CliSession, job: Row) -> list[str]:
         lines, untold = _told(job["failure"]), untold - 1
     if untold > 0:
         lines.append(f"and {count(untold, 'other failure')}; see: depalmactl show {job['id']} --tasks failed")
-    return lines
+    return [*lines, *advice_on_limit(session, job)]
+
+
+def advice_on_limit(session: CliSession, job: Row) -> list[str]:
+    """Returns how to run a job again with twice the limit, if it ran out of memory or time."""
+    failure = job.get("failure")
+    if not failure or not (failure["state"] == "timed_out" or failure["cause"].startswith("memory limit")):
+        return []
+    asked = job.get("asked") or session.get(f"/v1/jobs/{job['id']}").get("asked")
+    if not asked:  # masters before 0.4 cannot change a job
+        return []
+    retry = f"depalmactl retry {job['id']}"
+    if failure["state"] == "timed_out":
+        minutes = ceil(2 * asked["timeout_s"] / 60)
+        limit = f"{minutes}m" if minutes % 60 else f"{minutes // 60}h"
+        return [f"to try again with more time: {retry} --timeout {limit}"] if minutes else []
+    mebibytes = ceil(2 * max(asked["memory_bytes"], asked["memory_max_bytes"]) / 2**20)
+    limit = f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"
+    return [f"to try again with more memory: {retry} --memory {limit}"] if mebibytes else []
 
 
 def _told(failure: Row) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Sequence
 
@@ -37,7 +38,7 @@ def remark(job: Row) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
     if job.get("never_starts"):
         return "no host can run it"
-    return cause(job) if job.get("reason") else ""
+    return re.sub(r"^task [\d.]+ \w+: ", "", cause(job)) if job.get("reason") else ""
 
 
 def _status(job: Row) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import textwrap
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -69,7 +70,16 @@ def show_value(session: CliSession, value: Row, lines: Sequence[tuple[str, objec
         click.echo(clean(str(value[key])))
     else:
         width = max((len(heading) for heading, _ in lines), default=0)
-        _print_lines(f"{heading:<{width}}  {_text(text)}".rstrip() for heading, text in lines)
+        _print_lines(_labelled(f"{heading:<{width}}  ", _text(text)) for heading, text in lines)
+
+
+def _labelled(label: str, text: str) -> str:
+    """Returns a line of `show_value`. A terminal gets it wrapped at words, unless it has a command to copy."""
+    if not sys.stdout.isatty() or label.startswith("Command") or "depalmactl " in text:
+        return (label + text).rstrip()
+    width = max(20, _terminal_width() - len(label))
+    rows = textwrap.wrap(text, width, break_long_words=False, break_on_hyphens=False)
+    return label + f"\n{' ' * len(label)}".join(rows)
 
 
 def show_ids(session: CliSession, ids: Iterable[object]) -> None:

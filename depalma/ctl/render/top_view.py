@@ -119,7 +119,8 @@ def _plain(text: str, width: int, style: str = "") -> Text:
 def _cut(text: Text, width: int) -> Text:
     text.no_wrap = True
     text.overflow = "crop"
-    text.truncate(width, overflow="crop", pad=True)
+    text.rstrip()
+    text.truncate(width, overflow="ellipsis", pad=True)
     return text
 
 
@@ -248,7 +249,10 @@ def _queue(overview: Row, width: int) -> Text:
         if number or state in ("queued", "running"):
             text.append(f"  {number:,} ", style if number else "")
             text.append(state)
-    text.append(f"  {_rate(rates['finished_per_s'])} finished/s  {_rate(rates['submitted_per_s'])} submitted/s")
+    for name in ("finished", "submitted"):
+        rate = f"  {_rate(rates[f'{name}_per_s'])} {name}/s"
+        if text.cell_len + len(rate) <= width:
+            text.append(rate)
     return _cut(text, width)
 
 

@@ -39,6 +39,9 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         _requeue(lab, listed)
     elif action in _OF_WHOLE_JOBS:
         _control(lab, action, listed)
+    elif action == "update":
+        instead = "host drain HOST" if entity.startswith("node") else "set JOB --timeout 4h"
+        raise ValueError(f"'update' is not supported; use, for example: depalmactl {instead}")
     else:
         raise ValueError(f"{' '.join(words[:2])!r} is not supported; see: scontrol --help")
     return 0

@@ -1,0 +1,80 @@
+"""Finding one's way: the help, global options in any place, and habits from other tools."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from depalma.ctl import habits
+from depalma.ctl.main import OLDER_COMMANDS, cli
+
+pytestmark = pytest.mark.usefixtures("own_environment")
+
+
+def ctl(line: str) -> Result:
+    return CliRunner().invoke(cli, line.split())
+
+
+def test_older_commands_are_not_listed_and_name_their_successors() -> None:
+    listed = re.findall(r"^  (\w+) ", ctl("help").stdout, re.MULTILINE)
+    assert "jobs" in listed
+    for name, entry in OLDER_COMMANDS.items():
+        assert name not in listed
+        assert f"older form of: depalmactl {entry.text}" in ctl(f"{name} --help").stdout
+        successor, _, option = entry.text.partition(" ")
+        assert option in ctl(f"{successor} --help").stdout
+
+
+@pytest.mark.parametrize("line", ["help host drain", "host help drain", "help drain", "node cordon -h"])
+def test_help_is_a_command_too(line: str) -> None:
+    assert ctl(line).stdout == ctl("host drain --help").stdout != ""
+
+
+def test_each_habit_leads_to_its_command() -> None:
+    for ours, others in habits._COMMANDS.items():
+        for habit in others:
+            assert ctl(f"{habit} --help").stdout.startswith(f"Usage: depalmactl {ours.partition(' -')[0]} ["), habit
+    assert ctl("status 42 --help").stdout.startswith("Usage: depalmactl show ")
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("stop 3", "`cancel JOB`"),
+        ("submit --time=10 -- true", "use --timeout"),
+        ("submit -p gpu -- true", "use --group"),
+        ("run -d true", "`submit`"),
+        ("jobs --json", "use -o json"),
+        ("jobs --waiting --do cancel", "--do cannot be used with --waiting"),
+        ("jobs --tag= --do cancel", "would match every job"),
+        ("events --audit -f", "--follow cannot be used with --audit"),
+        ("events -o csv", "needs --audit"),
+        ("usage --since 2d", "--since needs --by"),
+        ("show 1 --first 3", "--first needs --report map"),
+    ],
+)
+def test_a_wrong_turn_is_told_the_way(line: str, advice: str) -> None:
+    result = ctl(line)
+    assert (result.exit_code, advice in result.stderr) == (2, True), result.stderr
+
+
+@pytest.mark.parametrize("line", ["{} host ls", "host {} ls", "host ls {}", "submit {} -- true", "map {} true ::: a"])
+def test_global_options_may_stand_anywhere(line: str) -> None:
+    assert "no context 'lab'" in ctl(line.format("--context lab")).stderr
+
+
+def test_a_script_cannot_choose_the_cluster(tmp_path: Path, closed: str) -> None:
+    (tmp_path / "job.sh").write_text(f"#DEPALMA --masters {closed}\ntrue\n")
+    result = ctl(f"submit {tmp_path}/job.sh")
+    assert (result.exit_code, "--masters" in result.stderr, closed in result.stderr) == (2, True, False)
+    assert "line 1" in result.stderr
+
+
+@pytest.mark.parametrize(("mode", "warns"), [(0o644, True), (0o600, False)])
+def test_context_add_warns_of_a_token_that_others_can_read(mode: int, warns: bool, tmp_path: Path, closed: str) -> None:
+    (tmp_path / "token").write_text("t" * 43)
+    (tmp_path / "token").chmod(mode)
+    assert ("chmod 600" in ctl(f"context add lab {closed} --token-file {tmp_path}/token").stderr) == warns
