@@ -261,10 +261,14 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
 
 def _drained(session: CliSession, name: str, view: dict[str, Any]) -> dict[str, Any]:
     """Waits until the host is drained. Errors: Failure when somebody took the drain back, or removed the host."""
+    told = ""
     while view["state"] == "draining" or view["running"]:
         view = session.get(_path(name), wait=f"{_SLICE_S:.3f}s", until="drained")
         if view["state"] == "up":
             raise failures.Failure(f"host {name} is up again: somebody has ended the drain", code="undrained")
+        if view["state"] == "draining" and not view["running"] and view["reason"] != told:
+            told = view["reason"]  # its data is being copied to other hosts
+            session.narrate(clean(f"host {name}: {told}"))
     return view
 
 

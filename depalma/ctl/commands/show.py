@@ -24,7 +24,15 @@ from depalma.ctl.render.failed_tasks import (
     failure_report,
     with_failure_groups,
 )
-from depalma.ctl.render.job_details import Lines, asked_lines, progress_lines, reported_number, use_lines
+from depalma.ctl.render.job_details import (
+    Lines,
+    asked_lines,
+    command_to_paste,
+    progress_lines,
+    reported_number,
+    storage_lines,
+    use_lines,
+)
 from depalma.ctl.render.job_table import STATES, running_time
 from depalma.ctl.render.output import Column, Row, is_read_by_person, plain_table, show_rows, show_value
 from depalma.ctl.render.projects import project_lines
@@ -232,11 +240,12 @@ def _job_lines(job: Row, directories: Row | None, only_task: Row | None) -> Line
         *progress_lines(job),
         ("User", job["user"]),
         ("Submitted by", submitter if submitter != job["user"] else None),
-        ("Command" if job["kind"] == "command" else "Function", job.get("command_line") or job.get("command")),
+        ("Command" if job["kind"] == "command" else "Function", command_to_paste(job)),
         ("Directory", directories and working_directories.place_of(job, directories)),
         *project_lines(project),
         *asked_lines(job),
         *use_lines(job),
+        *storage_lines(job),
         ("Priority", job["priority"] or None),
         ("Group", job["group"]),
         ("Tags", listed(job["tags"])),

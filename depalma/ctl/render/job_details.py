@@ -10,6 +10,41 @@ from depalma.ctl.render.text_format import count, duration, listed, size
 
 #: Headings and texts. A line without a text is not printed.
 Lines = list[tuple[str, object]]
+_ESCAPES = {"\\": "\\\\", "'": "\\'", "\n": "\\n", "\t": "\\t"}
+
+
+def command_to_paste(job: Row) -> str:
+    """Returns the command on one line. Words with line breaks or other control characters are written as `$'…'`."""
+    line: str = job.get("command_line") or job.get("command", "")
+    if line.isprintable() or job["kind"] != "command" or not job.get("command_line"):
+        return line
+    return " ".join(shlex.quote(word) if word.isprintable() else _escaped(word) for word in shlex.split(line))
+
+
+def _escaped(word: str) -> str:
+    parts = []
+    for character in word:
+        if character in _ESCAPES or character.isprintable():
+            parts.append(_ESCAPES.get(character, character))
+        else:
+            parts += [f"\\x{byte:02x}" for byte in character.encode(errors="replace")]
+    return f"$'{''.join(parts)}'"
+
+
+def storage_lines(job: Row) -> Lines:
+    """Returns where the job's data is, as far as it is too large for the masters."""
+    blobs = job.get("kept_on_hosts") or ()
+    if not blobs:
+        return []
+    hosts = sorted({host for blob in blobs for host in blob["hosts"]})
+    size_bytes = sum(blob["size_bytes"] or 0 for blob in blobs)
+    text = f"{size(size_bytes)} is too large for the masters, and is kept on {listed(hosts, limit=8)}"
+    if not all(blob["hosts"] for blob in blobs):
+        text = "some of its data is only on hosts that are not connected"
+    missing = sum(blob["missing_copies"] for blob in blobs)
+    if missing:
+        text += "; 1 copy is missing" if missing == 1 else f"; {missing} copies are missing"
+    return [("Storage", text)]
 
 
 def asked_lines(job: Row) -> Lines:
