@@ -22,7 +22,7 @@ from depalma.ctl.main import cli
 from tests.system.calm import START_S, STEADY
 
 Call = Callable[..., Result]
-GUIDE = Path(__file__).parents[2] / "docs" / "guide.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "jobs" / "pipelines.md"
 
 
 @pytest.fixture(scope="module")

@@ -23,7 +23,7 @@ from depalma.security.joining import JoinString
 from tests.unit.ctl.test_ctl_script import lab
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs" / "guide.md").read_text()
+GUIDE = (ROOT / "docs" / "jobs" / "pipelines.md").read_text()
 TOKEN = "k3Jx_9-Qm" * 5
 REMARK = "# Größe: 5 € für „José“\n"
 MASTERS = "masters: [{id: 1, host: '::1', dir: d}]\n"
