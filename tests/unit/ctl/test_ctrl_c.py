@@ -20,7 +20,7 @@ def interrupt_a_lock(cause=KeyboardInterrupt):
 
 @pytest.mark.parametrize(("cause", "code"), [(KeyboardInterrupt, 130), (ValueError, 1)])
 def test_an_error_about_a_lock_is_taken_for_what_caused_it(cause, code):
-    root = Root(sections={})
+    root = Root(sections={}, older={})
 
     @root.command()
     def wait():
@@ -41,4 +41,4 @@ def test_a_command_that_stands_for_its_job_cancels_it(monkeypatch):
 def test_a_command_that_looks_on_says_that_the_job_goes_on(capsys):
     with pytest.raises(SystemExit, match="130"), interruptions.watching([7]):
         interrupt_a_lock()
-    assert "job 7 goes on" in capsys.readouterr().err
+    assert "job 7 continues" in capsys.readouterr().err
