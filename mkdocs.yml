@@ -53,12 +53,16 @@ nav:
       - Run work:
           - guide.md
           - map.md
+          - jobs/pipelines.md
+          - jobs/failures.md
+          - jobs/stopping.md
           - files.md
           - checkpoints.md
           - placement.md
           - code.md
           - Examples to copy: source/examples/README.md
       - Watch work:
+          - jobs/watching.md
           - web.md
           - accounting.md
           - mail.md
