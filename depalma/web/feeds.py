@@ -33,18 +33,23 @@ _OWN_PACE_S = {
     "/v1/tasks/{task}/output": TICK_S,
     "/v1/tasks/{task}/output/search": 10.0,
     "/v1/accounting": 10.0,
+    "/v1/alerts": 2.0,
     "/v1/code/{index}/diff": 3600.0,
     "/v1/tasks/{task}/files": 10.0,
     "/v1/history": 2.0,
     "/v1/history/marks": 1.0,
     "/v1/history/masters": 1.0,
     "/v1/history/moment": 10.0,
+    "/v1/jobs/{job}/curves": 2.0,
+    "/v1/jobs/{job}/graph": 1.0,
+    "/v1/jobs/{job}/progress": 1.0,
     "/v1/jobs/{job}/timeline": 1.0,
     "/v1/jobs/{job}/usage": 1.0,
     "/v1/load": 5.0,
     "/v1/masters": 1.0,
     "/v1/overview": 1.0,
     "/v1/ps": 3.0,
+    "/v1/storage": 2.0,
     "/v1/audit": 1.0,
     "/v1/whoami": 2.0,
 }
@@ -54,7 +59,7 @@ _SLOWEST_S = 2.0
 #: Routes that tell the same to all who may read the same jobs; any other is computed for each caller.
 SHARED = (
     "/v1/code", "/v1/groups", "/v1/history", "/v1/host", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
-    "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks",
+    "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
 )  # fmt: skip
 _OF_OWNERS: frozenset[type] = frozenset({JobSpec})
 _encode = msgspec.json.Encoder().encode

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from depalma.api.context import Api
-from depalma.api.views import cluster, code, history, job, job_search, output, result_files, why
+from depalma.api.views import alerts, cluster, code, graph, history, job, job_search, output, result_files, why
 from depalma.api.views.caches import CACHES, Caches
 from depalma.web import files, watchers
 from depalma.web.feeds import Explain, Feeds
@@ -14,6 +14,8 @@ ROUTES = (
     *files.ROUTES,
     *watchers.ROUTES,
     *cluster.ROUTES,
+    *alerts.ROUTES,
+    *graph.ROUTES,
     *job_search.ROUTES,
     *job.ROUTES,
     *result_files.ROUTES,

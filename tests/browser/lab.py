@@ -12,8 +12,8 @@ from tests.browser.driver import call
 #: With the jobs that `Lab.fill` submits.
 VIEWS = (
     "/", "/jobs", "/jobs/1", "/jobs/2", "/jobs/3/why?memory=100M", "/tasks/1.0", "/tasks/2.0?find=saved", "/queue",
-    "/schedules", "/code", "/code/2", "/hosts", "/hosts/h1", "/workstation?host=h1", "/masters", "/time", "/people",
-    "/record", "/webhooks",
+    "/schedules", "/code", "/code/2", "/hosts", "/hosts/h1", "/workstation?host=h1", "/masters", "/time", "/users",
+    "/audit", "/webhooks", "/jobs/5", "/jobs/6",
 )  # fmt: skip
 
 _RENDER = """\
@@ -27,8 +27,22 @@ _TRAIN = r"""
 for epoch in $(seq 24); do
   printf '\033[1mepoch %2d\033[0m  loss \033[36m0.%03d\033[0m\n' "$epoch" $((900 / epoch))
   [ $((epoch % 8)) != 0 ] || printf '\033[32msaved\033[0m checkpoint-%d.pt\n' "$epoch"
+  echo "progress=${epoch}e-2 loss=$((900 / epoch))e-3" >&3; sleep "$1"
+  [ "$epoch" != 20 ] || echo "UserWarning: the learning rate is very small" >&2
 done
 exec sleep 3600
+"""
+_SWEEP = r"""
+echo step,loss > loss.csv
+for step in $(seq 20); do
+  loss=$((9000 / (10 + step * $1)))
+  printf '%d,0.%03d\n' "$step" "$loss" >> loss.csv
+  printf 'progress=%de-2 loss=0.%03d accuracy=0.%03d\n' $((step * 5)) "$loss" $((990 - loss)) >&3
+  points="$points $((step * 20)),$((200 - loss / 5))"
+  sleep "$2"
+done
+echo "<svg xmlns='http://www.w3.org/2000/svg' width='420' height='210' fill='none' stroke='teal'>
+  <polyline points='$points'/></svg>" > loss.svg
 """
 
 
@@ -51,7 +65,7 @@ class Lab:
         return self.call("POST", "/v1/jobs", spec)["id"]
 
     def fill(self, frames: int, frame_s: float = 0.0) -> None:
-        """Job 1 renders frames, of which some fail; job 2 runs on h1; job 3 fits no host."""
+        """Job 1 renders frames, of which some fail; job 2 runs on h1; job 3 fits no host; 4 to 7 are a graph."""
         for name, role in {"ann": "user", "bob": "user", "vera": "viewer", "ada": "admin"}.items():
             self.tokens[name] = self.call("POST", "/v1/users", {"name": name, "role": role})["token"]
         self.call("PATCH", "/v1/hosts/h1", {"person": "ann", "groups": ["office"], "labels": {"disk": "ssd"}})
@@ -68,8 +82,15 @@ class Lab:
         names = _payload(items.pack([b"frame-%04d.exr" % frame for frame in range(frames)]))
         render = {"count": frames, "arguments": names, "outputs": ["*.exr"], "stdin": _payload(_RENDER.encode())}
         self.submit("render-atrium", "sh", "-s", "{}", str(frame_s), tags=["film"], **render)
-        self.submit("train-denoiser", "sh", user="bob", on_host="h1", priority=1, stdin=_payload(_TRAIN.encode()))
+        train = {"stdin": _payload(_TRAIN.encode()), "timeout_s": 2 * 86400, "memory_bytes": 64 << 20}
+        self.submit("train-denoiser", "sh", "-s", str(frame_s), user="bob", on_host="h1", priority=1, **train)
         self.submit("assemble-genome", user="bob", memory_bytes=4 << 40, count=4)
+        self.submit("prepare-data", priority=1)
+        rates = _payload(items.pack([b"3", b"10", b"1", b"5"]))
+        sweep = {"count": 4, "arguments": rates, "stdin": _payload(_SWEEP.encode()), "outputs": ["*"]}
+        self.submit("sweep-learning-rate", "sh", "-s", "{}", str(frame_s), after=[{"job": 4}], priority=1, **sweep)
+        self.submit("evaluate", "sleep", "600", after=[{"job": 5}], timeout_s=1, priority=1)
+        self.submit("publish", after=[{"job": 4}, {"job": 6, "when": "any"}], hold=True)
 
 
 def _payload(content: bytes) -> dict[str, str]:

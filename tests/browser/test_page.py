@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import csv
+import io
+import itertools
 import random
 import re
 import shlex
 import subprocess
+import sys
 from collections.abc import Iterator
 from importlib.resources import files
 from pathlib import Path
@@ -42,9 +46,10 @@ def lab(troubles: Path) -> Iterator[Lab]:
     settings = {**STEADY, "health": f"! cat {troubles}/$DEPALMA_HOST", "health_interval_s": 3}
     with LocalCluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as cluster:
         lab = Lab(cluster)
-        lab.fill(frames=12)
+        lab.fill(frames=36)
         lab.call("GET", "/v1/jobs/1?until=final&wait=80s")
         lab.call("GET", "/v1/jobs/2?until=started&wait=80s")
+        lab.call("GET", "/v1/jobs/6?until=final&wait=80s")
         yield lab
 
 
@@ -129,7 +134,8 @@ def act(page: Page, opener: Locator, **fields: str) -> str:
         field.select_option(text) if name == "role" else field.fill(text)
     [shown] = check_commands(dialog)
     dialog.locator(".primary").press("Enter")
-    expect(dialog.locator("form")).to_have_count(0)
+    expect(dialog.locator("form:not(:has([role=alert]))")).to_have_count(0)
+    assert dialog.locator("form [role=alert]").all_text_contents() == []
     if dialog.count():
         shown = dialog.locator(".secret code").inner_text()
         button(dialog, "Done").press("Enter")
@@ -201,9 +207,9 @@ def test_the_keyboard_alone_finds_a_job_and_opens_a_task_of_its_map(page: Page) 
     page.keyboard.press("Enter")
     tab_to(".map")
     page.keyboard.press("End")
-    expect(page.locator(".map")).to_have_attribute("aria-valuetext", "Task 1.11: failed")
+    expect(page.locator(".map")).to_have_attribute("aria-valuetext", "Task 1.35: succeeded")
     page.keyboard.press("Enter")
-    expect(page.locator("h1")).to_have_text("Task 1.11")
+    expect(page.locator("h1")).to_have_text("Task 1.35")
 
     page.go_back()
     page.go_back()
@@ -213,8 +219,8 @@ def test_the_keyboard_alone_finds_a_job_and_opens_a_task_of_its_map(page: Page) 
 def test_commands_follow_what_is_chosen(page: Page) -> None:
     for view, command in {
         "/hosts?q=-x&state=up&sort=-cpu": "host search --state up --sort -cpu -- -x",
-        "/jobs/1?first=4&count=4&state=failed,lost": "report map 1 --first 4 --count 4",
-        "/time?at=1700000000&span=300": "history --counts --since @1699999850 --until @1700000150",
+        "/jobs/1?first=4&count=4&state=failed,lost": "show 1 --report map --first 4 --count 4",
+        "/time?at=1700000000&span=300": "events --counts --since @1699999850 --until @1700000150",
     }.items():
         visit(page, view)
         assert f"depalmactl {command}" in check_commands(page)
@@ -253,7 +259,7 @@ def test_a_job_names_what_failed_with_its_argument_and_gives_its_files(page: Pag
     expect(page.locator(".list > li", has_text="frame-0007.exr")).to_contain_text("1 failed")
     expect(page.locator(".list > li")).to_have_count(2)
 
-    page.get_by_role("table", name="Result files").get_by_role("link", name="1.3").click()
+    button(page, "1.3").click()
     with page.expect_download() as download:
         button(page, "Download frame-0003.exr").click()
 
@@ -279,6 +285,7 @@ def test_output_is_followed_searched_paged_and_downloaded(page: Page, lab: Lab) 
     visit(page, f"/tasks/{job}.0")
     lines = page.locator("[data-output] > div")
     expect(lines.last).to_have_text("200000")
+    expect(lines.last).to_have_attribute("data-line", "200000")
 
     lab.call("POST", "/v1/jobs/cancel", {"jobs": [job]})
     expect(page.locator("[data-output] .red")).to_have_text("bye")
@@ -287,6 +294,7 @@ def test_output_is_followed_searched_paged_and_downloaded(page: Page, lab: Lab) 
     page.locator("[data-output-search]").fill("123456")
     page.locator("[data-hit]").click()
     expect(page.locator(".found mark")).to_have_text("123456")
+    expect(page.locator(".found")).to_have_attribute("data-line", "123456")
     last = int(lines.last.inner_text())
     button(page, "Later").click()
     expect(lines.first).to_have_text(str(last + 1))
@@ -307,7 +315,7 @@ def test_a_bulk_action_takes_all_that_were_found_and_none_that_came_later(page: 
     late = lab.call("POST", "/v1/jobs", spec)["id"]
     expect(page.get_by_label(f"Select job {late}")).not_to_be_checked()
 
-    assert act(page, button(page, "Cancel")) == "depalmactl search --state held --tag bulk --do cancel"
+    assert act(page, button(page, "Cancel")) == "depalmactl jobs --all --state held --tag bulk --do cancel"
 
     expect(page.locator(".messages")).to_contain_text("60 of 60 jobs changed")
     expect(page.locator("[data-job]")).to_have_count(1)
@@ -343,7 +351,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     main = page.locator("main")
     visit(page, "/jobs/3")
     assert (
-        act(page, button(page, "Edit"), priority="-2", tags="a, b") == "depalmactl set 3 --priority -2 --tag a --tag b"
+        act(page, button(page, "Edit"), priority="-2", tag="a, b") == "depalmactl set 3 --priority -2 --tag a --tag b"
     )
     visit(page, "/schedules")
     act(page, button(page, "Add a schedule"), name="yearly", cron="@yearly", line="echo 'a b'")
@@ -382,6 +390,7 @@ def test_an_unhealthy_host_says_what_is_wrong(page: Page, troubles: Path) -> Non
         expect(row(page, "the fan stands still")).to_contain_text("Unhealthy")
         visit(page, "/hosts/h2")
         expect(page.locator("main .notice")).to_contain_text(MARKUP)
+        expect(page.locator(".alerts")).to_contain_text("Host h2 cannot take work")
         expect(page.locator(".events")).to_contain_text("h2 gets no work: unhealthy")
     finally:
         (troubles / "h2").unlink()
@@ -422,7 +431,223 @@ def test_the_strip_is_dragged_and_its_moment_has_an_address(page: Page, lab: Lab
     expect(page.locator("main")).to_contain_text("Nothing ran")
 
 
+# ---------------------------------------------------------------- submit, look, change, run again
+
+
+def state(page: Page) -> Locator:
+    return page.locator(".heading .state")
+
+
+def shown_job(page: Page, lab: Lab) -> Any:
+    return lab.call("GET", f"/v1/jobs/{page.url.rpartition('/')[2]}")
+
+
+def test_a_command_that_fits_no_host_is_told_so_and_runs_when_a_what_if_is_applied(page: Page, lab: Lab) -> None:
+    act(page, button(page, "Submit a job"), text="echo {a,b}c", memory="900T", name="too-large")
+    expect(page.locator(".messages")).to_contain_text("No host can ever run")
+    expect(state(page)).to_have_text("Cannot start")
+    job = shown_job(page, lab)["id"]
+    visit(page, "/jobs?q=too-large")
+    row(page, "Cannot start").get_by_role("link", name="900 TiB").click()
+
+    page.get_by_label("Memory", exact=True).fill("200M")
+
+    assert act(page, button(page, "Apply to the job")) == f"depalmactl set {job} --memory 200M"
+    expect(page.locator("[data-output]")).to_have_text("ac bc")
+    expect(page.locator(".card", has=page.get_by_role("heading", name="Asked for"))).to_contain_text("200 MiB")
+
+
+def test_a_script_is_submitted_from_a_file_and_run_again_with_changes(page: Page, lab: Lab) -> None:
+    script = f"#!{sys.executable}\r\n#SBATCH -c 8\r\nimport os\r\nprint('größe', os.environ['DEPALMA_CPUS'])\r\n"
+    button(page, "Submit a job").click()
+    page.locator("[type=file]").set_input_files({"name": "my job.py", "mimeType": "", "buffer": script.encode()})
+    expect(page.locator("dialog")).to_contain_text("ignores the script's #SBATCH")
+    page.get_by_label("Time limit").fill("soon")
+    page.keyboard.press("Control+Enter")
+    expect(page.get_by_role("alert")).to_contain_text("Time limit: “soon” is not a time")
+    assert axe_findings(page) == []
+    page.get_by_label("Time limit").fill("90m")
+    page.keyboard.press("Control+Enter")
+    expect(page.locator("[data-output]")).to_have_text("größe 1")
+    first = shown_job(page, lab)["id"]
+
+    assert act(page, button(page, "Run again"), cpus="0.5") == f"depalmactl submit --like {first} --cpus 0.5"
+
+    expect(page.locator("[data-output]")).to_have_text("größe 0.5")
+    again = shown_job(page, lab)
+    assert (again["id"], again["user"], again["asked"]["timeout_s"]) == (first + 1, "ada", 5400)
+
+
+def test_a_job_that_ran_out_of_memory_is_retried_with_more_and_its_time_is_extended(page: Page, lab: Lab) -> None:
+    program = "import time; block = b'x' * (70 << 20); time.sleep(600)"
+    job = lab.submit("hungry", sys.executable, "-c", program, memory_bytes=64 << 20, timeout_s=3600)
+    visit(page, "/")
+    expect(page.get_by_role("table", name="Failed jobs").locator("tr", has_text="hungry")).to_contain_text("memory")
+    visit(page, f"/jobs/{job}")
+
+    assert act(page, button(page, "Retry with more memory")) == f"depalmactl retry {job} --memory 128M"
+    expect(page.locator(".vitals")).to_contain_text("left of 1h")
+    assert act(page, button(page, "Edit"), timeout="2d") == f"depalmactl set {job} --timeout 2d"
+
+    expect(page.locator(".vitals")).to_contain_text("1d 23h left of 2d")
+    expect(page.locator(".attempts i")).to_have_class(["bad", "busy"])
+    visit(page, "/jobs?q=hungry")
+    expect(row(page, "0/1")).to_be_visible()
+    assert page.locator(".bar i").count() == 0
+    lab.call("POST", "/v1/jobs/cancel", {"jobs": [job]})
+
+
+def test_a_cancelled_array_has_a_row_for_each_task_and_can_be_retried(page: Page) -> None:
+    act(page, button(page, "Submit a job"), text="cd /\ntrue", array="3-5", label="disk=none")
+    expect(state(page)).to_have_text("Cannot start")
+    act(page, button(page, "Cancel"))
+
+    act(page, button(page, "Retry"), label="")
+
+    rows = page.get_by_role("table", name="Tasks").locator("tbody tr")
+    expect(rows).to_have_text([re.compile(rf"\.{index}Succeeded") for index in (3, 4, 5)])
+
+
+def test_the_output_has_both_streams_and_marks_stderr(page: Page) -> None:
+    visit(page, "/tasks/2.0")
+
+    expect(page.locator("[data-output] > div").last).to_have_attribute("data-line", "28")
+    expect(page.locator("[data-stderr]")).to_have_text(["UserWarning: the learning rate is very small"])
+    button(page, "stderr").click()
+    expect(page.locator("[data-output] > div")).to_have_count(1)
+
+
+def test_a_running_task_has_a_bar_and_curves_of_what_it_reports_and_uses(page: Page) -> None:
+    visit(page, "/")
+    expect(row(page, "train-denoiser")).to_contain_text("24%")
+    visit(page, "/jobs/2")
+
+    expect(page.locator("figcaption")).to_contain_text(["loss0.037", "CPUs", "of 64 MiB"])
+    expect(page.locator(".vitals")).to_contain_text("Memory in use")
+    page.locator(".curve .plot").first.hover()
+    expect(page.locator("figcaption").first).to_contain_text("after")
+
+
+def test_the_tasks_of_a_sweep_stand_side_by_side_and_are_sorted_by_a_number(page: Page) -> None:
+    visit(page, "/jobs/5")
+    table = page.get_by_role("table", name="Reported numbers")
+    expect(page.locator(".curve", has_text="loss").locator("g")).to_have_count(4)
+
+    button(table, "loss").click()
+
+    expect(table.locator("[data-title=loss]")).to_have_text(["0.042", "0.081", "0.128", "0.3"])
+    expect(table.locator("code")).to_have_text(["10", "5", "3", "1"])
+    assert "depalmactl show 5 --sort loss" in check_commands(page)
+
+
+def test_a_graph_shows_the_states_of_its_jobs_and_leads_to_them(page: Page) -> None:
+    visit(page, "/jobs/4")
+    expect(page.locator(".node")).to_contain_text(["4 · Succeeded", "4/4", "6 · Timed out", "7 · Held"])
+    expect(page.locator(".facts > div", has_text="Needed by").get_by_role("link")).to_have_text(["Job 5", "Job 7"])
+
+    page.locator(".node", has_text="evaluate").press("Enter")
+
+    button(page, "Retry with more time").click()
+    expect(page.get_by_label("Time limit")).to_have_value("2s")
+
+
+def test_in_any_graph_jobs_stand_apart_and_to_the_right_of_what_they_wait_for(page: Page) -> None:
+    rng = random.Random(3)
+    graphs: list[list[Any]] = []
+    for size in range(1, 30):
+        pairs = itertools.combinations(rng.sample(range(size), size), 2)
+        edges = [{"source": source, "target": target} for source, target in pairs if rng.random() < 0.15]
+        graphs.append([list(range(size)), edges])
+
+    for (_, edges), layout in zip(graphs, each(page, "core/graph-layout", "layOut", graphs), strict=True):
+        places = layout["places"]
+        assert all(places[str(edge["source"])]["x"] < places[str(edge["target"])]["x"] for edge in edges)
+        assert all(a["x"] != b["x"] or abs(a["y"] - b["y"]) > 54 for a, b in itertools.combinations(places.values(), 2))
+
+
+def test_keys_search_and_lead_everywhere_but_not_while_typing(page: Page) -> None:
+    visit(page, "/queue")
+    page.keyboard.type("gj")
+    page.get_by_label("Search jobs").wait_for()
+    page.keyboard.type("/c?")
+    expect(page.get_by_label("Search jobs")).to_have_value("c?")
+    for text, title in {"atrium": "Job 1", "2.0": "Task 2.0", "h2": "h2", "audit": "Audit log"}.items():
+        page.keyboard.press("Control+k")
+        page.keyboard.type(f"{text}\n")
+        expect(page.locator("h1")).to_contain_text(title)
+
+    visit(page, "/jobs/7")
+    for key, name in {"?": "Keyboard shortcuts", "/": "Search"}.items():
+        page.keyboard.press("Escape")
+        page.keyboard.press(key)
+        expect(page.get_by_role("dialog", name=name)).to_be_visible()
+        assert axe_findings(page) == []
+    page.keyboard.type("release\n")
+    expect(page.get_by_role("dialog", name="Release job 7")).to_be_visible()
+
+
+def test_jobs_are_filtered_by_owner_and_day(page: Page, lab: Lab) -> None:
+    for user in ("ada", "bob"):
+        lab.submit("dated", user=user)
+    visit(page, "/jobs?q=dated")
+    page.get_by_label("From").fill("2001-02-03")
+    expect(page.locator("[data-job]")).to_have_count(2)
+
+    button(page, "Mine").click()
+    expect(row(page, "dated")).to_have_text([re.compile("ada")])
+    page.get_by_label("To", exact=True).fill("2001-02-04")
+
+    expect(page.locator("main")).to_contain_text("No job matches")
+    assert "--until 2001-02-04T" in check_commands(page)[0]
+
+
+def test_the_overview_names_its_hosts(page: Page) -> None:
+    visit(page, "/")
+
+    page.get_by_role("group", name="Hosts", exact=True).get_by_text("h2").click()
+
+    expect(page.locator("h1")).to_contain_text("h2")
+
+
 # ---------------------------------------------------------------- safe
+
+
+def test_result_files_are_previewed_and_stay_inert(page: Page, lab: Lab) -> None:
+    picture = "<svg xmlns='http://www.w3.org/2000/svg' width='33' height='9' onload='top.ran = 1'/>"
+    script = (
+        'echo "$0" > a.svg; echo "$1" | tee b.html > c.png; printf "x,y\\n1,%s\\n" "$1" > d.csv; seq 99999 > e.txt; '
+        "head -c 9 /dev/zero > f.bin"
+    )
+    visit(page, f"/jobs/{lab.submit('files', 'sh', '-c', script, picture, HOSTILE, outputs=['*'])}")
+    preview = page.locator(".preview")
+    expect(preview.locator("img")).to_have_js_property("naturalWidth", 33)
+
+    for name, words in {
+        "b.html": SPELLED,
+        "c.png": "not an image",
+        "e.txt": "only the beginning",
+        "f.bin": "no preview",
+        "d.csv": SPELLED,
+    }.items():
+        button(page, name).click()
+        expect(preview).to_contain_text(words)
+        assert preview.locator("img, u").count() == 0
+    expect(preview.locator("th, td")).to_have_text(["x", "y", "1", SPELLED])
+    assert page.evaluate("window.ran") is None
+
+
+def test_any_table_that_python_writes_is_read_back_and_any_part_of_it_is_accepted(page: Page) -> None:
+    rng = random.Random(4)
+    tables, texts = [], []
+    for _ in range(100):
+        rows = [["".join(rng.choices('a1 ,;\t"\n\ré', k=rng.randrange(4))) for _ in range(3)] for _ in range(4)]
+        tables.append([["x", "y", "z"], *rows])
+        text = io.StringIO()
+        csv.writer(text, delimiter=rng.choice(",;\t")).writerows(tables[-1])
+        texts.append(text.getvalue())
+
+    assert each(page, "core/csv", "parseCsv", [[text, 99] for text in texts]) == tables
+    assert all(each(page, "core/csv", "parseCsv", [[text[rng.randrange(len(text)) :], 99] for text in texts]))
 
 
 def test_what_users_wrote_stays_text(page: Page, lab: Lab) -> None:
@@ -437,8 +662,8 @@ def test_what_users_wrote_stays_text(page: Page, lab: Lab) -> None:
     page.set_viewport_size(PHONE)
 
     task = f"/tasks/{job}.0"
-    for view in ("/", "/jobs?q=img", f"/jobs/{job}", f"{task}?stream=stderr", "/queue", "/schedules", "/webhooks",
-                 "/hosts/odd", "/record?action=host.drain", task):  # fmt: skip
+    for view in ("/", "/jobs?q=img", f"/jobs/{job}", task, "/queue", "/schedules", "/webhooks",
+                 "/hosts/odd", "/record?action=host.drain", f"{task}?stream=stdout"):  # fmt: skip
         visit(page, view)
         expect(page.locator("main")).to_contain_text(MARKUP)
         assert page.locator("main img, main u").count() == 0, view
@@ -549,7 +774,7 @@ def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> 
 
     visit(page, "/jobs/1")
     sign_in(page, lab.url("m3"), lab.tokens["ann"], "/jobs/1")  # a link pasted into the open tab
-    expect(offers).to_have_text(["Retry"])
+    expect(offers).to_have_text(["Run again", "Retry"])
     for view in ("/jobs/2", "/hosts/h2", "/workstation?host=h2"):
         visit(page, view)
         assert offers.all_text_contents() == [], view
@@ -680,8 +905,10 @@ def test_the_page_outlives_the_leader_that_served_it_and_keeps_what_is_typed(own
     expect(page.locator("html")).to_have_attribute("data-live", "true")
     expect(page.locator("dialog")).to_have_count(0)
     act(page, button(page, "Undrain"))
-    page.get_by_role("link", name="Masters").click()
+    expect(page.locator(".alerts")).to_contain_text(f"Master {leader} cannot be reached. If one more fails")
+    page.get_by_role("link", name="Show the masters").click()
     expect(row(page, "Unreachable")).to_contain_text(leader)
     lab.cluster.restart(leader)
     act(page, page.get_by_title(f"Make {leader} the leader"))
     expect(page.locator(".link-state")).to_contain_text(f"{leader} leads")
+    expect(page.locator(".alerts")).not_to_contain_text("Master")

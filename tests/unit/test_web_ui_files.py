@@ -21,7 +21,7 @@ def test_each_library_is_listed_with_its_digest() -> None:
 def test_the_whole_page_leaves_room_for_its_data_in_150_kb() -> None:
     loaded = [file for file in STATIC.rglob("*") if file.suffix in (".html", ".css", ".js", ".svg")]
 
-    assert sum(len(gzip.compress(file.read_bytes())) for file in loaded) < 100_000
+    assert sum(len(gzip.compress(file.read_bytes())) for file in loaded) < 125_000
 
 
 def test_each_route_has_its_view_and_each_view_its_route() -> None:

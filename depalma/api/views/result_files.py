@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Generator, Iterator
 from functools import lru_cache
-from itertools import islice
 from pathlib import Path
 
 from aiohttp import web
@@ -13,11 +12,12 @@ from aiohttp import web
 from depalma import archive
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
-from depalma.api.request_parsing import query_integer
+from depalma.api.request_parsing import MAX_INTEGER, query_integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.tasks import find_task
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import with_job
+from depalma.blobs.errors import BadBlob
 from depalma.event_loop import in_slices
 from depalma.files import task_files
 from depalma.model.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
@@ -25,6 +25,8 @@ from depalma.state.jobs import Job
 from depalma.state.task_states import QUEUED
 
 MAX_FILES = 1_000
+#: To find a name, all files before it have to be unpacked. A listing stops after so many bytes.
+MAX_LISTED_BYTES = 1024**3
 
 
 @with_job
@@ -56,28 +58,41 @@ async def _packed(api: Api, request: web.Request) -> bytes | Path | None:
     record = job.outcome(index)
     if record is None or record.outputs is None:
         return None
-    return record.outputs.inline or await api.services.blobs.fetch(record.outputs.digest)
+    try:
+        return record.outputs.inline or await api.services.blobs.fetch(record.outputs.digest)
+    except BadBlob as error:
+        if error.code != "too_large":
+            raise
+        advice = f"get them with `depalmactl result {job.id}.{index} --output DIR`"
+        raise Problem("too_large", f"the files are too large to be unpacked by a master; {advice}") from error
 
 
 async def of_task(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the files that a task has left."""
     packed = await _packed(api, request)
     async with request.app[CACHES].unpacking:
-        files = await asyncio.to_thread(_listing, packed) if packed else []
-    return api.reply(request, TaskFiles(files[:MAX_FILES], len(files) > MAX_FILES))
+        files = await asyncio.to_thread(_listing, packed) if packed else TaskFiles([], more=False)
+    return api.reply(request, files)
 
 
 @lru_cache(maxsize=16)
-def _listing(packed: bytes | Path) -> list[ResultFile]:
+def _listing(packed: bytes | Path) -> TaskFiles:
+    files: list[ResultFile] = []
+    listed_bytes = 0
     try:
-        files = islice(archive.files_in(packed, task_files.LIMITS), MAX_FILES + 1)
-        return [ResultFile(name, size_bytes) for name, size_bytes, _ in files]
+        for name, size_bytes, _ in archive.files_in(packed, task_files.LIMITS):
+            files.append(ResultFile(name, size_bytes))
+            listed_bytes += size_bytes
+            if len(files) > MAX_FILES or listed_bytes > MAX_LISTED_BYTES:
+                return TaskFiles(files[:MAX_FILES], more=True)
     except archive.ArchiveError as error:
         raise _damaged(error) from error
+    return TaskFiles(files, more=False)
 
 
 async def file(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the bytes of one file."""
+    """Returns the bytes of one file, or its first `limit` bytes."""
+    left_bytes = query_integer(request, "limit", MAX_INTEGER, least=1)
     chunks = _chunks(await _packed(api, request), request.query.get("name", ""))
     async with request.app[CACHES].unpacking:
         chunk = await asyncio.to_thread(next, chunks, b"")
@@ -85,8 +100,9 @@ async def file(api: Api, request: web.Request) -> web.StreamResponse:
     await response.prepare(request)
     try:
         while chunk and request.method == "GET":
-            await response.write(chunk)
-            chunk = await asyncio.to_thread(next, chunks, b"")
+            await response.write(chunk[:left_bytes])
+            left_bytes -= len(chunk)
+            chunk = await asyncio.to_thread(next, chunks, b"") if left_bytes > 0 else b""
     except Problem as problem:
         raise ConnectionResetError(problem.detail) from problem  # a part must not pass for the whole
     return response
@@ -113,5 +129,5 @@ ROUTES = (
     Route("GET", "/v1/tasks/{task}/files", Permission.OUTPUT, of_task, Mode.READ, "List the files that a task has left",
           query=READ_QUERY, returns=TaskFiles),
     Route("GET", "/v1/tasks/{task}/file", Permission.OUTPUT, file, Mode.READ, "Read one file that a task has left",
-          query=READ_QUERY | {"name"}),
+          query=READ_QUERY | {"name", "limit"}),
 )  # fmt: skip

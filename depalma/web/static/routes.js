@@ -13,10 +13,10 @@ const ROUTES = [
     "/v1/summary",
     "/v1/host-map",
     "/v1/history?last_s=900&bins=240",
-    "/v1/history/marks?limit=5",
+    "/v1/history/marks?limit=5&without=master.snapshot",
   ]),
   route(/^\/jobs$/, "jobs"),
-  route(/^\/jobs\/(\d+|last)$/, "job", (id) => [`/v1/jobs/${id}`, `/v1/jobs/${id}/timeline?bins=80`]),
+  route(/^\/jobs\/(\d+|last)$/, "job", (id) => [`/v1/jobs/${id}`]),
   route(/^\/jobs\/(\d+|last)\/why$/, "why"),
   route(/^\/tasks\/(\d+\.\d+)$/, "task"),
   route(/^\/queue$/, "queue"),
@@ -29,8 +29,9 @@ const ROUTES = [
   route(/^\/code\/(\d+)$/, "code-entry"),
   route(/^\/masters$/, "masters"),
   route(/^\/webhooks$/, "webhooks"),
-  route(/^\/people$/, "users"),
-  route(/^\/record$/, "audit"),
+  // Links from before 0.4 have the second names.
+  route(/^\/(users|people)$/, "users"),
+  route(/^\/(audit|record)$/, "audit"),
 ];
 
 export const routeOf = (path) => ROUTES.find(({ pattern }) => pattern.test(path));
@@ -70,8 +71,8 @@ export function menuFor(me) {
     ["Rewind", "/time", "rewind"],
   ];
   const administration = [
-    ["Users", "/people", "person"],
-    ["Audit log", "/record", "record"],
+    ["Users", "/users", "person"],
+    ["Audit log", "/audit", "record"],
     ["Webhooks", "/webhooks", "send"],
   ];
   return me?.admin ? [work, machines, administration] : [work, machines];

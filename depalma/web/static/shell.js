@@ -7,18 +7,22 @@ import { theme, zone } from "./core/preferences.js";
 import { withPermissions } from "./core/permissions.js";
 import { address, href } from "./core/router.js";
 import { useStore } from "./core/store.js";
-import { ActionDialog, Outcome } from "./parts/actions.js";
+import { ActionDialog, ask, Outcome } from "./parts/actions.js";
 import { Icon } from "./parts/icon.js";
+import { CONTROL, Keyboard, overlay } from "./parts/keyboard.js";
 import { Card, Empty, loaded, Notice, Page } from "./parts/layout.js";
 import { State } from "./parts/state.js";
+import { submitJob } from "./parts/submit.js";
 import { load, loadTheRest, menuFor, routeOf } from "./routes.js";
 
 function LinkState() {
   const { live, liveAt, leader } = useStore(status);
   const resting = useStore(paused);
+  const alerts = useView("/v1/alerts").data?.alerts;
   let [state, words] = ["up", `Live · ${leader} leads`];
   if (!live) [state, words] = liveAt ? ["lost", "Not live"] : ["queued", "Connecting"];
   else if (resting) [state, words] = ["held", "Paused"];
+  else if (alerts?.some(({ critical }) => critical)) [state, words] = ["suspect", "Live · degraded"];
   return html`
     <div class="link-state">
       <${State} state=${state}>${words}<//>
@@ -41,11 +45,39 @@ function Trouble() {
   return html`
     <${Notice}>
       <b>${unreachable ? "No master answers." : "Waiting for a leader."}</b>
-      ${liveAt && ` What you see is as of ${time(liveAt)}.`}${" The page goes on by itself."}
+      ${liveAt && ` What you see is as of ${time(liveAt)}.`}${" The page reconnects by itself."}
       ${!at && " A reverse proxy must pass on WebSockets and the header Host."}
     <//>
   `;
 }
+
+const ALERT_LINKS = {
+  masters: ["Show the masters", "/masters"],
+  backups: ["Show the backups", "/masters"],
+  hosts: ["Show the hosts", "/hosts?state=suspect,lost,lagging,kicked,down"],
+  copies: ["Show the data", "/masters"],
+};
+
+function Alerts() {
+  const line = ({ about, critical, text }) => {
+    const [words, to] = ALERT_LINKS[about] ?? [];
+    return html`
+      <p key=${about} class=${critical ? "bad" : "warn"}>
+        <${Icon} name="alert" />
+        <span>${text} ${to && html`<a href=${href(to)}>${words}</a>`}</span>
+      </p>
+    `;
+  };
+  return html`<div class="alerts" role="status">${useView("/v1/alerts").data?.alerts.map(line)}</div>`;
+}
+
+const Launchers = ({ me }) => html`
+  <div class="launchers">
+    ${me.submits &&
+    html`<button class="primary" onClick=${() => ask(submitJob(me))}><${Icon} name="plus" />Submit a job</button>`}
+    <button onClick=${() => overlay.set("palette")}><${Icon} name="search" />Search<kbd>${CONTROL} K</kbd></button>
+  </div>
+`;
 
 const Setting = ({ label, store }) => html`
   <label>
@@ -81,6 +113,7 @@ function Side({ me, path, skip }) {
         </button>
         <div class="menu">
           <nav aria-label="Views" onClick=${() => setOpen(false)}>
+            ${me && html`<${Launchers} me=${me} />`}
             ${menuFor(me).map(
               (group) => html`
                 <ul>
@@ -90,6 +123,7 @@ function Side({ me, path, skip }) {
             )}
           </nav>
           <div class="settings">
+            <button class="plain" onClick=${() => overlay.set("help")}>Shortcuts<kbd>?</kbd></button>
             <${Setting} label="Times in" store=${zone} />
             <${Setting} label="Theme" store=${theme} />
             <div>
@@ -169,6 +203,7 @@ export function Shell() {
     <div class="shell">
       <${Side} me=${me} path=${path} skip=${() => main.current.focus()} />
       <main ref=${main} tabindex="-1">
+        <${Alerts} />
         ${route
           ? html`<${View} key=${path} route=${route} path=${path} query=${query} whoami=${whoami} />`
           : html`<${DeadEnd} title="No such page">Nothing is at this address.<//>`}
@@ -180,5 +215,6 @@ export function Shell() {
       <${Trouble} />
     </div>
     <${ActionDialog} />
+    ${me && html`<${Keyboard} me=${me} />`}
   `;
 }

@@ -13,6 +13,14 @@ export const sum = (values) => values.reduce((total, value) => total + value, 0)
 /** Begins a sentence with a capital, unless it begins with a name such as `h1` or `memory_bytes`. */
 export const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,:;]|$))/, (letter) => letter.toUpperCase());
 
+/** Returns a number that a task has reported, which may have any magnitude. The API has null for NaN and infinity. */
+export function figure(value) {
+  if (value == null) return "NaN";
+  const magnitude = Math.abs(value);
+  if (magnitude >= 1e9 || (value && magnitude < 1e-3)) return Number(value.toPrecision(3)).toExponential();
+  return magnitude >= 1000 ? number(value) : String(Number(value.toPrecision(4)));
+}
+
 export function size(bytes) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
   const value = bytes / 1024 ** power;
@@ -44,6 +52,23 @@ export const isoTime = (at) => new Date(at * 1000).toJSON()?.replace(/\.\d+/, ""
 
 /** Returns the time of what a `datetime-local` field holds. */
 export const parseDateTime = (text) => new Date(zone.value === "UTC" ? `${text}Z` : text) / 1000;
+
+/** Returns a text for which `parseDuration` gives exactly these seconds. */
+export function exactDuration(seconds) {
+  const [unit, length] = Object.entries(SECONDS).find(([, each]) => seconds % each === 0) ?? ["s", 1];
+  return `${seconds / length}${unit}`;
+}
+
+/** Returns a text for which `parseSize` gives exactly these bytes. */
+export function exactSize(bytes) {
+  const power = [4, 3, 2, 1, 0].find((each) => bytes % 1024 ** each === 0);
+  return `${bytes / 1024 ** power}${"BKMGT"[power]}`;
+}
+
+export function parseNumber(text) {
+  if (!/^-?(\d{1,15}(\.\d+)?|\.\d+)$/.test(text)) throw new Error(`“${text.slice(0, 40)}” is not a number.`);
+  return Number(text);
+}
 
 export function parseDuration(text) {
   if (/^\d+(\.\d+)?$/.test(text)) return Number(text);

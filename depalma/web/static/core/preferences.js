@@ -1,4 +1,4 @@
-// What a user chose for this browser: theme and time zone.
+// What a user chose for this browser: theme, time zone and shortcuts.
 
 import { Store } from "./store.js";
 
@@ -16,6 +16,8 @@ function preference(name, choices) {
 
 export const theme = preference("theme", ["system", "light", "dark"]);
 export const zone = preference("zone", [...new Set([LOCAL_ZONE, "UTC"])]);
+// Keys without Ctrl get in the way of speech input and of some screen readers.
+export const shortcuts = preference("shortcuts", ["on", "off"]);
 
 const applyTheme = () => (document.documentElement.dataset.theme = theme.value);
 theme.listeners.add(applyTheme);

@@ -1,7 +1,8 @@
 // Changes to the cluster. Each asks first, in a dialog that shows the same change as a `depalmactl` command.
 //
-// An action is {title, verb, about, danger, fields, command(values), run(values)}; `run` may return
-// {message} to report, or {secret, message} for something that is shown once.
+// An action is {title, verb, about, danger, lead, fields, command(values), run(values)}. `lead` is a component above
+// the fields, and `short` fields stand side by side. `run` may return {message, warnings} to report, or
+// {secret, message} for something that is shown once.
 
 import { html, useEffect, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
 import { Store, useStore } from "../core/store.js";
@@ -9,6 +10,8 @@ import { Command, CopyButton, Notice, Problem } from "./layout.js";
 
 const asked = new Store(null);
 const outcome = new Store(null);
+
+export const ask = (action) => asked.set(action);
 
 /** Does something without asking, and reports how it went. */
 export async function perform(run, message) {
@@ -24,14 +27,16 @@ export const ActionButton = ({ action, primary, children }) => html`
   <button
     class=${primary ? "primary" : action.danger && "danger"}
     title=${action.title}
-    onClick=${() => asked.set(action)}
+    data-action
+    onClick=${() => ask(action)}
   >
     ${children ?? action.verb}
   </button>
 `;
 
-export function Field({ label, hint, options, onValue, ...input }) {
+export function Field({ label, hint, options, short, onValue, ...input }) {
   const id = useId();
+  const tag = input.rows ? "textarea" : "input";
   const props = {
     id,
     "aria-describedby": hint && `${id}-hint`,
@@ -39,7 +44,7 @@ export function Field({ label, hint, options, onValue, ...input }) {
     ...input,
   };
   return html`
-    <div class="field">
+    <div class=${short ? "field short" : "field"}>
       <label for=${id}>${label}</label>
       ${options
         ? html`
@@ -47,7 +52,7 @@ export function Field({ label, hint, options, onValue, ...input }) {
               ${options.map((option) => html`<option>${option}</option>`)}
             </select>
           `
-        : html`<input autocomplete="off" autocapitalize="off" spellcheck=${false} ...${props} />`}
+        : html`<${tag} autocomplete="off" autocapitalize="off" spellcheck=${false} ...${props} />`}
       ${hint && html`<small id="${id}-hint">${hint}</small>`}
     </div>
   `;
@@ -79,22 +84,29 @@ function Form({ action, close }) {
     try {
       const answer = await action.run(values);
       if (answer?.secret) return setProgress({ result: answer });
-      outcome.set({ message: answer?.message ?? `${action.title}: done.` });
+      outcome.set({ message: answer?.message ?? `${action.title}: done.`, warnings: answer?.warnings });
       close();
     } catch (error) {
       setProgress({ error });
       if (asked.value !== action) outcome.set({ message: `${action.title}: ${error.message}`, failed: true });
     }
   };
+  const change = (changes) => setValues((before) => ({ ...before, ...changes }));
+  const press = (event) => {
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    event.currentTarget.requestSubmit();
+  };
   const field = (one) => html`
-    <${Field} ...${one} value=${values[one.name]} onValue=${(text) => setValues({ ...values, [one.name]: text })} />
+    <${Field} ...${one} value=${values[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
   if (result)
     return html`<${Secret} result=${result} close=${close} />`;
   return html`
-    <form class="stack" onSubmit=${submit}>
+    <form class="stack" onSubmit=${submit} onKeyDown=${press}>
       ${action.about && html`<p class="muted">${action.about}</p>`}
-      ${fields.map(field)}
+      ${action.lead && html`<${action.lead} values=${values} change=${change} />`}
+      ${fields.length > 0 && html`<div class="fields">${fields.map(field)}</div>`}
       <${Command} text=${action.command(values)} />
       <${Problem} error=${error} />
       <div class="row end">
@@ -107,21 +119,34 @@ function Form({ action, close }) {
   `;
 }
 
-function Dialog({ action }) {
+/** A modal dialog. Its child is a function that gets `close` and returns the content. */
+export function Modal({ label, onClose, children: content, ...props }) {
   const dialog = useRef();
-  const forget = () => asked.value === action && asked.set(null);
-  useLayoutEffect(() => {
-    dialog.current.showModal();
-    return forget;
-  }, []);
+  const close = () => {
+    if (!dialog.current) return;
+    dialog.current.close();
+    onClose(); // The browser's own event comes too late for the next key of a quick typist.
+  };
+  // Closing a file chooser inside the dialog is a `cancel` event too.
+  const cancel = (event) => event.target === dialog.current && close();
+  useLayoutEffect(() => dialog.current.showModal(), []);
   return html`
-    <dialog ref=${dialog} aria-labelledby="dialog-title" onClose=${forget}>
-      <div class="stack">
-        <h2 id="dialog-title">${action.title}</h2>
-        <${Form} action=${action} close=${() => dialog.current?.close()} />
-      </div>
+    <dialog ref=${dialog} aria-label=${label} onCancel=${cancel} onClose=${close} ...${props}>
+      ${content(close)}
     </dialog>
   `;
+}
+
+function Dialog({ action }) {
+  const forget = () => asked.value === action && asked.set(null);
+  useLayoutEffect(() => forget, []);
+  const content = (close) => html`
+    <div class="stack">
+      <h2>${action.title}</h2>
+      <${Form} action=${action} close=${close} />
+    </div>
+  `;
+  return html`<${Modal} label=${action.title} onClose=${forget}>${content}<//>`;
 }
 
 /** Stands outside the views, so that nothing that happens to them loses what is typed. */
@@ -134,14 +159,12 @@ export function ActionDialog() {
 
 export function Outcome() {
   const shown = useStore(outcome);
+  const { message, failed, warnings = [] } = shown ?? {};
+  const fine = !failed && !warnings.length;
   useEffect(() => {
-    const timer = setTimeout(() => outcome.set(null), shown?.failed ? 20_000 : 6000);
+    const timer = setTimeout(() => outcome.set(null), fine ? 6000 : 20_000);
     return () => clearTimeout(timer);
   }, [shown]);
-  return (
-    shown &&
-    html`
-      <${Notice} tone=${shown.failed ? "bad" : "good"} icon=${shown.failed ? "alert" : "check"}>${shown.message}<//>
-    `
-  );
+  const look = fine ? { tone: "good", icon: "check" } : { tone: failed ? "bad" : "warn" };
+  return shown && html`<${Notice} ...${look}>${[message, ...warnings].join(" ")}<//>`;
 }

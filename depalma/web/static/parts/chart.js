@@ -23,10 +23,11 @@ function shapes(values, top) {
 }
 
 /** `at` is the index of the value to name; without one, the highest is named. */
-export function Lane({ label, tone, values, top, format = rounded, at }) {
+export function Lane({ label, tone, values, top, format = rounded, at, isTotal }) {
   const peak = Math.max(0, ...values);
   const { line, area } = useMemo(() => shapes(values, Math.max(top ?? 0, peak) || 1), [values, top]);
-  const figure = at == null ? `peak ${format(peak)}` : values[at] == null ? "not recorded" : format(values[at]);
+  const highest = isTotal ? `${format(peak)} in all` : `peak ${format(peak)}`;
+  const figure = at == null ? highest : values[at] == null ? "not recorded" : format(values[at]);
   return html`
     <div class="lane ${tone}">
       <div class="row">
@@ -95,3 +96,8 @@ export function Chart({ lanes, since, step }) {
 }
 
 export const perSecond = (counts, step) => counts.map((value) => value && value / step);
+
+export function runningTotal(counts) {
+  let total = 0;
+  return counts.map((value) => (total += value ?? 0));
+}

@@ -31,6 +31,8 @@ const STROKES = {
   crown: "M3 12.5 2 4.5l3.5 2.5L8 3l2.5 4L14 4.5l-1 8z",
   copy: "M5.5 5.5h8v8h-8zM10.5 3v-.5h-8v8H3",
   download: "M8 2v8M4.8 7 8 10.2 11.2 7M2.5 13.5h11",
+  search: "M7 2a5 5 0 1 0 0 10A5 5 0 0 0 7 2zM10.7 10.7 14 14",
+  plus: "M8 3v10M3 8h10",
   menu: "M2 4h12M2 8h12M2 12h12",
   up: "M4 10l4-4 4 4",
   down: "M4 6l4 4 4-4",

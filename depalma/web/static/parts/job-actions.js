@@ -1,19 +1,20 @@
 // What can be done to jobs.
 
 import { post } from "../core/api.js";
-import { capital, count, number, parseList } from "../core/format.js";
+import { capital, count, isoTime, number } from "../core/format.js";
 import { ctl, flags } from "../core/text.js";
+import { optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
 import { FINAL } from "./state.js";
 
 const unfinished = (job) => !FINAL.includes(job.state);
 
 export const JOB_CONTROL = {
   retry: {
-    about: "Tasks that failed, timed out or were lost are queued again.",
-    fits: (job) => job.tasks.failed + job.tasks.lost > 0 && job.state !== "cancelled" && !job.archived,
+    about: "Tasks that failed, timed out or were lost run again. Those that succeeded are kept.",
+    fits: (job) => (job.tasks.failed + job.tasks.lost > 0 || job.state === "cancelled") && !job.archived,
   },
   hold: {
-    about: "No more tasks start until the release. Running ones go on.",
+    about: "No more tasks start until you release the job. Running tasks go on.",
     fits: (job) => unfinished(job) && job.tasks.queued > 0 && !job.held,
   },
   release: {
@@ -25,7 +26,17 @@ export const JOB_CONTROL = {
     fits: (job) => job.tasks.running > 0 && job.state !== "suspended",
   },
   resume: { about: "Suspended tasks go on.", fits: (job) => job.state === "suspended" },
-  cancel: { about: "Running tasks are killed and waiting ones never start. This cannot be undone.", fits: unfinished },
+  cancel: { about: "Running tasks are killed and waiting ones never start.", fits: unfinished },
+};
+
+const PAST = {
+  retry: "queued again",
+  hold: "held",
+  release: "released",
+  suspend: "suspended",
+  resume: "resumed",
+  cancel: "cancelled",
+  set: "changed",
 };
 
 const wording = (verb, what) => ({
@@ -35,20 +46,47 @@ const wording = (verb, what) => ({
   danger: verb === "cancel",
 });
 
+const named = (ids) => (ids.length === 1 ? `job ${ids[0]}` : count(ids.length, "job"));
+
+function outcomeOf(verb, ids, { changed, cancelled, warnings }) {
+  const done = (changed ?? cancelled).filter((id) => ids.includes(id)).length;
+  if (ids.length > 1) return { warnings, message: `${number(done)} of ${named(ids)} changed.` };
+  return { warnings, message: `Job ${ids[0]} was ${done ? PAST[verb] : "not changed"}.` };
+}
+
 export const controlJobs = (verb, ids, done) => ({
-  ...wording(verb, ids.length === 1 ? `job ${ids[0]}` : count(ids.length, "job")),
+  ...wording(verb, named(ids)),
   command: () => ctl(verb, ids),
   async run() {
-    const { changed, cancelled } = await post(`/v1/jobs/${verb}`, { jobs: ids });
+    const answer = await post(`/v1/jobs/${verb}`, { jobs: ids });
     done?.();
-    return {
-      message: `${capital(verb)}: ${number((changed ?? cancelled).length)} of ${count(ids.length, "job")} changed.`,
-    };
+    return outcomeOf(verb, ids, answer);
   },
 });
 
-export function searchCommand({ q, archive, ...filters }) {
-  return ctl("search", flags({ ...filters, archive: Boolean(archive) }), q?.startsWith("-") ? "--" : [], q || []);
+// Changes need masters of 0.4, so a request without any must not name them.
+const changesOf = (texts) => (Object.keys(texts).length ? parseOptions(texts) : undefined);
+
+/** For one job, the form shows what that `job` asks for, or `suggested` texts. */
+export function retryJobs(ids, { job, suggested, done }) {
+  const { fields, edited } = optionsForm(REQUESTS, job, suggested);
+  return {
+    ...wording("retry", named(ids)),
+    ...(job?.state === "cancelled" && { about: "All tasks that had not succeeded run again." }),
+    fields: job ? fields : fields.map((field) => ({ ...field, placeholder: "As before" })),
+    command: (values) => ctl("retry", ids, optionWords(edited(values))),
+    async run(values) {
+      const cancelled = !job || job.state === "cancelled" || undefined;
+      const answer = await post("/v1/jobs/retry", { jobs: ids, cancelled, changes: changesOf(edited(values)) });
+      done?.();
+      return outcomeOf("retry", ids, answer);
+    },
+  };
+}
+
+export function searchCommand({ q, ended_since: since, until, archive, ...filters }) {
+  const options = flags({ all: !since, since: isoTime(since), until: isoTime(until), ...filters });
+  return ctl("jobs", options, q?.startsWith("-") ? "--" : [], q || []);
 }
 
 /** All that a search finds, but for jobs submitted after `newest`: nobody has seen those. */
@@ -58,38 +96,31 @@ export const controlFound = (verb, { search, newest, total }, done) => ({
   async run() {
     const answer = await post("/v1/jobs/bulk", { action: verb, search, newest });
     done();
-    const refused = answer.not_allowed ? ` Not yours to change: ${number(answer.not_allowed)}.` : "";
-    return {
-      message: `${capital(verb)}: ${number(answer.changed)} of ${count(answer.matched, "job")} changed.${refused}`,
-    };
+    const refused = answer.not_allowed ? ` You may not change ${number(answer.not_allowed)} of them.` : "";
+    return { message: `${number(answer.changed)} of ${count(answer.matched, "job")} changed.${refused}` };
   },
 });
 
+export const setJob = async (id, fields) =>
+  outcomeOf("set", [id], await post("/v1/jobs/set", { jobs: [id], ...fields }));
+
 export function editJob(job) {
-  const changes = (values) => ({
-    name: values.name === job.name ? undefined : values.name,
-    priority: Number(values.priority) === job.priority ? undefined : Number(values.priority),
-    tags: values.tags === job.tags.join(", ") ? undefined : parseList(values.tags),
-  });
+  const requests = optionsForm(REQUESTS.filter((name) => name !== "priority"), job);
+  const others = optionsForm(["priority", "name", "tag"], job);
   return {
     title: `Edit job ${job.id}`,
     verb: "Save",
-    fields: [
-      { name: "name", label: "Name", value: job.name, required: Boolean(job.name) },
-      {
-        name: "priority",
-        label: "Priority",
-        value: job.priority,
-        type: "number",
-        required: true,
-        hint: "Higher runs first.",
-      },
-      { name: "tags", label: "Tags", value: job.tags.join(", "), hint: "With commas between them." },
-    ],
+    about: "A new time limit also applies to running tasks. Other resources apply to tasks that start from now on.",
+    fields: [...requests.fields, ...others.fields],
     command(values) {
-      const { tags, ...others } = changes(values);
-      return ctl("set", job.id, flags({ ...others, tag: tags, "no-tags": tags?.length === 0 }));
+      const { tag, ...texts } = { ...requests.edited(values), ...others.edited(values) };
+      const tagWords = tag?.trim() ? optionWords({ tag }) : flags({ "no-tags": tag != null });
+      return ctl("set", job.id, optionWords(texts), tagWords);
     },
-    run: (values) => post("/v1/jobs/set", { jobs: [job.id], ...changes(values) }),
+    run(values) {
+      const fields = { ...parseOptions(others.edited(values)), changes: changesOf(requests.edited(values)) };
+      const isSame = Object.values(fields).every((value) => value === undefined);
+      return isSame ? { message: "Nothing was changed." } : setJob(job.id, fields);
+    },
   };
 }

@@ -1,14 +1,14 @@
-// The tasks of a job: as a map that is zoomed by a click, and as a list.
+// The tasks of a job: a row for each if they are few, and otherwise a map that is zoomed by a click, and a list.
 
-import { number } from "../core/format.js";
+import { count as countOf, duration, number, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
-import { elapsed } from "./job-columns.js";
+import { elapsed, useNow } from "./job-columns.js";
 import { Card, Empty, hostLink, loaded, taskLink, when } from "./layout.js";
 import { StateMap } from "./map.js";
-import { COUNTED, Counts, FAILED, RUNNING, State, WAITING, wordOf } from "./state.js";
+import { COUNTED, Counts, FAILED, RUNNING, State, toneOf, WAITING, wordOf } from "./state.js";
 import { Choice, Onward, Table } from "./table.js";
 
 // A square of several tasks looks like the first of these that it has: one failure in a million must be seen.
@@ -43,7 +43,7 @@ export function TaskMap({ job, query }) {
   return html`
     <${Card}
       title="${number(job.tasks.total)} tasks"
-      command=${ctl("report", "map", job.id, flags({ first: query.first, count: query.count }))}
+      command=${ctl("show", job.id, "--report", "map", flags({ first: query.first, count: query.count }))}
       tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}
     >
       ${loaded(view, show)}
@@ -74,8 +74,39 @@ export function TaskList({ job, query }) {
     <${Table} label="Task list" columns=${COLUMNS} rows=${tasks} rowKey="id" empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
-  const states =
-    job.tasks.total > 1 && html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
+  const states = html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
   const command = ctl("show", job.id, flags({ tasks: query.state?.split(",")[0] }));
   return html`<${Card} title="Task list" tools=${states} command=${command}>${loaded(view, show)}<//>`;
+}
+
+/** A job with up to so many tasks has a row for each. */
+export const FEW_TASKS = 32;
+
+/** The attempts of a task as bars on the job's time axis. */
+function Attempts({ task, since, until }) {
+  const share = (seconds) => `${Math.max(0, Math.min(100, (100 * seconds) / (until - since || 1)))}%`;
+  const bar = ({ number: attempt, state, host, started_at: start, finished_at: end }) => {
+    const seconds = (end ?? until) - start;
+    const words = `Attempt ${attempt} on ${host}, from ${time(start)} for ${duration(seconds)}: ${wordOf(state)}`;
+    const style = { left: share(start - since), width: share(seconds) };
+    return html`<i class=${toneOf(state)} style=${style} role="img" title=${words} />`;
+  };
+  return html`<span class="attempts">${task.attempts.filter((attempt) => attempt.started_at).map(bar)}</span>`;
+}
+
+export function TaskRows({ job }) {
+  const view = useView(`/v1/jobs/${job.id}/tasks`, { limit: FEW_TASKS });
+  const now = useNow();
+  const [since, until] = [job.started_at, job.finished_at ?? now];
+  const timeline = since && {
+    title: `From ${time(since)} to ${job.finished_at ? time(until) : "now"}`,
+    class: "fill minor",
+    cell: (task) => html`<${Attempts} task=${task} since=${since} until=${until} />`,
+  };
+  const columns = [...COLUMNS.slice(0, 3), timeline, COLUMNS.at(-1)];
+  return html`
+    <${Card} title=${countOf(job.tasks.total, "task")} tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}>
+      ${loaded(view, ({ tasks }) => html`<${Table} label="Tasks" columns=${columns} rows=${tasks} rowKey="id" />`)}
+    <//>
+  `;
 }

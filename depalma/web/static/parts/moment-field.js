@@ -4,19 +4,23 @@ import { dateTime, parseDateTime } from "../core/format.js";
 import { html, useLayoutEffect, useRef } from "../core/html.js";
 import { address, setQuery } from "../core/router.js";
 
-export function MomentField({ label, name, resets }) {
+/** With `day`, only a date is chosen, and stands for this time on that day. */
+export function MomentField({ label, name, resets, day }) {
   const input = useRef();
   const at = Number(address.value.query[name]);
-  const text = at ? dateTime(at).replace(" ", "T") : "";
+  const text = at ? dateTime(at).replace(" ", "T").slice(0, day && 10) : "";
   // Not while it is typed in: a half-written date has no value, and would be wiped.
   useLayoutEffect(() => {
     if (document.activeElement !== input.current) input.current.value = text;
   }, [text]);
-  const change = ({ target }) => setQuery({ ...resets, [name]: Math.max(0, parseDateTime(target.value)) || null });
+  const change = ({ target }) => {
+    const chosen = parseDateTime(day ? `${target.value}T${day}` : target.value);
+    setQuery({ ...resets, [name]: chosen > 0 ? chosen : null });
+  };
   return html`
     <label class="row moment">
       <span>${label}</span>
-      <input ref=${input} type="datetime-local" step="1" onInput=${change} />
+      <input ref=${input} type=${day ? "date" : "datetime-local"} step="1" onInput=${change} />
     </label>
   `;
 }

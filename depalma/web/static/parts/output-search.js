@@ -40,7 +40,7 @@ export function Hits({ route, source, wanted, open }) {
         ${next != null && `, ${percent((100 * next) / (size_bytes || 1))} searched`}${searching && "…"}
       </p>
       ${next != null && !searching &&
-      html`<button onClick=${() => setFound({ hits: [], next, size_bytes })}>Search on</button>`}
+      html`<button onClick=${() => setFound({ hits: [], next, size_bytes })}>Search further</button>`}
     </div>
     ${hits.length > 0 && html`<div class="output hits">${hits.map(hit)}</div>`}
     <${Problem} error=${error} />

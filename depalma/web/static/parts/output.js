@@ -20,19 +20,34 @@ const NOWHERE = { from: null, before: null, line: null };
 
 const go = (place) => setQuery({ ...NOWHERE, ...place });
 
+/** Returns the lines of a window as `{offset, text, line, isStderr}`. */
+function linesOf({ lines, line, stderr }) {
+  const fromStderr = new Set(stderr);
+  return lines.map(([offset, text], index) => ({
+    offset,
+    text,
+    line: line && line + index,
+    isStderr: fromStderr.has(offset),
+  }));
+}
+
 function shortened(part, keepEnd) {
-  const { lines } = part;
-  if (lines.length <= MAX_LINES) return part;
-  if (keepEnd) return { ...part, lines: lines.slice(-MAX_LINES), offset: lines.at(-MAX_LINES)[0] };
+  const { lines, line } = part;
+  const extra = lines.length - MAX_LINES;
+  if (extra <= 0) return part;
+  if (keepEnd) return { ...part, lines: lines.slice(extra), offset: lines[extra][0], line: line && line + extra };
   return { ...part, lines: lines.slice(0, MAX_LINES), end: lines[MAX_LINES][0] };
 }
 
 function drawLines(lines, wanted, found) {
   let parsed = {};
-  return lines.map(([offset, text]) => {
+  return lines.map(({ offset, text, line, isStderr }) => {
     parsed = parseLine(text, parsed.style);
+    const look = String(offset) === found ? "found" : null;
     return html`
-      <div key=${offset} class=${String(offset) === found ? "found" : null}>${drawPieces(parsed.pieces, wanted)}</div>
+      <div key=${offset} class=${look} data-line=${line} data-stderr=${isStderr || null}>
+        ${drawPieces(parsed.pieces, wanted)}
+      </div>
     `;
   });
 }
@@ -45,7 +60,7 @@ function Window({ latest, context, query, following }) {
   const whole = (following && held) || latest;
   const part = shortened(whole, fromEnd);
   const drawn = useMemo(
-    () => drawLines([...(context?.end === part.offset ? context.lines : []), ...part.lines], query.find, query.line),
+    () => drawLines((context?.end === part.offset ? [context, part] : [part]).flatMap(linesOf), query.find, query.line),
     [whole, context, query.find, query.line],
   );
   useLayoutEffect(() => {
@@ -65,17 +80,30 @@ function Window({ latest, context, query, following }) {
   const [earlier, later] = [part.offset > part.first, part.end < latest.size_bytes];
   if (!latest.size_bytes)
     return html`
-      <${Empty}>${latest.note || (latest.ended ? "Nothing was written to this stream." : "Nothing is written yet.")}<//>
+      <${Empty}>${latest.note || (latest.ended ? "The task wrote nothing here." : "There is no output yet.")}<//>
     `;
   return html`
-    <div class="output" ref=${box} data-output role="group" aria-label="Output" tabindex="0" onScroll=${scrolled}>
+    <div
+      class=${part.line ? "output numbered" : "output"}
+      style=${{ "--digits": String(part.line + part.lines.length).length }}
+      ref=${box}
+      data-output
+      role="group"
+      aria-label="Output"
+      tabindex="0"
+      onScroll=${scrolled}
+    >
       ${drawn}
     </div>
     <${Notes} notes=${part.note ? [part.note] : []} />
+    ${earlier &&
+    part.stderr?.length >= part.lines.length &&
+    html`<p class="note">All of this part is from stderr. Choose stdout to see the other lines alone.</p>`}
     <div class="pager">
       <span>
         ${(earlier || later) && `From byte ${number(part.offset)} of `}${size(latest.size_bytes)}
         ${following && !latest.ended && (held ? " · held while you read" : " · following")}
+        ${part.stderr?.length > 0 && " · a bar marks stderr"}
       </span>
       ${button("Start", earlier, () => go({ from: part.first }))}
       ${button("Earlier", earlier, () => go({ before: part.offset }))}
@@ -98,7 +126,7 @@ function Download({ task, source }) {
       parts.push(new Blob([content])); // which the browser may move to disk
       offset = next;
     }
-    saveFile(`${task}.${source.stream}.txt`, parts);
+    saveFile(`${task}.${source.stream.replace("both", "output")}.txt`, parts);
   }
   const click = () => bytes == null && perform(download).then(() => setBytes(null));
   return html`
@@ -111,28 +139,30 @@ function Download({ task, source }) {
 
 export function Output({ task, query }) {
   const route = `/v1/tasks/${task.id}/output`;
-  const source = { stream: query.stream ?? "stdout", attempt: query.attempt ?? task.attempt };
+  const [fallback, setFallback] = useState("both");
+  const source = { stream: query.stream ?? fallback, attempt: query.attempt ?? task.attempt };
   const following = Object.keys(NOWHERE).every((name) => !query[name]);
   const view = useView(route, { ...source, offset: query.line ?? query.from, before: query.before });
+  // Agents before 0.4 cannot give both streams as one.
+  useLayoutEffect(() => void (view.error?.message.startsWith("stream:") && setFallback("stdout")), [view.error]);
   const context = useFetched(query.line && route, { ...source, before: query.line, limit: CONTEXT_BYTES });
   const wanted = useSettled(query.find);
-  const options = flags({ stderr: source.stream === "stderr", attempt: query.attempt });
+  const options = flags({ [source.stream]: source.stream !== "both", attempt: query.attempt, grep: wanted });
   const key = `${source.stream} ${source.attempt}`;
   const streams = html`
     <${Choice}
       name="stream"
       label="Stream"
-      fallback="stdout"
+      fallback=${fallback}
       resets=${Object.keys(NOWHERE)}
       options=${[
+        ["both", "Both"],
         ["stdout", "stdout"],
         ["stderr", "stderr"],
       ]}
     />
   `;
-  const command = wanted
-    ? ctl("grep", options, wanted.startsWith("-") ? "--" : [], wanted, task.id)
-    : ctl("logs", task.id, options);
+  const command = ctl("logs", task.id, options);
   return html`
     <${Card} title=${task.attempt > 1 ? `Output of attempt ${source.attempt}` : "Output"} command=${command}>
       <div class="row">

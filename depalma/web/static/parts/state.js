@@ -1,11 +1,13 @@
 // States of jobs, tasks, hosts and masters: always an icon and a word, and a tone only besides.
 
-import { capital, number, percent } from "../core/format.js";
+import { capital, duration, NOTHING, number, percent } from "../core/format.js";
 import { html } from "../core/html.js";
+import { now } from "../core/live.js";
 import { Icon } from "./icon.js";
 
 const LOOKS = {
   queued: ["idle", "clock"],
+  cannot_start: ["bad", "stop"],
   blocked: ["idle", "lock"],
   held: ["warn", "pause"],
   suspended: ["warn", "pause"],
@@ -51,6 +53,8 @@ export const State = ({ state, children }) => html`
   </span>
 `;
 
+export const shownState = (job) => (job.never_starts && job.state === "queued" ? "cannot_start" : job.state);
+
 /** A host is suspect when it is silent, and when it fails a check of its health: users need to know which. */
 export const HostState = ({ host: { state, reason } }) =>
   html`<${State} state=${state}>${state === "suspect" && reason.startsWith("unhealthy") ? "Unhealthy" : null}<//>`;
@@ -64,17 +68,36 @@ export const Counts = ({ counts, states = Object.keys(counts) }) => html`
   </div>
 `;
 
-export function Progress({ tasks }) {
-  const states = COUNTED.filter((state) => tasks[state]);
+export const doneTasks = (tasks) => tasks.total - tasks.queued - tasks.running;
+
+/** Returns the estimated time until the end; nothing if there is no estimate, or it has proved wrong. */
+export const remaining = (progress) => (progress?.ends_at > now() ? duration(Math.ceil(progress.ends_at - now())) : "");
+
+const timeLeft = (progress) => remaining(progress) && ` · ${remaining(progress)} left`;
+
+/** How far a task says that it is. */
+export function Reported({ state, progress }) {
+  if (progress?.fraction == null) return NOTHING;
+  const words = percent(100 * progress.fraction) + timeLeft(progress);
+  return html`<${Meter} value=${progress.fraction} of=${1} tone=${toneOf(state)}>${words}<//>`;
+}
+
+/** Only work that is done fills the bar: tasks that have ended, and what running ones have reported. */
+export function Progress({ job }) {
+  const { tasks, progress } = job;
+  if (tasks.total === 1 && tasks.running && progress?.fraction != null) return html`<${Reported} ...${job} />`;
+  const done = doneTasks(tasks);
   const failed = tasks.failed + tasks.lost;
-  const words = states.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
+  const present = COUNTED.filter((state) => tasks[state]);
+  const words = present.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
+  const filled = { ...tasks, queued: 0, running: (progress?.fraction ?? 0) * tasks.total - done };
+  const width = (state) => `${(100 * filled[state]) / tasks.total}%`;
+  const part = (state) => html`<i class=${toneOf(state)} style=${{ width: width(state) }} />`;
   return html`
     <span class="gauge" title=${words}>
-      <span class="bar" role="img" aria-label=${words}>
-        ${states.map((state) => html`<i class=${toneOf(state)} style=${{ flexGrow: tasks[state] }} />`)}
-      </span>
-      <span>${number(tasks.total - tasks.queued - tasks.running)}/${number(tasks.total)}</span>
-      ${failed > 0 && html`<${State} state="failed">${number(failed)} failed<//>`}
+      <span class="bar" role="img" aria-label=${words}>${present.filter((state) => filled[state] > 0).map(part)}</span>
+      <span>${number(done)}/${number(tasks.total)}${timeLeft(progress)}</span>
+      ${failed > 0 && tasks.total > 1 && html`<${State} state="failed">${number(failed)} failed<//>`}
     </span>
   `;
 }

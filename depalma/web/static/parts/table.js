@@ -25,14 +25,15 @@ function Heading({ column, sort }) {
 /**
  * A column is `{title, cell(row), sort, class}`; one that is false is left out. Its classes: `figure` is aligned
  * right, `fill` takes the room that is left, `prose` wraps, `minor` is not shown on a phone. There the cells of a
- * `stacked` table flow into several lines, without headings but for `named` ones.
+ * `stacked` table flow into several lines, without headings but for `named` ones. `onPoint` is told the row that
+ * the pointer is on.
  */
-export function Table({ label, columns, rows, rowKey, sort, stacked, empty = "None." }) {
+export function Table({ label, columns, rows, rowKey, sort, stacked, onPoint, empty = "None." }) {
   if (!rows.length)
     return html`<${Empty}>${empty}<//>`;
   const shown = columns.filter(Boolean);
   const line = (row, index) => html`
-    <tr key=${rowKey ? row[rowKey] : index}>
+    <tr key=${rowKey ? row[rowKey] : index} onPointerEnter=${onPoint && (() => onPoint(row))}>
       ${shown.map((column) => html`<td class=${column.class} data-title=${column.title}>${column.cell(row)}</td>`)}
     </tr>
   `;
@@ -44,7 +45,7 @@ export function Table({ label, columns, rows, rowKey, sort, stacked, empty = "No
             ${shown.map((column) => html`<${Heading} column=${column} sort=${sort} />`)}
           </tr>
         </thead>
-        <tbody>${rows.map(line)}</tbody>
+        <tbody onPointerLeave=${onPoint && (() => onPoint(null))}>${rows.map(line)}</tbody>
       </table>
     </div>
   `;
@@ -102,8 +103,8 @@ export const Filter = ({ name, label, wide }) => html`
 `;
 
 /** One of a few `[value, text]`; `resets` are the parameters that lose their meaning with another choice. */
-export function Choice({ name, label, options, fallback = "", resets = ["offset"] }) {
-  const chosen = address.value.query[name] ?? fallback;
+export function Choice({ name, label, options, value, fallback = "", resets = ["offset"] }) {
+  const chosen = value ?? address.value.query[name] ?? fallback;
   const choose = (value) => setQuery({ ...Object.fromEntries(resets.map((other) => [other, null])), [name]: value });
   const option = ([value, text]) => html`
     <button aria-pressed=${String(value) === chosen} onClick=${() => choose(value)}>${text}</button>

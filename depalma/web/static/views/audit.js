@@ -51,7 +51,7 @@ export default function AuditLog({ query: { person, action, since: chosen, offse
     <${Page}
       title="Audit log"
       about="Every change${chosen ? "" : " of the last day"}, oldest first."
-      command=${ctl("audit", flags({ since: isoTime(chosen) ?? "1d", person, action }))}
+      command=${ctl("events", "--audit", flags({ since: isoTime(chosen) ?? "1d", user: person, kind: action }))}
     >
       <${Card}>
         <div class="row" role="search">

@@ -107,7 +107,7 @@ export default function Host({ id, query, me }) {
         <${Card}
           title="History"
           tools=${html`<a href=${href("/time", { host: id })}>Rewind</a>`}
-          command=${ctl("history", "--host", id)}
+          command=${ctl("events", "--cluster", "--host", id)}
         >
           ${loaded(history, ({ marks }) => html`<${Marks} marks=${marks} />`)}
         <//>

@@ -1,24 +1,28 @@
 // One job: its tasks, what failed, its course, its files and what it used.
 
-import { capital, count, duration, number, size } from "../core/format.js";
+import { capital, count, duration, exactDuration, exactSize, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
-import { checkpointFact } from "../parts/checkpoint.js";
-import { Chart, perSecond } from "../parts/chart.js";
-import { editJob, JOB_CONTROL, controlJobs } from "../parts/job-actions.js";
-import { elapsed, jobTitle } from "../parts/job-columns.js";
-import { TaskList, TaskMap } from "../parts/job-tasks.js";
-import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, tags, taskLink } from "../parts/layout.js";
+import { Chart, runningTotal } from "../parts/chart.js";
+import { Sweep, TaskCurves } from "../parts/curves.js";
+import { controlJobs, editJob, JOB_CONTROL, retryJobs } from "../parts/job-actions.js";
+import { jobTitle, reasonOf } from "../parts/job-columns.js";
+import { Asked, Details, Vitals } from "../parts/job-facts.js";
+import { JobGraph } from "../parts/job-graph.js";
+import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
+import { Card, hostLink, loaded, Notice, Page, taskLink } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { Output } from "../parts/output.js";
-import { FINAL, State, wordOf } from "../parts/state.js";
-import { Onward, Table } from "../parts/table.js";
+import { JobFiles, TaskFiles } from "../parts/result-files.js";
+import { doneTasks, FINAL, shownState, State, wordOf } from "../parts/state.js";
+import { submitLike } from "../parts/submit.js";
+import { Table } from "../parts/table.js";
 
 const EXAMPLES = [
-  { title: "Task", cell: ({ task }) => taskLink(task, { stream: "stderr" }) },
+  { title: "Task", cell: ({ task }) => taskLink(task) },
   { title: "Argument", class: "fill", cell: ({ argument }) => html`<code>${argument || "–"}</code>` },
   { title: "Host", cell: ({ host }) => hostLink(host) },
 ];
@@ -33,7 +37,7 @@ function Failures({ job }) {
         <${State} state=${state}>${number(tasks)} ${wordOf(state)}<//>
       </div>
       ${tasks > examples.length && html`<p class="note">On ${countsByHost(hosts)}. For example:</p>`}
-      <${Table} label="Tasks that failed so" columns=${EXAMPLES} rows=${examples} />
+      <${Table} label="Tasks with this failure" columns=${EXAMPLES} rows=${examples} />
       ${!error.split("\n").every((line) => message.includes(line)) &&
       html`
         <details>
@@ -50,25 +54,25 @@ function Failures({ job }) {
     ${other > 0 && html`<p class="note">And ${count(other, "task")} with other messages.</p>`}
   `;
   return html`
-    <${Card} title="Failures" command=${ctl("report", "failures", job.id)}>
+    <${Card} title="Failures" command=${ctl("show", job.id, "--report", "failures")}>
       ${loaded(useView(`/v1/jobs/${job.id}/failures`), show)}
     <//>
   `;
 }
 
 function Timeline({ job }) {
-  const show = ({ since, step_s: step, waiting, running, started, failed }) => {
+  const show = ({ since, step_s: step, waiting, running, succeeded, failed }) => {
+    // The masters give means over each bin, but part of a task would only puzzle.
     const lanes = [
-      { label: "Waiting", tone: "idle", values: waiting },
-      { label: "Started per second", tone: "good", values: perSecond(started, step) },
-      { label: "Running", tone: "busy", values: running },
-      { label: "Failed", tone: "bad", values: failed },
+      { label: "Waiting", tone: "idle", values: waiting.map(Math.ceil) },
+      { label: "Running", tone: "busy", values: running.map(Math.ceil) },
+      { label: "Succeeded", tone: "good", values: runningTotal(succeeded), top: job.tasks.total, isTotal: true },
+      { label: "Failed attempts", tone: "bad", values: runningTotal(failed), top: job.tasks.total, isTotal: true },
     ];
-    const telling = job.tasks.total === 1 ? [lanes[0], lanes[2]] : lanes.slice(0, failed.some(Boolean) ? 4 : 3);
-    return html`<${Chart} lanes=${telling} since=${since} step=${step} />`;
+    return html`<${Chart} lanes=${lanes.slice(0, failed.some(Boolean) ? 4 : 3)} since=${since} step=${step} />`;
   };
   return html`
-    <${Card} title="Timeline" command=${ctl("report", "timeline", job.id)}>
+    <${Card} title="Timeline" command=${ctl("show", job.id, "--report", "timeline")}>
       ${loaded(useView(`/v1/jobs/${job.id}/timeline`, { bins: 80 }), show)}
     <//>
   `;
@@ -103,57 +107,61 @@ function Usage({ job }) {
         label="Measured use"
         columns=${USE}
         rows=${rows.filter((row) => row.max)}
-        empty="Known when a task has ended."
+        empty="Nothing was measured."
       />
-      ${measured < usage.run_s?.count && html`<p class="note">CPU and memory are of ${count(measured, "task")}.</p>`}
+      ${measured < usage.run_s?.count && html`<p class="note">CPU and memory were measured for ${count(measured, "task")}.</p>`}
     `;
   };
   return html`
-    <${Card} title="Measured use" command=${ctl("report", "usage", job.id)}>
+    <${Card} title="Measured use" command=${ctl("show", job.id, "--report", "usage")}>
       ${loaded(useView(`/v1/jobs/${job.id}/usage`), show)}
     <//>
   `;
 }
 
-function Files({ job, query }) {
-  const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: 5 });
-  if (!data || !(data.tasks.length || query.files)) return null;
-  const columns = [
-    { title: "Of task", cell: ({ task }) => taskLink(task) },
-    { title: "Packed size", class: "figure", cell: (row) => size(row.size_bytes) },
-  ];
+/** Offers to retry with twice as much of what a task has run out of. */
+function Remedy({ job }) {
+  const codes = useView(`/v1/jobs/${job.id}/usage`).data?.error_codes ?? [];
+  const memory = job.asked.memory_max_bytes || job.asked.memory_bytes;
+  const offer = (text, suggested) =>
+    html`<${ActionButton} primary action=${retryJobs([job.id], { job, suggested })}>${text}<//>`;
+  if (memory && codes.includes("memory_limit")) return offer("Retry with more memory", { memory: exactSize(2 * memory) });
+  if (job.failure?.state === "timed_out" && job.asked.timeout_s)
+    return offer("Retry with more time", { timeout: exactDuration(2 * job.asked.timeout_s) });
+  return null;
+}
+
+const Callout = ({ text, children, ...look }) => html`
+  <${Notice} ...${look}>
+    <div class="callout"><p class="clamp">${capital(text)}</p>${children}</div>
+  <//>
+`;
+
+/** Why the job waits or has failed, and what can be done about it. */
+function Verdict({ job, me }) {
+  if (FINAL.includes(job.state) && job.state !== "cancelled" && job.reason) {
+    const canRetry = job.asked && me.mayControl(job) && JOB_CONTROL.retry.fits(job);
+    const remedy = canRetry && html`<${Remedy} job=${job} />`;
+    return html`<${Callout} tone=${job.state === "succeeded" ? "idle" : "bad"} text=${reasonOf(job)}>${remedy}<//>`;
+  }
+  const text = job.verdict || job.reason;
+  if (!text && !job.tasks.queued) return null;
+  const look = job.never_starts ? { tone: "bad" } : { tone: "idle", icon: job.state === "cancelled" ? "stop" : "clock" };
   return html`
-    <${Card} title="Result files" command=${ctl("result", job.id, "--output", "results")}>
-      <${Table} label="Result files" columns=${columns} rows=${data.tasks} />
-      <${Onward} name="files" next=${data.more ? data.tasks.at(-1)?.index : null} />
+    <${Callout} ...${look} text=${text || "Some tasks wait."}>
+      ${job.tasks.queued > 0 && html`<a class="button" href=${href(`/jobs/${job.id}/why`)}>Why does it wait?</a>`}
     <//>
   `;
 }
 
-function Details({ job }) {
-  const facts = {
-    [capital(job.kind)]: html`<code>${job.command}</code>`,
-    User:
-      job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
-    Submitted: momentLink(job.submitted_at),
-    Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
-    "Run time": job.started_at && elapsed(job.started_at, job.finished_at),
-    "Exit code": job.exit_code?.toString(),
-    [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
-    Priority: job.priority,
-    Group: job.group,
-    Tags: tags(job.tags),
-    Code: job.code_index > 0 && html`<a href=${href(`/code/${job.code_index}`)}>Entry ${job.code_index}</a>`,
-    Open: job.open && "Tasks may be added",
-  };
-  return html`<${Card} title="Details" command=${ctl("show", job.id)}><${Facts} facts=${facts} /><//>`;
-}
-
-function OnlyOutput({ job, query }) {
-  const task = useView(`/v1/jobs/${job.id}/tasks`, { limit: 10 }).data?.tasks[0];
-  return (
-    task?.attempt > 0 && html`<${Output} task=${task} query=${query} />`
-  );
+function OnlyTask({ job, query }) {
+  const task = useView(`/v1/jobs/${job.id}/tasks`, { limit: FEW_TASKS }).data?.tasks[0];
+  if (!task?.attempt) return null;
+  return html`
+    <${TaskCurves} job=${job} task=${task} />
+    <${Output} task=${task} query=${query} />
+    <${TaskFiles} task=${task} query=${query} />
+  `;
 }
 
 function Actions({ job, me }) {
@@ -161,15 +169,11 @@ function Actions({ job, me }) {
   const map = useView(job.tasks.running > 0 && job.tasks.queued > 0 && `/v1/jobs/${job.id}/map`).data;
   const held = job.state === "held" || Boolean(map?.states.held);
   const verbs = Object.keys(JOB_CONTROL).filter((verb) => me.mayControl(job) && JOB_CONTROL[verb].fits({ ...job, held }));
+  const control = (verb) => (verb === "retry" ? retryJobs([job.id], { job }) : controlJobs(verb, [job.id]));
   return [
-    job.tasks.queued > 0 &&
-      html`
-        <a class="button ${job.tasks.running ? "" : "primary"}" href=${href(`/jobs/${job.id}/why`)}>
-          Why does it wait?
-        </a>
-      `,
     me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
-    verbs.map((verb) => html`<${ActionButton} key=${verb} action=${controlJobs(verb, [job.id])}>${capital(verb)}<//>`),
+    me.owns(job) && job.asked && !job.archived && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
+    verbs.map((verb) => html`<${ActionButton} key=${verb} action=${control(verb)}>${capital(verb)}<//>`),
   ];
 }
 
@@ -177,7 +181,12 @@ function Body({ job, query, me }) {
   const kept = me.mayRead(job) && !job.archived;
   const running = useView(job.tasks.running > 0 && `/v1/jobs/${job.id}/tasks`, { state: "running", limit: 100 }).data;
   const outages = (running?.tasks ?? []).map((task) => task.outage).filter(Boolean);
+  const single = job.tasks.total === 1;
+  // For a single command, the verdict and the output have said it all.
+  const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && job.kind === "command");
+  const large = job.tasks.total > FEW_TASKS;
   return html`
+    <${Verdict} job=${job} me=${me} />
     ${outages.slice(0, 3).map(outageNotice)}
     ${job.archived &&
     html`
@@ -185,21 +194,25 @@ function Body({ job, query, me }) {
         This job is from the archive: its output and results are no longer kept.
       <//>
     `}
-    ${job.tasks.total > 1
-      ? html`<${TaskMap} job=${job} query=${query} />`
-      : kept && html`<${OnlyOutput} job=${job} query=${query} />`}
+    <${Vitals} job=${job} />
+    ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}
+    ${large && html`<${TaskMap} job=${job} query=${query} />`}
+    ${kept && single && html`<${OnlyTask} job=${job} query=${query} />`}
+    ${me.mayRead(job) && !single && job.progress && html`<${Sweep} job=${job} query=${query} />`}
     <div class="columns">
       <div class="stack">
-        ${me.mayRead(job) && job.tasks.failed + job.tasks.lost > 0 && html`<${Failures} job=${job} />`}
-        <${Timeline} job=${job} />
-        <${TaskList} job=${job} query=${query} />
+        ${me.mayRead(job) && hasFailures && html`<${Failures} job=${job} />`}
+        <${large ? TaskList : TaskRows} job=${job} query=${query} />
+        ${single && html`<${Asked} job=${job} />`}
+        ${job.started_at && doneTasks(job.tasks) > 0 && html`<${Usage} job=${job} />`}
       </div>
       <div class="stack">
         <${Details} job=${job} />
-        <${Usage} job=${job} />
-        ${kept && html`<${Files} job=${job} query=${query} />`}
+        ${!single && html`<${Asked} job=${job} />`}
+        ${large && html`<${Timeline} job=${job} />`}
       </div>
     </div>
+    ${kept && !single && html`<${JobFiles} job=${job} query=${query} />`}
   `;
 }
 
@@ -208,13 +221,12 @@ export default function Job({ id, query, me }) {
   const job = view.data;
   const head = job && {
     title: `Job ${job.id} · ${jobTitle(job)}`,
-    badge: html`<${State} state=${job.state} />`,
-    about: capital(job.reason),
+    badge: html`<${State} state=${shownState(job)} />`,
     actions: html`<${Actions} job=${job} me=${me} />`,
   };
   return html`
     <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>
-      ${loaded(view, () => html`<${Body} job=${job} query=${query} me=${me} />`)}
+      ${loaded(view, () => html`<${Body} key=${job.id} job=${job} query=${query} me=${me} />`)}
     <//>
   `;
 }

@@ -5,9 +5,10 @@ import { html, useLayoutEffect, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, setQuery } from "../core/router.js";
 import { ActionButton } from "../parts/actions.js";
-import { searchCommand, controlFound, JOB_CONTROL, controlJobs } from "../parts/job-actions.js";
+import { controlFound, controlJobs, JOB_CONTROL, retryJobs, searchCommand } from "../parts/job-actions.js";
 import { JOB } from "../parts/job-columns.js";
 import { Card, loaded, Notes, Page } from "../parts/layout.js";
+import { MomentField } from "../parts/moment-field.js";
 import { FAILED, RUNNING, WAITING } from "../parts/state.js";
 import { Choice, Filter, offsetOf, Pager, Table, useSettled } from "../parts/table.js";
 
@@ -19,23 +20,33 @@ const GROUPS = {
   Cancelled: ["cancelled"],
 };
 const FILTERS = ["user", "tag", "group", "host"];
+const SEARCH = ["q", "state", "ended_since", "until", ...FILTERS];
 // Either the `ids` of ticked rows, or all that were `found`.
 const NONE = { ids: [], found: null };
 
-function Filters({ query, states = {} }) {
+function Filters({ query, me, states = {} }) {
   const option = ([text, among]) => [among.join(), `${text} ${number(sum(among.map((state) => states[state] ?? 0)))}`];
   const archive = (event) => setQuery({ archive: event.target.checked ? 1 : null, offset: null });
+  const isMine = query.user === me.name;
+  const mine = () => setQuery({ user: isMine ? null : me.name, offset: null });
+  // Jobs of earlier days are mostly in the archive.
+  const resets = { archive: 1, offset: null };
   return html`
     <div class="row" role="search">
       <${Filter} name="q" label="Search jobs" wide />
+      ${me.name && html`<button class="toggle" aria-pressed=${isMine} onClick=${mine}>Mine</button>`}
       ${FILTERS.map((name) => html`<${Filter} name=${name} label=${capital(name)} />`)}
-    </div>
-    <div class="row apart">
-      <${Choice} name="state" label="State" options=${[["", "All"], ...Object.entries(GROUPS).map(option)]} />
       <label class="row">
         <input type="checkbox" checked=${Boolean(query.archive)} onChange=${archive} />
         Include the archive
       </label>
+    </div>
+    <div class="row apart">
+      <${Choice} name="state" label="State" options=${[["", "All"], ...Object.entries(GROUPS).map(option)]} />
+      <div class="row">
+        <${MomentField} label="From" name="ended_since" day="00:00:00" resets=${resets} />
+        <${MomentField} label="To" name="until" day="23:59:59" resets=${resets} />
+      </div>
     </div>
   `;
 }
@@ -43,7 +54,10 @@ function Filters({ query, states = {} }) {
 function Selection({ selection: { ids, found }, select, all }) {
   if (!found && !ids.length) return null;
   const clear = () => select(NONE);
-  const action = (verb) => (found ? controlFound(verb, found, clear) : controlJobs(verb, ids, clear));
+  const action = (verb) => {
+    if (found) return controlFound(verb, found, clear);
+    return verb === "retry" ? retryJobs(ids, { done: clear }) : controlJobs(verb, ids, clear);
+  };
   return html`
     <div class="selection row apart" role="group" aria-label="Selected jobs">
       <div class="row">
@@ -85,7 +99,7 @@ function tickColumn(selectable, { ids, found }, select) {
 }
 
 export default function Jobs({ query, me }) {
-  const search = Object.fromEntries(["q", "state", ...FILTERS].map((name) => [name, query[name]]));
+  const search = Object.fromEntries(SEARCH.map((name) => [name, query[name]]));
   const listed = { ...search, archive: query.archive, sort: query.sort };
   const view = useView("/v1/search/jobs", useSettled({ ...listed, offset: offsetOf() }));
   const [selection, select] = useState(NONE);
@@ -105,7 +119,7 @@ export default function Jobs({ query, me }) {
       JOB.state,
       JOB.user,
       { ...JOB.tasks, class: "minor" },
-      JOB.priority,
+      (query.sort?.endsWith("priority") || jobs.some((job) => job.priority)) && JOB.priority,
       JOB.submitted,
       JOB.ended,
       JOB.ran,
@@ -124,7 +138,7 @@ export default function Jobs({ query, me }) {
         all=${{ search, total: view.data?.total, newest: view.data?.newest }}
       />
       <${Card}>
-        <${Filters} query=${query} states=${view.data?.states} />
+        <${Filters} query=${query} me=${me} states=${view.data?.states} />
         ${loaded(view, show)}
       <//>
     <//>

@@ -1,16 +1,16 @@
 // The masters: who leads, who lags, and the fail-overs and snapshots so far.
 
 import { post } from "../core/api.js";
-import { capital, count, duration, NOTHING, number } from "../core/format.js";
+import { capital, count, duration, NOTHING, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { elapsed } from "../parts/job-columns.js";
-import { Card, loaded, momentLink, Notice, Page } from "../parts/layout.js";
+import { Card, hostLink, jobLink, loaded, momentLink, Notice, Page, tags } from "../parts/layout.js";
 import { Marks } from "../parts/marks.js";
-import { State } from "../parts/state.js";
+import { Meter, State } from "../parts/state.js";
 import { PagedTable, Table } from "../parts/table.js";
 
 const transfer = ({ id }) => ({
@@ -61,9 +61,34 @@ function Backups({ masters }) {
   const rows = masters.filter(({ backup }) => backup?.every_s).map(({ id, backup }) => ({ id, ...backup }));
   return html`
     <${Card} title="Backups" command="depalmactl doctor">
-      <${Table} label="Backups" stacked columns=${BACKUPS} rows=${rows} empty="No master saves any by itself." />
+      <${Table} label="Backups" stacked columns=${BACKUPS} rows=${rows} empty="Automatic backups are off." />
     <//>
   `;
+}
+
+function shortage({ hosts, problem }) {
+  if (!hosts.length) return "No connected host has it. Start the hosts that are down.";
+  return capital(problem || "another copy is being made");
+}
+
+function Storage() {
+  const show = ({ copies, master_bytes: used, master_budget_bytes: budget, too_few_copies: short }) => {
+    const owners = ({ id, jobs, data_sets: sets }) =>
+      jobs.length || sets.length ? [tags(sets), jobs.map((job) => jobLink(job))] : html`<code>${id}</code>`;
+    const columns = [
+      { title: "Data set or job", class: "named", cell: owners },
+      { title: "Size", class: "figure", cell: (blob) => (blob.size_bytes == null ? NOTHING : size(blob.size_bytes)) },
+      { title: "Copies", class: "named", cell: (blob) => `${copies - blob.missing_copies} of ${copies}` },
+      { title: "On", class: "named", cell: ({ hosts }) => html`<span class="names">${hosts.map(hostLink)}</span>` },
+      { title: "Note", class: "fill prose muted", cell: shortage },
+    ];
+    return html`
+      <${Meter} value=${used} of=${budget}>${size(used)} of ${size(budget)}<//>
+      <p class="note">What does not fit on the masters is kept on ${count(copies, "host")}.</p>
+      ${short.length > 0 && html`<${Table} label="Data with too few copies" stacked columns=${columns} rows=${short} />`}
+    `;
+  };
+  return html`<${Card} title="Stored data" command="depalmactl doctor">${loaded(useView("/v1/storage"), show)}<//>`;
 }
 
 function Members({ masters, me }) {
@@ -91,6 +116,7 @@ function Members({ masters, me }) {
   return html`
     <${Majority} masters=${masters} />
     <${Card}><${Table} label="Masters" columns=${columns} rows=${masters} rowKey="id" /><//>
+    <${Storage} />
     <${Backups} masters=${masters} />
   `;
 }
@@ -106,10 +132,10 @@ const TERMS = [
 export default function Masters({ me }) {
   const past = ({ terms, snapshots }) => html`
     <div class="columns">
-      <${Card} title="Terms and fail-overs" command="depalmactl history --kind leader.">
+      <${Card} title="Terms and fail-overs" command="depalmactl events --cluster --kind leader.">
         <${PagedTable} label="Terms" pageRows=${20} columns=${TERMS} rows=${terms} />
       <//>
-      <${Card} title="Snapshots" command="depalmactl history --kind master.snapshot"><${Marks} marks=${snapshots} /><//>
+      <${Card} title="Snapshots" command="depalmactl events --cluster --kind master.snapshot"><${Marks} marks=${snapshots} /><//>
     </div>
   `;
   return html`

@@ -4,7 +4,7 @@ import { count, number, sum } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
-import { Chart, perSecond } from "../parts/chart.js";
+import { Chart, runningTotal } from "../parts/chart.js";
 import { HostMap, mappedHosts } from "../parts/host-map.js";
 import { JOB } from "../parts/job-columns.js";
 import { Card, Command, Empty, Figure, hostLink, loaded, Page } from "../parts/layout.js";
@@ -65,8 +65,8 @@ function JobLists({ summary }) {
   `;
   return [
     list("Running", RUNNING, summary.running, [JOB.tasks, JOB.ran], "Nothing runs."),
-    list("Waiting", WAITING, summary.waiting, [JOB.state, JOB.waited, JOB.why], "Nothing waits."),
-    list("Failed", FAILED, summary.failed, [JOB.tasks, JOB.ended], "Nothing has failed."),
+    list("Waiting", WAITING, summary.waiting, [JOB.state, JOB.waited], "Nothing waits."),
+    list("Failed", FAILED, summary.failed, [JOB.ended], "Nothing has failed."),
   ];
 }
 
@@ -92,14 +92,14 @@ const Activity = () =>
     const first = Math.max(0, running.findIndex((value) => value != null));
     // Without the last bin: it is not full yet, and would look like a drop.
     const lanes = [
-      { label: "Running tasks", tone: "busy", values: running.slice(first, -1) },
-      { label: "Finished per second", tone: "good", values: perSecond(finished.slice(first, -1), step_s) },
+      { label: "Running tasks", tone: "busy", values: running.slice(first, -1).map((mean) => mean && Math.ceil(mean)) },
+      { label: "Finished tasks", tone: "good", values: runningTotal(finished.slice(first, -1)), isTotal: true },
     ];
     return html`<${Chart} lanes=${lanes} since=${since + first * step_s} step=${step_s} />`;
   });
 
-const Lately = () =>
-  loaded(useView("/v1/history/marks", { limit: 5 }), ({ marks }) => html`<${Marks} marks=${marks} />`);
+const Events = () =>
+  loaded(useView("/v1/history/marks?limit=5&without=master.snapshot"), ({ marks }) => html`<${Marks} marks=${marks} />`);
 
 export default function Overview() {
   const view = useView("/v1/summary");
@@ -115,7 +115,7 @@ export default function Overview() {
         <div class="stack">
           <${Card} title="Hosts" tools=${html`<a href=${href("/hosts")}>All hosts</a>`}><${AllHosts} /><//>
           <${Card} title="Activity" tools=${html`<a href=${href("/time")}>Rewind</a>`}><${Activity} /><//>
-          <${Card} title="Lately" command="depalmactl history"><${Lately} /><//>
+          <${Card} title="Events" command="depalmactl events --cluster"><${Events} /><//>
         </div>
       </div>
     <//>

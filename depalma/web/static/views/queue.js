@@ -1,7 +1,7 @@
 // Whose turn it is, and the shares, limits and quotas that decide it.
 
 import { call } from "../core/api.js";
-import { duration, number, size } from "../core/format.js";
+import { count, duration, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, path } from "../core/router.js";
@@ -57,9 +57,9 @@ function Shares({ order, me }) {
     { title: "Weight", class: "figure", cell: weight },
   ];
   return html`
-    <${Card} title="Fair shares" command="depalmactl order users">
+    <${Card} title="Fair shares" command="depalmactl usage --users">
       <p class="note">
-        At equal priority, who has used least goes first. Use counts half after ${duration(order.half_life_s)}.
+        At equal priority, the user who has used least goes first. Past use counts half after ${duration(order.half_life_s)}.
       </p>
       <${PagedTable}
         label="Fair shares"
@@ -107,11 +107,15 @@ function Limits({ order, me }) {
 
 function readyJobs({ jobs, total, offset }) {
   const turn = { title: "Turn", class: "muted", cell: (job) => number(offset + jobs.indexOf(job) + 1) };
-  const waiting = { title: "Waiting tasks", class: "figure", cell: (job) => number(job.tasks.queued) };
+  const waiting = {
+    title: "Waiting",
+    class: "figure",
+    cell: (job) => html`<a href=${href(`/jobs/${job.id}/why`)}>${count(job.tasks.queued, "task")}</a>`,
+  };
   return html`
     <${Table}
       label="Ready jobs"
-      columns=${[turn, JOB.name, JOB.user, JOB.priority, waiting, JOB.submitted, JOB.why]}
+      columns=${[turn, JOB.name, JOB.state, JOB.user, JOB.priority, waiting, JOB.submitted]}
       rows=${jobs}
       rowKey="id"
       empty="No job waits for a host."
@@ -128,9 +132,9 @@ export default function Queue({ me }) {
     </div>
   `;
   return html`
-    <${Page} title="Queue" command="depalmactl queue">
+    <${Page} title="Queue" command="depalmactl jobs --waiting">
       <${Card}
-        title="Ready, in the order of their turn"
+        title="Jobs in the order in which they get hosts"
         tools=${html`<a href=${href("/jobs", { state: "held,blocked" })}>Held and blocked jobs</a>`}
       >
         ${loaded(useView("/v1/queue", { offset: offsetOf() }), readyJobs)}

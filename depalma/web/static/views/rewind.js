@@ -128,10 +128,10 @@ export default function Rewind({ query }) {
     <${Page}
       title="Rewind"
       about="The cluster at ${dateTime(at)} ${zone.value}"
-      command=${ctl("rewind", `@${at}`, flags({ host }))}
+      command=${ctl("events", "--at", `@${at}`, flags({ host }))}
       actions=${link}
     >
-      <${Card} command=${ctl("history", "--counts", flags(period))}>
+      <${Card} command=${ctl("events", "--counts", flags(period))}>
         <div class="row apart">
           <${Choice} name="span" label="Time span" fallback="3600" options=${SPANS} resets=${["until"]} />
           <div class="row">

@@ -1,19 +1,19 @@
 // One task: its output, its attempts, its files.
 
-import { request, saveFile, useFetched } from "../core/api.js";
+import { useFetched } from "../core/api.js";
 import { duration, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
-import { href, withQuery } from "../core/router.js";
+import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
-import { perform } from "../parts/actions.js";
 import { checkpointFact } from "../parts/checkpoint.js";
-import { Icon } from "../parts/icon.js";
+import { TaskCurves } from "../parts/curves.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { Output } from "../parts/output.js";
-import { State, WAITING } from "../parts/state.js";
+import { TaskFiles } from "../parts/result-files.js";
+import { Reported, State, WAITING } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
 
 function Attempts({ task }) {
@@ -34,37 +34,11 @@ function Attempts({ task }) {
   `;
 }
 
-function Files({ task }) {
-  const view = useFetched(`/v1/tasks/${task.id}/files`, {}, task.attempt);
-  const save = async (name) => {
-    const { content } = await request("GET", withQuery(`/v1/tasks/${task.id}/file`, { name }));
-    saveFile(name.split("/").at(-1), [content]);
-  };
-  const columns = [
-    { title: "File", class: "fill", cell: ({ name }) => name },
-    { title: "Size", class: "figure", cell: (file) => size(file.size_bytes) },
-    {
-      title: "Get",
-      cell: ({ name }) => html`
-        <button aria-label="Download ${name}" onClick=${() => perform(() => save(name))}>
-          <${Icon} name="download" />
-        </button>
-      `,
-    },
-  ];
-  const show = ({ files, more }) => html`
-    <${PagedTable} label="Result files" name="files" columns=${columns} rows=${files} />
-    ${more && html`<p class="note">There are more: the command gets them all.</p>`}
-  `;
-  return html`
-    <${Card} title="Result files" command=${ctl("result", task.id, "--output", "results")}>${loaded(view, show)}<//>
-  `;
-}
-
 function Details({ task, readable }) {
   const argument = useFetched(readable && `/v1/tasks/${task.id}/argument`).data?.argument;
   const facts = {
     Argument: argument && html`<code>${argument}</code>`,
+    Progress: task.progress?.fraction != null && html`<${Reported} ...${task} />`,
     Host: hostLink(task.host),
     Started: task.started_at && momentLink(task.started_at),
     Ended: task.finished_at && when(task.finished_at),
@@ -95,12 +69,15 @@ export default function Task({ id, query, me }) {
       <//>
     `}
     ${job && !readable && html`<${Notice} tone="idle" icon="lock">You may not read the output of this job.<//>`}
-    ${readable && task.attempt > 0 && html`<${Output} task=${task} query=${query} />`}
+    ${readable &&
+    task.attempt > 0 &&
+    html`
+      <${TaskCurves} job=${job} task=${task} />
+      <${Output} task=${task} query=${query} />
+      <${TaskFiles} task=${task} query=${query} />
+    `}
     <div class="columns">
-      <div class="stack">
-        <${Attempts} task=${task} />
-        ${readable && task.outputs && html`<${Files} task=${task} />`}
-      </div>
+      <${Attempts} task=${task} />
       <${Details} task=${task} readable=${readable} />
     </div>
   `;
@@ -113,7 +90,7 @@ export default function Task({ id, query, me }) {
       title="Task ${id}"
       above=${above}
       badge=${view.data && html`<${State} state=${view.data.state} />`}
-      command=${ctl("explain", id)}
+      command=${ctl("why", id)}
     >
       ${loaded(view, show)}
     <//>

@@ -87,7 +87,7 @@ export default function Users({ me }) {
     {
       title: "Name",
       cell: ({ name }) => html`
-        <a href=${me.admin ? href("/record", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>
+        <a href=${me.admin ? href("/audit", { person: name }) : href("/jobs", { user: name })}><b>${name}</b></a>
       `,
     },
     {

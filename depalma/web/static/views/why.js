@@ -1,60 +1,48 @@
 // Why a job waits, and what would happen if it asked for something else.
 
-import {
-  capital,
-  count,
-  duration,
-  isoTime,
-  number,
-  parseDuration,
-  parseSize,
-  size,
-  sum,
-  time,
-} from "../core/format.js";
+import { capital, count, duration, isoTime, number, sum, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now, useView } from "../core/live.js";
-import { href, setQuery } from "../core/router.js";
+import { href, navigate, setQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
-import { Field } from "../parts/actions.js";
+import { ActionButton, Field } from "../parts/actions.js";
+import { setJob } from "../parts/job-actions.js";
 import { JOB } from "../parts/job-columns.js";
+import { OPTIONS, optionWords, parseOptions, textOf } from "../parts/job-options.js";
 import { Card, Empty, Facts, hostLink, loaded, Notes, Notice, Page, Problem } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { MomentField } from "../parts/moment-field.js";
-import { Meter, State } from "../parts/state.js";
+import { Meter, shownState, State } from "../parts/state.js";
 import { Table, useSettled } from "../parts/table.js";
 
 // By the option of `depalmactl why`, which is also the name in the address.
-const TRIALS = {
-  memory: {
-    label: "Memory",
-    key: "memory_bytes",
-    parse: parseSize,
-    show: (bytes) => (bytes ? size(bytes).replace(/[ ,]|iB/g, "") : "any"),
-  },
-  cpus: { label: "CPUs", key: "cpus" },
-  gpus: { label: "GPUs", key: "gpus" },
-  group: { label: "Group", key: "group", show: (group) => group || "any" },
-  priority: { label: "Priority", key: "priority" },
-  timeout: {
-    label: "Time limit",
-    key: "timeout_s",
-    parse: parseDuration,
-    show: (seconds) => (seconds ? duration(seconds).replace(" ", "") : "none"),
-  },
-};
+const TRIALS = ["memory", "cpus", "gpus", "group", "priority", "timeout"];
 // Obstacles that pass by themselves; the others need somebody to act.
 const TONES = { free: "good", busy: "busy", taken: "busy", owner: "owner", code: "warn", drained: "warn", down: "off" };
 
+const triedIn = (query) => Object.fromEntries(TRIALS.filter((name) => query[name]).map((name) => [name, query[name]]));
+const changesOf = (query) => ({ ...parseOptions(triedIn(query)), start_at: query.at && Number(query.at) });
+const wordsOf = (query) => [optionWords(triedIn(query)), flags({ at: isoTime(query.at) })];
+
 function parametersOf(query) {
   try {
-    const given = Object.entries(TRIALS).filter(([name]) => query[name]);
-    const values = given.map(([name, { key, parse = String }]) => [key, parse(query[name].trim())]);
-    return { parameters: { ...Object.fromEntries(values), start_at: query.at } };
+    return { parameters: changesOf(query) };
   } catch (error) {
     return { error };
   }
 }
+
+const applyTrial = (id, query) => ({
+  title: `Apply the changes to job ${id}`,
+  verb: "Apply",
+  about: "The job keeps its id. Tasks that already run keep their resources.",
+  command: () => ctl("set", id, wordsOf(query)),
+  async run() {
+    const outcome = await setJob(id, { changes: changesOf(query) });
+    navigate(href(`/jobs/${id}`));
+    return outcome;
+  },
+});
 
 function startOf({ starting, starts_about: about, what_if: trial }) {
   if (starting) return `${count(starting, "task")} would start at once.`;
@@ -63,19 +51,12 @@ function startOf({ starting, starts_about: about, what_if: trial }) {
   return `It ${trial ? "would" : "may"} start in about ${wait}, at ${time(about)}.`;
 }
 
-const withSizes = (text) => text.replace(/(\d{4,}) bytes/g, (_, bytes) => size(Number(bytes)));
-
-function headline({ reason, obstacles }) {
-  const has = (...ids) => obstacles.some(({ id }) => ids.includes(id));
-  if (reason) return capital(withSizes(reason));
-  if (has("free")) return "It waits for its turn.";
-  return has("busy", "taken") ? "The hosts that fit it are busy." : "No host can take it.";
-}
+const headline = (why) => capital(why.verdict || why.reason);
 
 function answer(why) {
   const facts = {
     Waiting: count(why.waiting, "task"),
-    "Each needs": withSizes(why.needs),
+    "Each needs": why.needs,
     Start: why.starts_about && startOf(why),
     Forecast: capital(why.forecast),
   };
@@ -86,7 +67,7 @@ function Obstacles({ why }) {
   const total = sum(why.obstacles.map((obstacle) => obstacle.count));
   const columns = [
     { title: "Host", cell: ({ name }) => hostLink(name) },
-    { title: "Obstacle", class: "prose muted", cell: ({ detail }) => withSizes(detail) },
+    { title: "Obstacle", class: "prose muted", cell: ({ detail }) => detail },
   ];
   const line = ({ id, text, count: many, hosts }) => html`
     <li key=${id}>
@@ -109,7 +90,7 @@ function Obstacles({ why }) {
   `;
   return html`
     <${Card}
-      title="${count(total, "host")}, by the first obstacle"
+      title="What keeps it from each host"
       tools=${why.what_if && html`<span class="tag">with your changes</span>`}
     >
       ${total
@@ -123,9 +104,17 @@ function Obstacles({ why }) {
   `;
 }
 
+const InTheWay = ({ jobs = [] }) =>
+  jobs.length > 0 &&
+  html`
+    <${Card} title="Running jobs that hold what it needs">
+      <${Table} label="Jobs in its way" columns=${[JOB.name, JOB.user, JOB.tasks, JOB.ran]} rows=${jobs} rowKey="id" />
+    <//>
+  `;
+
 const Ahead = ({ why }) => html`
   <${Card}
-    title="Before it in the queue"
+    title="Ahead of it in the queue"
     tools=${html`<a href=${href("/queue")}>${why.ahead_total ? count(why.ahead_total, "job") : "The whole queue"}</a>`}
   >
     <${Notes} notes=${why.position} />
@@ -134,16 +123,17 @@ const Ahead = ({ why }) => html`
       columns=${[JOB.name, JOB.user, JOB.priority, JOB.tasks]}
       rows=${why.ahead}
       rowKey="id"
-      empty="No job stands before it."
+      empty="No job is ahead of it."
     />
   <//>
 `;
 
-function WhatIf({ why, query, trial, error }) {
-  const field = ([name, { label, key, show = String }]) => html`
+function WhatIf({ why, query, trial, error, mayApply }) {
+  const field = (name) => html`
     <${Field}
-      label=${label}
-      placeholder=${show(why.asked[key])}
+      short
+      label=${OPTIONS[name].label}
+      placeholder=${textOf(name, why.asked) || OPTIONS[name].placeholder}
       maxlength="100"
       value=${query[name] ?? ""}
       onValue=${(text) => setQuery({ [name]: text })}
@@ -155,8 +145,8 @@ function WhatIf({ why, query, trial, error }) {
       title="What if"
       tools=${Object.keys(query).length > 0 && html`<a href=${href(`/jobs/${why.job}/why`)}>Reset</a>`}
     >
-      <p class="muted">Try other requests against the cluster as it is now. Nothing is submitted or changed.</p>
-      <div class="fields">${Object.entries(TRIALS).map(field)}</div>
+      <p class="muted">See what would happen if the job asked for something else. Nothing changes until you apply it.</p>
+      <div class="fields">${TRIALS.map(field)}</div>
       <${MomentField} label="Start no earlier than" name="at" />
       <${Problem} error=${error} />
       <div role="status">
@@ -168,28 +158,33 @@ function WhatIf({ why, query, trial, error }) {
           <//>
         `}
       </div>
+      ${trial && mayApply && html`<${ActionButton} primary action=${applyTrial(why.job, query)}>Apply to the job<//>`}
     <//>
   `;
 }
 
-export default function Why({ id, query }) {
+export default function Why({ id, query, me }) {
   const route = `/v1/jobs/${id}/why`;
   const view = useView(route);
   const { parameters = {}, error } = parametersOf(useSettled(query, 250));
   const trial = useView(Object.values(parameters).some((value) => value != null) && route, parameters);
-  const options = {
-    ...Object.fromEntries(Object.keys(TRIALS).map((name) => [name, query[name]])),
-    at: isoTime(query.at),
-  };
+  const job = useView(`/v1/jobs/${id}`).data;
   const nothingWaits = html`<${Card}><p class="lead">No task of this job waits.</p><//>`;
   const show = (why) => html`
     <${Card}>${answer(why)}<//>
     <div class="columns">
       <div class="stack">
+        <${InTheWay} jobs=${(trial.data ?? why).in_the_way} />
         <${Obstacles} why=${trial.data ?? why} />
         <${Ahead} why=${trial.data ?? why} />
       </div>
-      <${WhatIf} why=${why} query=${query} trial=${trial.data} error=${error ?? trial.error} />
+      <${WhatIf}
+        why=${why}
+        query=${query}
+        trial=${trial.data}
+        error=${error ?? trial.error}
+        mayApply=${job && me.mayControl(job)}
+      />
     </div>
   `;
   return html`
@@ -199,8 +194,8 @@ export default function Why({ id, query }) {
         ["Jobs", "/jobs"],
         [`Job ${id}`, `/jobs/${id}`],
       ]}
-      badge=${view.data && html`<${State} state=${view.data.state} />`}
-      command=${ctl("why", id, flags(options))}
+      badge=${view.data && html`<${State} state=${shownState(view.data)} />`}
+      command=${ctl("why", id, wordsOf(query))}
     >
       ${view.data?.outages?.map(outageNotice)}
       ${loaded(view, (why) => (why.waiting ? show(why) : nothingWaits))}

@@ -1,0 +1,49 @@
+// Makes a job of a command line or a script. A script is sent among the job's inputs, as `depalmactl submit` does it.
+
+import { dataUrl } from "./api.js";
+
+// `SCRIPT_START` of model/jobs.py. The masters leave these words out when they show the command.
+const SCRIPT_START = ["/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"'];
+const BY_SUFFIX = { py: "python3", r: "Rscript", jl: "julia", pl: "perl", rb: "ruby", js: "node", zsh: "zsh" };
+const BLOCK_BYTES = 512;
+
+const encode = (text) => new TextEncoder().encode(text);
+
+/** Returns the blocks of one file in a tar archive. */
+function tarMember(name, text) {
+  const content = encode(text);
+  const header = new Uint8Array(BLOCK_BYTES);
+  const put = (offset, field) => header.set(encode(field), offset);
+  put(0, name);
+  put(100, "0000755");
+  put(124, content.length.toString(8).padStart(11, "0"));
+  put(156, "0"); // a regular file
+  put(148, " ".repeat(8)); // The checksum counts its own field as spaces.
+  put(148, `${header.reduce((total, byte) => total + byte).toString(8).padStart(6, "0")}\0`);
+  return [header, content, new Uint8Array((BLOCK_BYTES - (content.length % BLOCK_BYTES)) % BLOCK_BYTES)];
+}
+
+async function archiveOf(files) {
+  const members = Object.entries(files).flatMap(([name, text]) => tarMember(name, text));
+  const tar = new Blob([...members, new Uint8Array(2 * BLOCK_BYTES)]);
+  const packed = await new Response(tar.stream().pipeThrough(new CompressionStream("gzip"))).blob();
+  return { inline: (await dataUrl(packed)).split(",")[1] };
+}
+
+export const isScript = (text, file) => Boolean(file) || text.trim().includes("\n");
+
+/** Whether a script asks for something in its comments, which only `depalmactl` reads. */
+export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.test(text);
+
+/** Returns the fields of a job that runs the text. `file` is the name of the file that it came from, if any. */
+export async function programOf(text, file) {
+  if (!isScript(text, file)) return { argv: ["bash", "-c", text.trim()] };
+  const name = (file || "script").replace(/[^\w.-]/g, "_").slice(-80);
+  const suffix = Object.keys(BY_SUFFIX).find((ending) => name.toLowerCase().endsWith(`.${ending}`));
+  const interpreter = /^\s*#! *(\S.*)/.exec(text)?.[1] ?? BY_SUFFIX[suffix] ?? "bash";
+  const inputs = await archiveOf({
+    ".depalma/start": `exec ${interpreter} "$DEPALMA_SCRATCH/.depalma/script/${name}" "$@"\n`,
+    [`.depalma/script/${name}`]: text,
+  });
+  return { argv: [...SCRIPT_START, name], inputs };
+}

@@ -1,0 +1,152 @@
+// What a job is, what it asked for, and what it uses.
+
+import { capital, count, duration, figure, number, percent, size, sum } from "../core/format.js";
+import { html } from "../core/html.js";
+import { href } from "../core/router.js";
+import { ctl } from "../core/text.js";
+import { checkpointFact } from "./checkpoint.js";
+import { elapsed } from "./job-columns.js";
+import { CONDITIONS } from "./job-graph.js";
+import { Card, CopyButton, Facts, hostLink, momentLink, tags, when } from "./layout.js";
+import { doneTasks, FINAL, Meter, remaining } from "./state.js";
+
+const MAX_LINKS = 20;
+
+const Vital = ({ label, value, share, warns, children }) => html`
+  <div>
+    <span class="muted">${label}</span>
+    <strong>${value}</strong>
+    ${share != null && html`<${Meter} value=${share} of=${1} tone=${warns && share > 0.9 ? "warn" : "busy"}>${""}<//>`}
+    <small>${children}</small>
+  </div>
+`;
+
+function progressVital({ progress, tasks }) {
+  const share = progress?.fraction ?? (tasks.total > 1 ? doneTasks(tasks) / tasks.total : null);
+  if (share == null) return null;
+  const note = remaining(progress)
+    ? html`Ends in about ${remaining(progress)}, at ${when(progress.ends_at)}`
+    : tasks.total > 1 && `${number(doneTasks(tasks))} of ${count(tasks.total, "task")} ended`;
+  return html`<${Vital} label="Progress" value=${percent(100 * share)} share=${share}>${note}<//>`;
+}
+
+function timeVital({ asked, time_left_s: left, started_at, tasks }) {
+  const limit = asked.timeout_s;
+  let note = limit ? `The limit is ${duration(limit)}` : "No time limit";
+  const whose = tasks.running > 1 ? " for the oldest task" : "";
+  if (left != null) note = `${duration(Math.floor(left))} left of ${duration(limit)}${whose}`;
+  const share = left == null ? null : 1 - left / limit;
+  return html`<${Vital} label="Run time" value=${elapsed(started_at)} share=${share} warns>${note}<//>`;
+}
+
+function usageVitals({ asked, uses }) {
+  const cpus = asked.cpus * uses.tasks;
+  const limit = asked.memory_max_bytes || asked.memory_bytes;
+  return html`
+    <${Vital} label="CPUs in use" value=${number(uses.cpus)} share=${uses.cpus / cpus}>It asked for ${figure(cpus)}<//>
+    <${Vital}
+      label=${uses.tasks > 1 ? "Memory of the largest task" : "Memory in use"}
+      value=${size(uses.max_memory_bytes)}
+      share=${limit ? uses.max_memory_bytes / limit : null}
+      warns
+    >
+      ${limit ? `The limit is ${size(limit)}` : "No limit"}
+    <//>
+  `;
+}
+
+/** How far a running job is, and how near to its limits. */
+export function Vitals({ job }) {
+  if (!job.asked || !job.tasks.running) return null;
+  return html`<div class="card vitals">${progressVital(job)}${timeVital(job)}${job.uses && usageVitals(job)}</div>`;
+}
+
+/** Links to jobs `{job, when, each, files}`. */
+function jobLinks(links) {
+  const link = ({ job, when, each, files }) => html`
+    <span>
+      <a href=${href(`/jobs/${job}`)}>Job ${job}</a>
+      ${when && ` ${CONDITIONS[when]}`}${each && ", task by task"}${files && ", for its files"}
+    </span>
+  `;
+  const more = links.length > MAX_LINKS && `and ${number(links.length - MAX_LINKS)} more`;
+  return links.length > 0 && html`<p class="names">${links.slice(0, MAX_LINKS).map(link)}${more}</p>`;
+}
+
+const code = (text) => text && html`<code>${text}</code>`;
+
+function hostedFact(blobs) {
+  if (!blobs.length) return null;
+  if (blobs.some(({ hosts }) => !hosts.length)) return "Some of it is only on hosts that are not connected.";
+  const hosts = [...new Set(blobs.flatMap((blob) => blob.hosts))].sort().join(", ");
+  const warning = blobs.some((blob) => blob.missing_copies) ? " It has too few copies." : "";
+  return `${size(sum(blobs.map((blob) => blob.size_bytes)))} is kept on ${hosts} instead of the masters.${warning}`;
+}
+
+export function Details({ job }) {
+  const line = job.command_line || job.command;
+  const facts = {
+    [capital(job.kind)]: html`<div class="copyable">${code(line)}<${CopyButton} text=${line} label="Copy it" /></div>`,
+    User:
+      job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
+    Submitted: momentLink(job.submitted_at),
+    Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
+    "Run time": job.started_at && elapsed(job.started_at, job.finished_at),
+    "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
+    Needs: jobLinks(job.after ?? []),
+    "Needed by": jobLinks((job.dependents ?? []).map((id) => ({ job: id }))),
+    [job.tasks.total === 1 ? "Checkpoint" : "First task's checkpoint"]: checkpointFact(job),
+    Data: hostedFact(job.kept_on_hosts ?? []),
+    Tags: tags(job.tags),
+    Code: job.code_index > 0 && html`<a href=${href(`/code/${job.code_index}`)}>Entry ${job.code_index}</a>`,
+    Open: job.open && "More tasks may be added.",
+  };
+  return html`<${Card} title="Details" command=${ctl("show", job.id)}><${Facts} facts=${facts} /><//>`;
+}
+
+const resourceWords = (resources) => Object.entries(resources ?? {}).map(([name, amount]) => `${name}=${amount}`);
+
+function alternativeText({ cpus = 1, memory_bytes: memory, gpus, resources }) {
+  const words = [count(cpus, "CPU"), memory && size(memory), gpus && count(gpus, "GPU"), ...resourceWords(resources)];
+  return words.filter(Boolean).join(", ");
+}
+
+function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, environment, ...project }) {
+  const short = (digest) => code(digest?.slice(0, 12));
+  const python = project.python && `Python ${project.python}, `;
+  const packages = count(project.package_count ?? 0, "package");
+  const origin = project.packages_from && ` from ${project.packages_from}`;
+  return {
+    Project: name,
+    "Git commit": commit && html`${short(commit)}${dirty && " with uncommitted changes"}`,
+    Snapshot: short(source?.digest),
+    Environment: environment && html`${python}${packages}${origin} ${short(environment.digest)}`,
+    Python: code(project.interpreter),
+  };
+}
+
+export function Asked({ job: { asked, priority, tasks } }) {
+  if (!asked) return null;
+  const ceiling = asked.memory_max_bytes ? `, and up to ${size(asked.memory_max_bytes)} if needed` : "";
+  const facts = {
+    CPUs: String(asked.cpus),
+    Memory: asked.memory_bytes ? size(asked.memory_bytes) + ceiling : "No limit",
+    GPUs: asked.gpus,
+    Resources: tags(resourceWords(asked.resources)),
+    "Or else": asked.alternatives.map(alternativeText).join("; or "),
+    "Time limit": asked.timeout_s ? duration(asked.timeout_s) : "No limit",
+    Priority: priority,
+    Group: asked.group,
+    Host: asked.on_host && hostLink(asked.on_host),
+    "Host labels": tags(asked.labels),
+    Retries: asked.retries,
+    "At once": asked.max_running && `At most ${count(asked.max_running, "task")}`,
+    "Start together": asked.gang && (asked.gang < 0 ? "All tasks" : count(asked.gang, "task")),
+    Directory: code(asked.cwd),
+    ...projectFacts(asked.project ?? {}),
+    "Data sets": asked.data?.map(({ name, version }) => `${name}, version ${version}`).join("; "),
+    Inputs: asked.inputs_bytes && html`${tags(asked.inputs)}${size(asked.inputs_bytes)} packed`,
+    "Result files": tags(asked.outputs),
+  };
+  return html`<${Card} title=${tasks.total > 1 ? "Each task asks for" : "Asked for"}><${Facts} facts=${facts} /><//>`;
+}

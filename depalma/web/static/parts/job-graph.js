@@ -1,0 +1,79 @@
+// The jobs that are connected with one by dependencies, as a picture.
+
+import { capital, count, number } from "../core/format.js";
+import { layOut, NODE } from "../core/graph-layout.js";
+import { html, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
+import { href } from "../core/router.js";
+import { Icon } from "./icon.js";
+import { jobTitle } from "./job-columns.js";
+import { Card, loaded } from "./layout.js";
+import { doneTasks, iconOf, shownState, toneOf, wordOf } from "./state.js";
+
+export const CONDITIONS = { ok: "to succeed", fail: "to fail", any: "to end" };
+const pixels = (lengths) => Object.fromEntries(Object.entries(lengths).map(([name, length]) => [name, `${length}px`]));
+
+function Picture({ jobs, edges, current }) {
+  const ids = jobs.map((job) => job.id);
+  const { places, lines, width, height } = useMemo(() => layOut(ids, edges), [ids.join()]);
+  const [pointed, point] = useState(null);
+  const box = useRef();
+  useLayoutEffect(() => {
+    const { x, y } = places[current] ?? { x: 0, y: 0 };
+    box.current.scrollTo(x + (NODE.width - box.current.clientWidth) / 2, y - box.current.clientHeight / 2);
+  }, []);
+  const line = ({ source, target, when }, index) => {
+    const lit = [source, target].includes(pointed ?? current);
+    return html`<path d=${lines[index]} class="${when} ${lit ? "lit" : ""}" />`;
+  };
+  const node = (job) => {
+    const state = shownState(job);
+    const waits = edges
+      .filter(({ target }) => target === job.id)
+      .map(({ source, when }) => `It needs job ${source} ${CONDITIONS[when]}.`);
+    return html`
+      <a
+        key=${job.id}
+        class="node ${toneOf(state)}"
+        href=${href(`/jobs/${job.id}`)}
+        style=${pixels({ left: places[job.id].x, top: places[job.id].y, ...NODE })}
+        aria-current=${job.id === current ? "page" : null}
+        title=${[jobTitle(job), ...waits].join("\n")}
+        onPointerEnter=${() => point(job.id)}
+        onPointerLeave=${() => point(null)}
+        onFocus=${() => point(job.id)}
+        onBlur=${() => point(null)}
+      >
+        <${Icon} name=${iconOf(state)} />
+        <b>${jobTitle(job)}</b>
+        <small>
+          ${`${job.id} · ${capital(wordOf(state))}`}
+          ${job.tasks.total > 1 && ` · ${number(doneTasks(job.tasks))}/${number(job.tasks.total)}`}
+        </small>
+      </a>
+    `;
+  };
+  return html`
+    <div class="graph" ref=${box} role="group" aria-label="Graph of jobs">
+      <div style=${pixels({ width, height })}>
+        <svg width=${width} height=${height} aria-hidden="true">${edges.map(line)}</svg>
+        ${jobs.map(node)}
+      </div>
+    </div>
+  `;
+}
+
+export function JobGraph({ job }) {
+  const show = ({ jobs, edges, more }) => {
+    const notes = [
+      edges.some(({ when }) => when === "any") && "After a dashed line, a job starts however the other one ends.",
+      edges.some(({ when }) => when === "fail") && "After a dotted line, a job starts only if the other one fails.",
+      more && `These are the nearest ${count(jobs.length, "job")}. Open one to see the jobs around it.`,
+    ].filter(Boolean);
+    return html`
+      <${Picture} jobs=${jobs} edges=${edges} current=${job.id} />
+      ${notes.length > 0 && html`<p class="note">${notes.join(" ")}</p>`}
+    `;
+  };
+  return html`<${Card} title="Graph">${loaded(useView(`/v1/jobs/${job.id}/graph`), show)}<//>`;
+}
