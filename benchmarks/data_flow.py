@@ -20,11 +20,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from operator import methodcaller
-from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
-from unittest.mock import patch
 
+from local_ray import local_ray
 from python_peers import SLOTS, enter_environment, timed
 from rows import print_row
 
@@ -105,16 +104,9 @@ def on_depalma(hosts: int, *, durable: bool) -> Iterator[System]:
 
 @contextmanager
 def on_ray() -> Iterator[System]:
-    with tempfile.TemporaryDirectory() as home:
-        # Without this file Ray asks the metadata servers of three clouds where it runs, even with its statistics off.
-        Path(home, "ray_bootstrap_config.yaml").write_text("max_workers: 0\n")
-        # The last variable keeps it on the loopback address, also on Linux.
-        with patch.dict(os.environ, HOME=home, RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0"):
-            import ray
-
-            remote = cache(ray.remote)
-            with ray.init("local", num_cpus=SLOTS, include_dashboard=False, logging_level=logging.ERROR):
-                yield System(lambda function, *arguments: remote(function).remote(*arguments), ray.get)
+    with local_ray(SLOTS) as ray:
+        remote = cache(ray.remote)
+        yield System(lambda function, *arguments: remote(function).remote(*arguments), ray.get)
 
 
 @contextmanager

@@ -306,15 +306,6 @@ def blob(payload: Payload) -> ApiCall[bytes | bytearray]:
     return data
 
 
-def output_files(task: str) -> ApiCall[bytes]:
-    """Returns the archive of a task's output files. Errors: Rejected (unknown_task, no_outputs)."""
-    view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
-    if view.outputs is None:
-        hint = f"; for those that it left on its host: depalmactl result {task} --output DIR" if view.left_files else ""
-        raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
-    return (yield from blob(view.outputs))
-
-
 def checkpoint_files(task: str) -> ApiCall[bytes]:
     """Returns the archive of a task's newest checkpoint. Errors: Rejected (unknown_task, no_checkpoint)."""
     view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)

@@ -252,7 +252,7 @@ class _Tasks:
             self._waiting.update(futures)
             error = self._error
         for future, result in early:
-            future.settle(self.job, result, self._core, original=True)
+            future.settle(self.job, result, self._core.with_data, original=True, download=self._core.download)
         if error is not None:
             self._fail(error)
 
@@ -264,7 +264,7 @@ class _Tasks:
                 if future is None:
                     self._unmatched[result.task] = result
                     continue
-            future.settle(self.job, result, self._core, original=True)
+            future.settle(self.job, result, self._core.with_data, original=True, download=self._core.download)
 
     def ended(self, state: str) -> None:
         """Fails the futures that are left: the job is over."""

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from depalma.client.task_outcome import original_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
@@ -26,6 +26,7 @@ from depalma.shipping.results import Data
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
+    from depalma.client.core import ClientCore
     from depalma.client.http.transport import Endpoints
     from depalma.client.result_download import Downloaded
 
@@ -39,24 +40,18 @@ else:
 _INTERMEDIATE_BYTES = 1 << 20
 _keys = itertools.count()
 
-
-class Fetcher(Protocol):
-    """Gets the bytes of results."""
-
-    def with_data(
-        self, payload: Payload | None, then: Callable[[Data | None], None], fail: Callable[[BaseException], None]
-    ) -> None:
-        """Calls `then` with a payload's bytes, in another thread if they must be fetched; or else `fail`."""
-
-    def download(self, job: int, result: TaskResult, timeout_s: float | None = None) -> Downloaded:
-        """Returns a result with its bytes."""
+#: Runs `then(data)` with a payload's bytes (None without payload), in another thread if they must be fetched;
+#: or `fail(error)` if they cannot be had.
+WithData = Callable[[Payload | None, Callable[[Data | None], None], Callable[[BaseException], None]], None]
+#: Takes a job, the result of one of its tasks and a timeout, and returns the result with its bytes.
+Download = Callable[[int, TaskResult, float | None], "Downloaded"]
 
 
 class _RemoteValue:
     """The value of a future that is done, as long as the program has not asked for it."""
 
-    def __init__(self, job: int, result: TaskResult, fetcher: Fetcher, *, original: bool) -> None:
-        self._download = partial(fetcher.download, job, result)
+    def __init__(self, job: int, result: TaskResult, download: Download, *, original: bool) -> None:
+        self._download = partial(download, job, result)
         self._job = job
         self._original = original
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
@@ -206,19 +201,22 @@ class TaskFuture(Future[R], FutureArgument):
 
     # ------------------------------------------------------------ for the client
 
-    def settle(self, job: int, result: TaskResult, fetcher: Fetcher, *, original: bool) -> None:
+    def settle(
+        self, job: int, result: TaskResult, with_data: WithData, *, original: bool, download: Download | None = None
+    ) -> None:
         """Completes the future with the task's result. `original`: raise what the function raised, as executors do, not
-        JobFailed."""
+        JobFailed. With `download`, a value that may never be wanted is left where it is."""
         self._job, self.index, self.host, self.attempt = job, result.task, result.host, result.attempt
         if self.done():
             return
         payload = result.result
         if payload is not None and result.state == "succeeded":
             self._small_result = payload.inline
-            if result.on_host_only or (self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES):
-                self._leave_remote(result, fetcher, original)
+            is_intermediate = self._is_argument and payload.size_bytes >= _INTERMEDIATE_BYTES
+            if download is not None and (result.on_host_only or is_intermediate):
+                self._leave_remote(result, download, original)
                 return
-        fetcher.with_data(payload, partial(self._arrived, result, original), self.fail)
+        with_data(payload, partial(self._arrived, result, original), self.fail)
 
     def fail(self, error: BaseException) -> None:
         """Completes it with an error, unless it was cancelled or is done."""
@@ -251,8 +249,8 @@ class TaskFuture(Future[R], FutureArgument):
             return JobCancelled("the call depends on another one, which was cancelled before it was submitted")
         return DepalmaError("a future among the arguments is not submitted yet: call flush() on its executor first")
 
-    def _leave_remote(self, result: TaskResult, fetcher: Fetcher, original: bool) -> None:
-        self._complete(self.set_result, _RemoteValue(self._job, result, fetcher, original=original))
+    def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
+        self._complete(self.set_result, _RemoteValue(self._job, result, download, original=original))
 
     def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
         value, error = _unpickled(self._job, result, data, original)
@@ -335,16 +333,16 @@ class MapFuture(TaskFuture[Any]):
     def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
         self._complete(self.set_result, (result, data))
 
-    def _leave_remote(self, result: TaskResult, fetcher: Fetcher, original: bool) -> None:
-        self._complete(self.set_result, partial(fetcher.download, self._job, result))
+    def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
+        self._complete(self.set_result, partial(download, self._job, result))
 
 
 class LoneFuture(TaskFuture[R]):
     """The future of `Client.submit`: it has a job of its own, which `cancel` cancels."""
 
-    def __init__(self, fetcher: Fetcher, cancel_remotely: Callable[[int], None]) -> None:
+    def __init__(self, core: ClientCore, cancel_remotely: Callable[[int], None]) -> None:
         super().__init__(lambda job, _: cancel_remotely(job))
-        self._fetcher = fetcher
+        self._core = core
         self._answered: threading.Event | None = None  #: of a call that is sent in the background
 
     def _await_job(self) -> None:
@@ -356,7 +354,7 @@ class LoneFuture(TaskFuture[R]):
     def deliver(self, results: Sequence[TaskResult]) -> None:
         """Takes the one result."""
         for result in results:
-            self.settle(self._job, result, self._fetcher, original=False)
+            self.settle(self._job, result, self._core.with_data, original=False, download=self._core.download)
 
     def ended(self, state: str) -> None:
         """Fails if the job was forgotten before its result arrived."""

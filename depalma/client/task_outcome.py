@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import tempfile
-from pathlib import Path
 from typing import Any
 
 from depalma.client.combined_errors import CombinedFailure, combined
@@ -111,13 +108,3 @@ def original_error(error: DepalmaError) -> BaseException:
         seen.add(id(last))
     set_field(last, "__cause__", error)
     return raised
-
-
-def unpack_outputs(data: Data, directory: str | os.PathLike[str] | None) -> Path:
-    """Returns the directory into which an archive of output files was unpacked. Errors: ArchiveError,
-    FileExistsError."""
-    from depalma.files import task_files
-
-    target = Path(directory) if directory is not None else Path(tempfile.mkdtemp(prefix="depalma-outputs-"))
-    task_files.unpack(data, target)
-    return target

@@ -58,7 +58,7 @@ class Blob:
     @property
     def digest(self) -> str:
         """Their name on any other."""
-        return self.sha256
+        return self.sha256 if self.manifest is None else self.manifest.digest
 
     def name(self, *, chunked: bool) -> str:
         """Returns the one of these two names that a cluster knows them by."""

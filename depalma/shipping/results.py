@@ -67,11 +67,6 @@ def dump_pieces(value: object) -> list[Data]:
     return pieces
 
 
-def dump_value(value: object, limit_bytes: int) -> bytes:
-    """Returns the same in one piece."""
-    return b"".join(dump_pieces(value))
-
-
 def _aligned(parts: _Parts) -> tuple[list[Data], list[_BufferPlace]]:
     """Returns the pickle with padding before each large buffer, and where these are then."""
     pieces: list[Data] = []

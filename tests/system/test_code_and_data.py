@@ -197,9 +197,10 @@ def test_what_the_masters_have_just_confirmed_is_not_asked_for(client: Client, m
         ).data
         return sent
 
-    assert [requests(one), requests(one)] == [["POST", "PUT"], []]
+    upload = ["POST", "PUT", "PUT", "POST"]  # the question, the manifest, the chunks, the commit
+    assert [requests(one), requests(one)] == [upload, []]
     clock.advance(1.5)
-    assert [requests(other), requests(one, other)] == [["POST", "PUT"], []]
+    assert [requests(other), requests(one, other)] == [upload, []]
     clock.advance(1.5)
     assert requests(one) == ["POST"]
     clock.epoch -= 3600
@@ -207,7 +208,7 @@ def test_what_the_masters_have_just_confirmed_is_not_asked_for(client: Client, m
 
 
 def test_a_value_that_is_too_large_is_refused_at_the_call(client: Client) -> None:
-    with pytest.raises(Rejected, match=r"a value in the call has 34603008 bytes; allowed: 33554432 .* Split it"):
+    with pytest.raises(Rejected, match=r"34,603,008 bytes are too much for the masters .* only 1 of the 2 hosts"):
         client.submit(len, bytes(33 * MIB))
 
 
@@ -229,7 +230,7 @@ def test_a_handle_outlives_the_leader_and_the_masters_copies(fresh_cluster: Call
         assert list(held.results()) == [MIB]
 
         handle = client.put(bytes(2 * MIB))
-        copies = list(Path(cluster.directory).glob("**/blobs/??/*"))
+        copies = [path for path in Path(cluster.directory).glob("**/blobs/*/*") if path.parent.name != "cache"]
         assert copies
         for path in copies:
             path.unlink()

@@ -49,14 +49,11 @@ class TaskData:
         self._deliver = deliver
 
     async def prepare(self, need: str) -> None:
-        """Fetches a blob, builds a code tree or unpacks inputs."""
+        """Fetches a blob or builds a code tree."""
         digest = ""
         try:
             if need.startswith("tree:"):
                 digest = await self._code.have(int(need[5:]), _FETCH_FOR_S)
-            elif need.startswith("stage:"):
-                if not await self._place(need):
-                    return
             else:
                 await self._blobs.have(need, _FETCH_FOR_S)
         except BlobLost as error:
@@ -83,23 +80,6 @@ class TaskData:
         """Removes blobs that no attempt needs: beyond the limit of the cache, and while the disk `is_short`."""
         self._blobs.cache.evict(is_short)
 
-    async def _place(self, need: str) -> bool:
-        """Unpacks the inputs and the checkpoint of an attempt. Returns whether they are sound."""
-        _, name, inputs, checkpoint, directory = need.split(":", 4)
-        job, task, attempt = map(int, name.split("."))
-        ref, what = (job, task, attempt), "the input files"
-        try:
-            if inputs:
-                await asyncio.to_thread(self._staging.place, await self._blobs.have(inputs, _FETCH_FOR_S), ref)
-            if directory:
-                what = "the checkpoint"
-                archive = await self._blobs.have(checkpoint, _FETCH_FOR_S) if checkpoint else None
-                await asyncio.to_thread(self._staging.place_checkpoint, archive, ref, directory)
-        except ArchiveError as error:
-            self._deliver(ev.Unprepared(need, printable(f"{what} cannot be used: {error}"), for_good=True))
-            return False
-        return True
-
     async def upload(self, action: ev.Upload, checkpoint_problem: str = "") -> None:
         """Uploads a result and output files, however long it takes, and the end of the output if that is possible."""
         problem, code = "", ""
@@ -107,8 +87,7 @@ class TaskData:
         result: Payload | None = None
         try:
             if action.outputs:
-                outputs = await asyncio.to_thread(self._staging.collect, action.attempt, action.outputs)
-                await self._blobs.upload(outputs.digest)
+                outputs = await self._store_outputs(action)
             if action.digest:  # last, since a blob that no report names is not kept for long
                 result = await self._store_result(action)
         except ArchiveError as error:
@@ -124,6 +103,14 @@ class TaskData:
         self._deliver(
             ev.Uploaded(action.attempt, printable(problem), outputs, code, tail, directory, checkpoint_problem, result)
         )
+
+    async def _store_outputs(self, action: ev.Upload) -> Payload | None:
+        """Returns None if no file matches. Errors: ArchiveError, BlobUnavailable, OSError."""
+        any_size = self._blobs.cluster_takes_chunks
+        packed = await asyncio.to_thread(self._staging.pack_outputs, action.attempt, action.outputs, any_size=any_size)
+        outputs = await self._blobs.add(packed) if packed else None
+        self._staging.note_outputs_stored(action.attempt)
+        return outputs
 
     def _result_file(self, action: ev.Upload) -> Path:
         return self._blobs.cache.directory.with_name("out") / action.digest

@@ -207,6 +207,8 @@ def test_every_end_has_its_error(result: TaskResult, kind: type[Exception], word
 
 
 class _InlineResults:
+    download = None
+
     def with_data(self, payload: Payload | None, then: Callable[[bytes | None], None], fail: object) -> None:
         then(payload.inline if payload else None)
 
@@ -217,7 +219,7 @@ at_once = _InlineResults()
 def test_an_executors_future_raises_what_the_function_raised() -> None:
     future = TaskFuture()
     payload = Payload(inline=pickle.dumps(KeyError("k")))
-    future.settle(1, failed("Traceback\nKeyError: 'k'", result=payload), at_once, original=True)
+    future.settle(1, failed("Traceback\nKeyError: 'k'", result=payload), at_once.with_data, original=True)
     error = future.exception()
     assert isinstance(error, KeyError)
     assert isinstance(error.__cause__, JobFailed)
