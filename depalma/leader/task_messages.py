@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
-from depalma.event_loop import in_slices
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
@@ -206,7 +205,7 @@ class TaskMessages:
         self, session: AgentSession, bare: Assignment, sources: tuple[Source, ...]
     ) -> Assignment | None:
         """Adds the results that are the task's arguments. If that cannot be done now, has the task given back."""
-        assignment = await in_slices(with_results(self._context.state, bare, sources))
+        assignment = await self._context.compute(with_results(self._context.state, bare, sources))
         problem = "the result of another task, which is its argument, is not there"
         if assignment is not None and len(assignment.source_results) > TABLE_LIMIT_BYTES:
             try:

@@ -110,7 +110,7 @@ class SimMaster:
 
     async def execute(self, command: c.AnyCommand) -> c.Applied:
         """See LeaderContext."""
-        outcome = await self._answer(self._cluster.propose(self.master_id, c.encode(command)))
+        outcome = await self._answer(self.propose(command))
         if isinstance(outcome, c.CommandRejected):
             raise Rejected(outcome.message, code=outcome.code)
         assert isinstance(outcome, c.Applied)
@@ -125,7 +125,7 @@ class SimMaster:
         return outcome
 
     def propose(self, command: c.AnyCommand) -> Answer:
-        """Does what Master does with a client's command: first assignments follow it in the log."""
+        """Does what Master does with a command: first assignments follow it in the log."""
         assignments = self.leader_services.first_assignments(command) if self.is_quiet else []
         answer = self._cluster.propose(self.master_id, c.encode(command))
         for each in assignments:

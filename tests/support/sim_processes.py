@@ -20,6 +20,7 @@ from depalma.model.output_tail import OutputTail
 from depalma.testing.clock import SkewedClock, Timeline
 from depalma.testing.cluster import Violation
 from tests.support.sim_checkpoints import CheckpointChecker
+from tests.support.sim_results import SimResults, large_result_of
 
 #: tasks that call this function never fail
 SURE = "pkg:sure"
@@ -29,9 +30,9 @@ LONG = "long"
 KILLED_WITHIN_S = 0.02
 
 
-def result_of(ref: AttemptRef) -> Payload:
+def result_of(ref: AttemptRef, *, durable: bool = True) -> Payload:
     """The result of an attempt, which differs for each attempt."""
-    return Payload(inline=b"%d.%d.%d" % ref)
+    return Payload(inline=b"%d.%d.%d" % ref) if durable else large_result_of(ref)
 
 
 class ExecutionChecker:
@@ -44,6 +45,8 @@ class ExecutionChecker:
         self.succeeded: set[AttemptRef] = set()
         self.begun = 0
         self.checkpoints = CheckpointChecker()
+        self.results = SimResults()
+        self.source_results: dict[AttemptRef, bytes] = {}  #: what each attempt began with
 
     def begin(self, ref: AttemptRef) -> None:
         """An attempt begins."""
@@ -339,6 +342,7 @@ class SimProcesses:
     def _start(self, attempt: ev.LocalAttempt, ended: Callable[[ev.LocalAttempt, str], None]) -> None:
         self._executions.begin(attempt.ref)
         self._executions.checkpoints.begin(attempt.argument)
+        self._executions.source_results[attempt.ref] = attempt.argument.source_results
         self.live[attempt.ref] = attempt
         self._look_at_gpus(attempt)
         weights = (5, 5, 5, 0, 0) if self.short_tasks else (5, 5, 5, 2, 2)
@@ -380,9 +384,8 @@ class SimProcesses:
     def _report(self, attempt: ev.LocalAttempt, outcome: str) -> Report:
         wall = self._wall()
         tail = OutputTail() if attempt.ref[1] % 4 == 3 else None  # one in four has more output than fits into a report
-        report = Report(
-            *attempt.ref, outcome, 0, result=result_of(attempt.ref), started_at=wall - 0.02, finished_at=wall
-        )
+        result = result_of(attempt.ref, durable=attempt.job.spec.durable)
+        report = Report(*attempt.ref, outcome, 0, result=result, started_at=wall - 0.02, finished_at=wall)
         return msgspec.structs.replace(report, tail=tail)
 
     def _wall(self) -> float:

@@ -19,6 +19,7 @@ from tests.support.catch_up import CatchUp
 from tests.support.fault_injector import FaultInjector
 from tests.support.job_load import JobLoad
 from tests.support.ledger_load import LedgerLoad
+from tests.support.pipeline_load import PipelineLoad
 from tests.support.single_call_load import SingleCallLoad
 
 #: virtual seconds with faults, and of the whole run
@@ -97,7 +98,9 @@ class Simulation:
     def __post_init__(self) -> None:
         random = Random(self.seed)
         rng = random.random()
-        jobs = rng < 0.4 if self.jobs is None else self.jobs
+        # Not among the small seeds, which tests name for what they find.
+        has_pipelines = self.jobs is None and self.seed >= 10_000 and self.seed % 10 == 5
+        jobs = (rng < 0.4 or has_pipelines) if self.jobs is None else self.jobs
         spares = 0 if jobs else random.choice([0, 2])
         self.cluster = SimCluster(
             ClusterStateMachine if jobs else Ledger,
@@ -115,7 +118,8 @@ class Simulation:
         if random.random() < 0.7:
             self._mix_clocks(random)
         if jobs:
-            self.load = load = (SingleCallLoad if 0.3 <= rng < 0.4 else JobLoad)(self.cluster, random)
+            kind = SingleCallLoad if 0.3 <= rng < 0.4 else JobLoad
+            self.load = load = (PipelineLoad if has_pipelines else kind)(self.cluster, random)
             load.hosts.has_long_leases = self.seed % 4 == 3
             if self.agent_bug is not None:
                 self.agent_bug.plant(load.hosts)
