@@ -86,6 +86,8 @@ class AttemptOutput:
         """Changes to reading two streams if `both` was refused, and returns whether it did."""
         if BOTH not in self._offsets or error.code != "bad_field":
             return False
+        if self._offsets[BOTH]:
+            self._warn("a master older than 0.4 answers now, so the output starts again from its beginning")
         self._offsets = {"stdout": 0, "stderr": 0}
         return True
 

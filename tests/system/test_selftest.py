@@ -94,7 +94,7 @@ def test_it_ends_only_what_the_cluster_and_other_work_can_bear(
             rows = selftest(ctl, cluster, "--end-leader", "--end-agent", "h2")
 
             assert {row["status"] for row in rows.values()} == {"ok"}
-            assert "a task ran on" in rows["leader"]["detail"]
+            assert "a task kept running" in rows["leader"]["detail"]
             assert "never ran twice at once" in rows["agent"]["detail"]
             assert {name for name, pid in pids(cluster).items() if pid != before[name]} == {leader, "h2"}
             assert sorted(master.role for master in client.masters()) == ["follower", "follower", "leader"]

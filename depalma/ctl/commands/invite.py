@@ -12,6 +12,7 @@ from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import login_name
+from depalma.ctl.standard_streams import protect_stdout
 
 
 @host.command(
@@ -49,6 +50,7 @@ def host_invite(session: CliSession, name: str, valid_s: float) -> None:
         answer["cluster"], answer["host"], tuple(answer["masters"]), answer["authority_sha256"], secret
     )
     value = {"host": name, "join": invitation.text(), "expires_at": answer["expires_at"]}
+    protect_stdout(session.warn)
     if session.structured:
         show_value(session, value, [], key="join")
     else:

@@ -15,6 +15,7 @@ from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import login_name
+from depalma.ctl.standard_streams import protect_stdout
 from depalma.model.webhooks import DROPPED
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -123,6 +124,8 @@ def _given(**values: Any) -> dict[str, Any]:
 def _show_saved(session: CliSession, answer: Row, message: str) -> None:
     """Prints the webhook for programs; for humans a line, and the secret if it is new."""
     name, secret = answer["webhook"]["name"], answer["secret"]
+    if secret:
+        protect_stdout(session.warn)
     if session.structured or session.output == "name":
         show_value(session, {"name": name, **answer}, [], key="name")
     elif secret:
