@@ -44,6 +44,7 @@ def troubles(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def lab(troubles: Path) -> Iterator[Lab]:
     settings = {**STEADY, "health": f"! cat {troubles}/$DEPALMA_HOST", "health_interval_s": 3}
+    settings["master_data_bytes"] = 1_500_000
     with LocalCluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as cluster:
         lab = Lab(cluster)
         lab.fill(frames=36)
@@ -601,6 +602,15 @@ def test_jobs_are_filtered_by_owner_and_day(page: Page, lab: Lab) -> None:
     assert "--until 2001-02-04T" in check_commands(page)[0]
 
 
+def test_the_list_of_events_can_leave_out_a_kind(lab: Lab) -> None:
+    kinds = {mark["kind"] for mark in lab.call("GET", "/v1/history/marks")["marks"]}
+    assert len(kinds) > 1
+
+    for kind in kinds:
+        rest = {mark["kind"] for mark in lab.call("GET", f"/v1/history/marks?without={kind}")["marks"]}
+        assert kinds - rest == {kind}
+
+
 def test_the_overview_names_its_hosts(page: Page) -> None:
     visit(page, "/")
 
@@ -912,3 +922,16 @@ def test_the_page_outlives_the_leader_that_served_it_and_keeps_what_is_typed(own
     act(page, page.get_by_title(f"Make {leader} the leader"))
     expect(page.locator(".link-state")).to_contain_text(f"{leader} leads")
     expect(page.locator(".alerts")).not_to_contain_text("Master")
+
+
+def test_data_with_too_few_copies_is_named(page: Page, lab: Lab) -> None:
+    """This comes last, because afterwards neither host can be drained."""
+    job = lab.submit("large", "sh", "-c", "head -c 3000000 /dev/urandom > b.bin; echo small > a.txt", outputs=["*"])
+    visit(page, f"/jobs/{job}")
+    expect(page.locator("main")).to_contain_text("is kept on h1, h2")
+    expect(page.locator(".preview")).to_have_text("small")
+
+    lab.call("POST", "/v1/hosts/h2/drain", {})
+
+    page.locator(".alerts p", has_text="too few copies").get_by_role("link").click()
+    expect(row(page, "1 of 2").get_by_role("link").first).to_have_text(str(job))

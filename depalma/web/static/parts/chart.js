@@ -95,8 +95,6 @@ export function Chart({ lanes, since, step }) {
   `;
 }
 
-export const perSecond = (counts, step) => counts.map((value) => value && value / step);
-
 export function runningTotal(counts) {
   let total = 0;
   return counts.map((value) => (total += value ?? 0));

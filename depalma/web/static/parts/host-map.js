@@ -35,7 +35,10 @@ export function HostMap({ hosts, open = (name) => navigate(href(path`/hosts/${na
     </button>
   `;
   if (hosts.length <= FEW_HOSTS)
-    return html`<${Counts} counts=${counts} /><div class="chips" role="group" aria-label="Hosts">${hosts.map(chip)}</div>`;
+    return html`
+      <${Counts} counts=${counts} />
+      <div class="chips" role="group" aria-label="Hosts">${hosts.map(chip)}</div>
+    `;
   return html`
     <${Counts} counts=${counts} />
     <${StateMap}

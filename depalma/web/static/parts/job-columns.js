@@ -32,7 +32,7 @@ function reasonLine(job) {
   if (FAILED.includes(job.state)) return html`<small class="reason" title=${reason}>${reason}</small>`;
   if (!WAITING.includes(job.state)) return null;
   const why = href(`/jobs/${job.id}/why`);
-  return html`<a class="reason note" href=${why} title=${reason}>${reason || "Waits for a host that has room for it"}</a>`;
+  return html`<a class="reason note" href=${why} title=${reason}>${reason || "Waits for room on a host"}</a>`;
 }
 
 export const JOB = {

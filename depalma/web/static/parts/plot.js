@@ -5,7 +5,7 @@ import { html, useState } from "../core/html.js";
 import { Cursor, shareAt } from "./chart.js";
 import { Table } from "./table.js";
 
-/** The style sheet has so many looks of lines, which differ in colour and in their dashes. */
+/** The style sheet has so many looks of lines, which differ in colour or in their dashes. */
 export const LOOKS = 10;
 
 export const Swatch = ({ look }) => html`

@@ -91,12 +91,14 @@ export function Progress({ job }) {
   const present = COUNTED.filter((state) => tasks[state]);
   const words = present.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
   const filled = { ...tasks, queued: 0, running: (progress?.fraction ?? 0) * tasks.total - done };
+  const isReported = tasks.running > 0 && filled.running > 0.001; // The fraction is rounded.
+  const amount = isReported ? percent(100 * progress.fraction) : `${number(done)}/${number(tasks.total)}`;
   const width = (state) => `${(100 * filled[state]) / tasks.total}%`;
   const part = (state) => html`<i class=${toneOf(state)} style=${{ width: width(state) }} />`;
   return html`
     <span class="gauge" title=${words}>
       <span class="bar" role="img" aria-label=${words}>${present.filter((state) => filled[state] > 0).map(part)}</span>
-      <span>${number(done)}/${number(tasks.total)}${timeLeft(progress)}</span>
+      <span>${amount}${timeLeft(progress)}</span>
       ${failed > 0 && tasks.total > 1 && html`<${State} state="failed">${number(failed)} failed<//>`}
     </span>
   `;

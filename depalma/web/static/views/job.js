@@ -125,7 +125,8 @@ function Remedy({ job }) {
   const memory = job.asked.memory_max_bytes || job.asked.memory_bytes;
   const offer = (text, suggested) =>
     html`<${ActionButton} primary action=${retryJobs([job.id], { job, suggested })}>${text}<//>`;
-  if (memory && codes.includes("memory_limit")) return offer("Retry with more memory", { memory: exactSize(2 * memory) });
+  if (memory && codes.includes("memory_limit"))
+    return offer("Retry with more memory", { memory: exactSize(2 * memory) });
   if (job.failure?.state === "timed_out" && job.asked.timeout_s)
     return offer("Retry with more time", { timeout: exactDuration(2 * job.asked.timeout_s) });
   return null;
@@ -156,8 +157,11 @@ function Verdict({ job, me }) {
 
 function OnlyTask({ job, query }) {
   const task = useView(`/v1/jobs/${job.id}/tasks`, { limit: FEW_TASKS }).data?.tasks[0];
-  if (!task?.attempt) return null;
+  // The verdict has only the last line of a traceback, or of what an installer said.
+  const error = task?.error.trim().includes("\n") && html`<${Card} title="Error"><pre>${task.error}</pre><//>`;
+  if (!task?.attempt) return error;
   return html`
+    ${error}
     <${TaskCurves} job=${job} task=${task} />
     <${Output} task=${task} query=${query} />
     <${TaskFiles} task=${task} query=${query} />
@@ -182,8 +186,7 @@ function Body({ job, query, me }) {
   const running = useView(job.tasks.running > 0 && `/v1/jobs/${job.id}/tasks`, { state: "running", limit: 100 }).data;
   const outages = (running?.tasks ?? []).map((task) => task.outage).filter(Boolean);
   const single = job.tasks.total === 1;
-  // For a single command, the verdict and the output have said it all.
-  const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && job.kind === "command");
+  const hasFailures = job.tasks.failed + job.tasks.lost > 0 && !(single && kept);
   const large = job.tasks.total > FEW_TASKS;
   return html`
     <${Verdict} job=${job} me=${me} />

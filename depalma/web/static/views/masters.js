@@ -135,7 +135,9 @@ export default function Masters({ me }) {
       <${Card} title="Terms and fail-overs" command="depalmactl events --cluster --kind leader.">
         <${PagedTable} label="Terms" pageRows=${20} columns=${TERMS} rows=${terms} />
       <//>
-      <${Card} title="Snapshots" command="depalmactl events --cluster --kind master.snapshot"><${Marks} marks=${snapshots} /><//>
+      <${Card} title="Snapshots" command="depalmactl events --cluster --kind master.snapshot">
+        <${Marks} marks=${snapshots} />
+      <//>
     </div>
   `;
   return html`

@@ -59,7 +59,8 @@ function Shares({ order, me }) {
   return html`
     <${Card} title="Fair shares" command="depalmactl usage --users">
       <p class="note">
-        At equal priority, the user who has used least goes first. Past use counts half after ${duration(order.half_life_s)}.
+        At equal priority, the user who has used least goes first. Past use counts half after
+        ${` ${duration(order.half_life_s)}.`}
       </p>
       <${PagedTable}
         label="Fair shares"
