@@ -187,6 +187,7 @@ class HostPool:
         self.state = state
         self.offers = hosts
         self.made: dict[int, HostCandidate] = {}  #: by bit
+        self.last_host = ""  #: of the task of a pipeline that was placed last
         self.members = 0
         self.reserved = 0
         self.closed = 0  #: nothing more is queued ahead there
@@ -231,6 +232,11 @@ class HostPool:
     def __bool__(self) -> bool:
         """Returns whether there is room anywhere at all."""
         return bool(self.members or self._ahead)
+
+    @property
+    def with_room(self) -> int:
+        """Returns the bits of the hosts that had room of any kind, and are not closed."""
+        return (self.members | self._ahead) & ~self.closed
 
     @property
     def hosts(self) -> int:
