@@ -18,11 +18,12 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.snapshot import Snapshot, git_facts
+from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
 from depalma.errors import Rejected
 from depalma.files.tree_packing import Found, scan
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
-from depalma.model.jobs import Project
+from depalma.model.jobs import Payload, Project
 from depalma.model.projects import OWN_PACKAGES
 
 #: For so long, the hosts are taken to reach the same servers as before.
@@ -87,9 +88,14 @@ class SentProject:
                 self._send_environment(resolution, entry)
                 files += self._own_packages(resolution.own_packages, entry)
             if request.root or files:
-                source = self._cluster.run(upload_tree(root if request.root else entry.directory, files))
+                source = self._upload("the project", root if request.root else entry.directory, files)
                 self.project = replace(self.project, source=source)
             self._tell_of_secrets(entry)
+
+    def _upload(self, what: str, root: Path, files: list[Found]) -> Payload:
+        with TransferBar(f"sending {what}") as bar:
+            tree: Payload = self._cluster.run(upload_tree(root, files, bar))
+        return tree
 
     # ------------------------------------------------------------ the source
 
@@ -172,7 +178,7 @@ class SentProject:
         files = [Found(name=name, status=os.stat(path), path=os.path.realpath(path)) for name, path in paths.items()]
         self.project = replace(
             self.project,
-            wheels=self._cluster.run(upload_tree(entry.downloads, files)) if files else None,
+            wheels=self._upload("packages", entry.downloads, files) if files else None,
             environment=self._cluster.run(blobs.upload(msgspec.json.encode(resolution.environment))),
             packages_from=_printable(resolution.packages_from),
             package_count=resolution.package_count,

@@ -1,0 +1,223 @@
+"""What runs in a user's directory runs on a real cluster, by every way of submitting."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from depalma import AsyncClient, Client, LocalCluster
+from depalma.ctl.main import cli
+from depalma.errors import HostMismatch
+from tests.support.user_projects import (
+    PASSWORD,
+    PYTHON,
+    commit_all,
+    library,
+    package_index,
+    pyproject,
+    uv,
+    uv_variables,
+    write,
+)
+from tests.system.calm import START_S, STEADY
+
+WAIT_S = 120
+TRAIN = "import apple, sys\nprint(apple.VERSION, open('rate.txt').read(), *sys.argv[1:])\n"
+#: For `eval`, since a function of this module would bring the tests along.
+READ = "__import__('apple').VERSION, __import__('pathlib').Path('rate.txt').read_text()"
+
+
+@pytest.fixture(scope="module")
+def variables(tmp_path_factory) -> Iterator[dict[str, str]]:
+    with package_index(tmp_path_factory.mktemp("index")) as url:
+        yield uv_variables(url, tmp_path_factory.mktemp("cache"))
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster, variables) -> Iterator[LocalCluster]:
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        made = start_cluster(masters=1, agents=1, slots=2, settings=STEADY, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture(autouse=True)
+def root(environment, variables, tmp_path, monkeypatch) -> Path:
+    for name, value in (environment | variables).items():
+        monkeypatch.setenv(name, value)
+    root = write(
+        tmp_path / "lab", {"pyproject.toml": pyproject("lab", "apple<2"), "train.py": TRAIN, "rate.txt": "old"}
+    )
+    monkeypatch.chdir(root)
+    return root
+
+
+def call(line: str, code: int = 0) -> Result:
+    done = CliRunner().invoke(cli, shlex.split(line), catch_exceptions=False)
+    assert done.exit_code == code, done.output
+    return done
+
+
+def output_of(job: str) -> str:
+    call(f"wait --timeout {WAIT_S} {job}")
+    return call(f"logs {job}").stdout.strip()
+
+
+def run(options: str) -> str:
+    return output_of(call(f"submit {options}").stdout.strip())
+
+
+def asked(job: str = "last") -> dict:
+    return json.loads(call(f"show -o json {job}").stdout)["asked"]
+
+
+def test_an_edit_changes_no_queued_job_and_no_environment(root):
+    commit = commit_all(root)
+    first = call("submit --hold --project . -- python train.py").stdout.strip()
+    write(root, {"rate.txt": "new"})
+    second = call("submit --project . train.py")
+    call(f"release {first}")
+
+    assert (output_of(first), output_of("last")) == ("1.0 old", "1.0 new")
+    assert len(second.stderr.splitlines()) == 1
+    assert asked(first)["project"]["environment"] == asked()["project"]["environment"]
+    shown = call("show last").stdout
+    assert f"lab, commit {commit[:12]} with uncommitted changes" in shown
+    assert f"Python {PYTHON}, 1 package from pyproject.toml" in shown
+    assert "left in its scratch" not in shown
+
+    assert run(f"--like {first} --timeout 1h") == "1.0 old"
+    assert (asked()["project"], asked()["timeout_s"]) == (asked(first)["project"], 3600)
+    assert run(f"--like {first} -- python train.py again") == "1.0 old again"
+
+
+def test_a_workspace_and_a_path_dependency_travel_as_source(root, tmp_path):
+    more = "[project.scripts]\nfit = 'lab:main'\n[tool.uv.workspace]\nmembers = ['core']\n"
+    more += "[tool.uv.sources]\ncore = {workspace = true}\ntools = {path = '../tools'}\n"
+    main = (
+        "import core, tools, importlib.metadata as m\ndef main(): print(core.VERSION, tools.VERSION, m.version('lab'))"
+    )
+    write(root, library("lab", "core", "tools", more=more) | {"src/lab/__init__.py": main})
+    write(root / "core", library("core", "apple<2"))
+    write(tmp_path / "tools", library("tools"))
+    uv(root, "lock")
+    assert run("--project . -- fit") == "1.0 1.0 1.0"
+    environment = asked()["project"]["environment"]
+
+    write(tmp_path, {"tools/src/tools/__init__.py": "VERSION = 'edited'"})
+    assert run("--project . -- fit") == "1.0 edited 1.0"
+    assert asked()["project"]["environment"] == environment
+    assert "left in its scratch" not in call("show last").stdout
+    with Client(project=".") as client:
+        assert client.submit(eval, "__import__('tools').VERSION").result(WAIT_S) == "edited"
+
+
+def test_defaults_apply_to_every_command_and_below_the_project(root, monkeypatch):
+    settings = "[tool.depalma]\nproject = true\ntimeout = '2h'\nretries = 1\nenv = {A = 1}\n"
+    graph = "jobs:\n  fit: {command: python train.py $A, retries: 0}\n"
+    write(root, {"pyproject.toml": pyproject("lab", "apple<2") + settings, "graph.yaml": graph, "sub/rate.txt": "sub"})
+
+    assert call("map -k 'python train.py $A {}' ::: x y").stdout == "1.0 old 1 x\n1.0 old 1 y\n"
+    assert run("-f graph.yaml") == "1.0 old 1"
+    assert (asked()["timeout_s"], asked()["retries"]) == (7200, 0)
+    assert re.search("00:00:00 JST", call("cron add yearly @yearly --zone Asia/Tokyo train.py").stderr)
+    assert run("--no-project --timeout 1h --env B=2 'ls; echo $A$B'") == "12"
+    assert asked()["timeout_s"] == 3600
+    with Client() as client:
+        assert client.submit(eval, READ).result(WAIT_S) == ("1.0", "old")
+
+    monkeypatch.chdir("sub")
+    call("submit --wait --input ../rate.txt=given --output out.txt 'python ../train.py $(cat given) > out.txt'")
+    call("result last --output got")
+    assert Path("got/sub/out.txt").read_text() == "1.0 sub old\n"
+    write(root, {"pyproject.toml": "[tool.depalma]\ngpu = 1"})
+    assert "did you mean gpus?" in call("submit -- true", code=2).stderr
+
+
+def test_a_script_with_metadata_needs_no_option(root):
+    head = "#!/usr/bin/env -S uv run --script\n# /// script\n# dependencies = ['apple']\n# ///\n"
+    write(root, {"app.py": f"{head}import apple; print(apple.VERSION)\n".replace("\n", "\r\n").encode("utf-16")})
+    assert run("app.py") == "2.0"
+
+
+def test_a_shared_python_is_used_as_it_is(root):
+    uv(root, "venv", "--python", sys.executable)
+    uv(root, "pip", "install", "--python", ".venv", "apple")
+    assert run("--project . --python .venv/bin/python train.py") == "2.0 old"
+    assert "environment" not in asked()["project"]
+
+
+def test_the_advice_on_a_missing_module_can_be_followed():
+    advice = call("submit --wait --project . -- python -c 'import pie'", code=1).stderr
+    assert "`uv add pie`, or submit with --with pie" in advice
+    call("submit --wait --project . --with pie -- python -c 'import pie'")
+    with Client(project=".") as client:
+        with pytest.raises(ModuleNotFoundError, match=re.escape('packages=["pie"]')):
+            client.submit(exec, "import pie").result(WAIT_S)
+        client.executor(packages=["pie"]).submit(exec, "import pie").result(WAIT_S)
+
+
+def test_the_password_of_an_index_reaches_no_master_and_no_host(cluster, root, tmp_path, monkeypatch):
+    with package_index(tmp_path / "private", private=True) as url:
+        monkeypatch.setenv("UV_DEFAULT_INDEX", url.replace("//", f"//ann:{PASSWORD}@"))
+        write(root, {".env": PASSWORD})
+        assert ".env" in call("submit --hold --project . --with dough -- python -c 'import apple, dough'").stderr
+    call("release last")
+    call("wait last")
+    found = subprocess.run(["grep", "-rls", PASSWORD, cluster.directory], capture_output=True, text=True, check=False)
+    assert found.stdout == ""
+
+
+def test_functions_see_edits_and_not_what_earlier_calls_wrote(root):
+    with Client(project=".") as client:
+        assert client.submit(eval, READ).result(WAIT_S) == ("1.0", "old")
+        write(root, {"rate.txt": "new"})
+        assert list(client.map(eval, [READ]).results()) == [("1.0", "new")]
+
+        spoil = "import os; os.system('echo spoilt > rate.txt; touch model.pt')"
+        with pytest.warns(UserWarning, match=r"model\.pt"):
+            client.submit(exec, spoil).result(WAIT_S)
+        assert list(client.map(eval, [READ] * 8).results()) == [("1.0", "new")] * 8
+
+        nested = f"__import__('depalma').Client().submit(eval, {READ!r}).result()"
+        assert client.submit(eval, nested).result(WAIT_S) == ("1.0", "new")
+        with pytest.raises(HostMismatch, match=r"has Python 3\.20"):
+            client.map(lambda one: one, [1], python="3.20")
+
+
+async def test_the_asynchronous_client_and_its_graphs_take_a_project():
+    async with AsyncClient(project=".") as client:
+        assert await (await client.submit(eval, READ)) == ("1.0", "old")
+        graph = client.graph()
+        graph.command("with", ["python", "train.py"])
+        graph.command("without", ["test", "!", "-e", "train.py"], project=False, after="with")
+        assert (await (await graph.submit())["without"].wait()).state == "succeeded"
+
+
+def test_an_array_with_gaps_names_its_indices():
+    failed = call("submit --wait --array 1,3,7-8 'echo $DEPALMA_TASK_INDEX; test $DEPALMA_TASK_INDEX != 7'", code=1)
+    assert "index 7" in failed.stderr
+    assert [call(f"logs last.{task}").stdout.strip() for task in range(4)] == ["1", "3", "7", "8"]
+    assert "same indices" in call("submit --array 0-3 --after-each last -- true", code=5).stderr
+
+
+def test_an_array_picks_the_arguments_of_a_map_that_run_again():
+    call("map --hold 'echo $DEPALMA_TASK_INDEX {}' ::: a b c d")
+    call("submit --wait --like last --array 1,3")
+    assert [call(f"logs last.{task}").stdout for task in range(2)] == ["1 b\n", "3 d\n"]
+    assert "no task with the index 2" in call("submit --like last --array 2-3", code=5).stderr
+    assert run("--like last --array 3-3") == "3 d"
+
+
+def test_a_job_that_no_host_can_take_gets_a_warning():
+    assert "warning: No host can ever run" in call("submit -q --memory 900T -- true").stderr
