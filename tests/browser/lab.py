@@ -8,12 +8,13 @@ from typing import Any
 
 from depalma import LocalCluster, items
 from tests.browser.driver import call
+from tests.support.directories import write_files
 
 #: With the jobs that `Lab.fill` submits.
 VIEWS = (
     "/", "/jobs", "/jobs/1", "/jobs/2", "/jobs/3/why?memory=100M", "/tasks/1.0", "/tasks/2.0?find=saved", "/queue",
     "/schedules", "/code", "/code/2", "/hosts", "/hosts/h1", "/workstation?host=h1", "/masters", "/time", "/users",
-    "/audit", "/webhooks", "/jobs/5", "/jobs/6",
+    "/audit", "/webhooks", "/jobs/5", "/data",
 )  # fmt: skip
 
 _RENDER = """\
@@ -79,6 +80,8 @@ class Lab:
             for samples in (64, 256):
                 module.write_text(f"SAMPLES = {samples}\n\n\ndef noise():\n    return SAMPLES**-0.5\n")
                 client.add_code(module)
+            for name in ("textures", "drafts"):
+                client.add_data(name, write_files(self.cluster.directory / name, {"wood.png": bytes(9000)}))
         names = _payload(items.pack([b"frame-%04d.exr" % frame for frame in range(frames)]))
         render = {"count": frames, "arguments": names, "outputs": ["*.exr"], "stdin": _payload(_RENDER.encode())}
         self.submit("render-atrium", "sh", "-s", "{}", str(frame_s), tags=["film"], **render)

@@ -357,6 +357,9 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     visit(page, "/schedules")
     act(page, button(page, "Add a schedule"), name="yearly", cron="@yearly", line="echo 'a b'")
     act(page, button(row(page, "yearly"), "Remove"))
+    visit(page, "/data")
+    assert act(page, button(row(page, "drafts"), "Remove")) == "depalmactl data rm drafts"
+    expect(row(page, "drafts")).to_have_count(0)
     visit(page, "/webhooks")
     act(page, button(page, "Add a webhook"), name="second", url=lab.url("m1") + "/second")
     for verb in ("Test", "Replay", "Remove"):

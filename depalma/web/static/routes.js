@@ -21,6 +21,7 @@ const ROUTES = [
   route(/^\/tasks\/(\d+\.\d+)$/, "task"),
   route(/^\/queue$/, "queue"),
   route(/^\/schedules$/, "schedules"),
+  route(/^\/data$/, "data"),
   route(/^\/hosts$/, "hosts"),
   route(/^\/hosts\/([\w.-]+)$/, "host"),
   route(/^\/workstation$/, "workstation"),
@@ -62,6 +63,7 @@ export function menuFor(me) {
     ["Jobs", "/jobs", "jobs"],
     ["Queue", "/queue", "queue"],
     ["Schedules", "/schedules", "calendar"],
+    ["Data sets", "/data", "data"],
     ["Code", "/code", "code"],
   ];
   const machines = [
