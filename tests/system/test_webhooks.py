@@ -183,7 +183,7 @@ def test_a_webhook_from_the_command_line(
     (row,) = value("webhook", "ls")
     assert (row["last"], row["delivered"], row["waiting"], row["error"]) == (4, 4, 0, "")
     assert receiver.secret not in ctl("webhook", "ls", "-o", "json").stdout + ctl("webhook", "show", "ci").stdout
-    assert "3 ids from 2 on" in ctl("webhook", "replay", "ci", "--from", "2").stderr
+    assert "sending 3 events, starting with id 2" in ctl("webhook", "replay", "ci", "--from", "2").stderr
     assert "from: 9 given; allowed: 1 to " in ctl("webhook", "replay", "ci", "--from", "9", "--skip", code=5).stderr
     former, receiver.secret = receiver.secret, ctl("webhook", "set", "ci", "--new-secret").stdout.strip()
     assert receiver.secret != former
