@@ -132,7 +132,7 @@ def test_reported_numbers_and_bars_are_shown(terminal: Terminal, client: Client,
     assert re.search(r"LOSS.*\n.* 40% .* 0.5\b.*\n.* 0.25\b", terminal.run(f"show {job.id}"))
     assert ctl("show", str(job.id), "--sort", "loss", "-o", "name").stdout.split() == [f"{job.id}.1", f"{job.id}.0"]
     assert "loss" in ctl("show", str(job.id), "--sort", "los", code=None).stderr
-    assert "loss=0.25" in ctl("show", f"{job.id}.1").stdout
+    assert "  loss=0.25\n" in ctl("show", f"{job.id}.1").stdout
     assert ctl("jobs").stdout.split()[:8] == ["ID", "STATE", "NAME", "USER", "TASKS", "SUBMITTED", "TIME", "EXIT"]
 
 

@@ -30,6 +30,7 @@ from depalma.ctl.render.job_details import (
     command_to_paste,
     progress_lines,
     reported_number,
+    reported_values,
     storage_lines,
     use_lines,
 )
@@ -200,7 +201,7 @@ def _show_reported_numbers(session: CliSession, job: int, sort: str | None, limi
 def _reported_columns(tasks: Sequence[Row], first: str = "") -> list[Column]:
     """Returns a column for the progress, and one for each number that any of the tasks has reported."""
     reports = [task["progress"] for task in tasks if task.get("progress")]
-    names = list(dict.fromkeys(name for each in reports for name in each.get("values", ())))
+    names = list(dict.fromkeys(name for task in tasks for name in reported_values(task)))
     names.sort(key=lambda name: name != first)
     columns = [
         Column(clean(name).upper(), partial(reported_number, name), right=True, optional=name != names[0])

@@ -127,18 +127,20 @@ def progress_lines(view: Row) -> Lines:
 
 def reported_numbers(view: Row) -> str:
     """Returns `loss=0.31, epoch=4`."""
-    return listed(f"{name}={reported_number(name, view)}" for name in _values(view))
+    return listed(f"{name}={reported_number(name, view)}" for name in reported_values(view))
 
 
 def reported_number(name: str, view: Row) -> str | None:
     """Returns the last value of one number, or None if the task has not reported it."""
-    if name not in _values(view):
+    if name not in reported_values(view):
         return None
-    value = _values(view)[name]
+    value = reported_values(view)[name]
     if value is None:  # JSON has neither NaN nor infinity
         return "nan"
     return f"{value:.0f}" if value == int(value) and abs(value) < 1e12 else f"{value:.5g}"
 
 
-def _values(view: Row) -> Row:
-    return (view.get("progress") or {}).get("values") or {}
+def reported_values(view: Row) -> Row:
+    """Returns the last numbers of a task, except `progress`, which is drawn as a bar."""
+    values = (view.get("progress") or {}).get("values") or {}
+    return {name: value for name, value in values.items() if name != "progress"}
