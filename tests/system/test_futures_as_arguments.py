@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import subprocess
 import sys
 import time
@@ -172,6 +173,27 @@ def test_a_value_brings_its_classes_to_the_next_task(environment: dict[str, str]
         check=False,
     )
     assert done.stdout == "[True, 4]\n[True, 4]\n", done.stderr
+
+
+def test_the_program_of_the_manual(environment: dict[str, str]) -> None:
+    page = (Path(__file__).parents[2] / "docs/python/futures.md").read_text()
+    script = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
+    printed = subprocess.check_output([sys.executable, "-c", script], env=environment, text=True, timeout=120)
+    assert printed.splitlines() == re.findall(r"print\(.*  # (.*)", script)
+
+
+def test_a_user_gets_no_result_that_they_may_not_read(fresh_cluster: Callable[..., LocalCluster]) -> None:
+    cluster = fresh_cluster(masters=1, agents=1, settings={"others": "list"})
+    with cluster.client() as admin:
+        tokens = [admin.post("/v1/users", {"name": name})["token"] for name in ("ann", "bob")]
+    with Client(cluster.masters, token=tokens[0]) as ann, Client(cluster.masters, token=tokens[1]) as bob:
+        private = ann.executor(durable=False).submit(bytes, 100_000)
+        assert ann.submit(len, private).result(WAIT_S) == 100_000
+        executor = bob.executor()
+        executor.submit(abs, 1).result(WAIT_S)
+        for submit in (bob.submit, executor.submit):
+            with pytest.raises(Rejected, match=f"job {private.job_id} is not yours"):
+                submit(len, private).result(WAIT_S)
 
 
 def test_a_pipeline_goes_on_without_its_client_and_its_leader(fresh_cluster: Callable[..., LocalCluster]) -> None:

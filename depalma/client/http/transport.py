@@ -16,7 +16,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from depalma import __version__
 from depalma.client.credentials import expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
@@ -245,7 +244,7 @@ class Exchange:
         """What to send with the next attempt."""
         request = self.request
         headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
-        headers.append(("User-Agent", f"depalma/{__version__}"))  # masters take a client without it for an old one
+        headers.append(("User-Agent", "depalma"))  # masters take a client without it for an old one
         if request.content_type:
             headers.append(("Content-Type", request.content_type))
         if request.key:
