@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import platform
 import statistics
 import subprocess
 import sys
@@ -47,6 +48,7 @@ def cold_start(packages: list[str], scratch: Path) -> None:
     python = f"3.{sys.version_info.minor}"
     lines = ["[project]", 'name = "lab"', 'version = "1"', f'requires-python = "=={python}.*"']
     Path("pyproject.toml").write_text("\n".join([*lines, f"dependencies = {json.dumps(packages)}"]))
+    Path(".python-version").write_text(platform.python_version())  # Builds of Python differ in speed.
     seconds(uv_program(), "lock", "-q", "--python", sys.executable)
 
     def sync(cache: str) -> float:

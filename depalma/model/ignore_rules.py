@@ -112,6 +112,8 @@ class _Pattern:
                 return False
         if self._depth not in (None, path.count("/")) or not fnmatch.fnmatchcase(name, self.name_glob):
             return False
+        if self._body == self.name_glob:  # such as `*.py`
+            return True
         matcher = _matcher(self._body)
         return matcher is not None and matcher(path.replace("\n", "\0"))
 

@@ -24,7 +24,9 @@ def choose_python(asked: str, directories: Sequence[Path], requires: object, wat
         allowed = SpecifierSet(str(requires or ""))
     except InvalidSpecifier:
         raise ProjectError(f'requires-python is {requires!r}, but must be like ">=3.12"') from None
-    fitting = [minor for minor in _MINOR_VERSIONS if any(f"3.{minor}.{patch}" in allowed for patch in range(40))]
+    # If any patch release of a version fits, then the first, the last, or one that the text names does.
+    patches = {"0", "99", *re.findall(r"3\.[0-9]+\.([0-9]+)", str(allowed))}
+    fitting = [minor for minor in _MINOR_VERSIONS if any(f"3.{minor}.{patch}" in allowed for patch in patches)]
     if not fitting:
         raise ProjectError(f"requires-python is {requires!r}, which no Python from 3.{_MINOR_VERSIONS[0]} on fits")
 

@@ -14,8 +14,8 @@ from depalma.ctl.spec.command_words import Command, job_spec
 def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | None, *, upload: bool) -> dict[str, Any]:
     """Returns the fields of the specification that the options, and a new command, change. Errors: click.UsageError."""
     options = ctx.params
-    if "asked" not in job and not job.get("archived"):
-        raise click.UsageError("--like needs Depalma 0.4 on the masters, and a job that they still keep", ctx)
+    if "asked" not in job:
+        raise click.UsageError("this job cannot be copied: it is archived, or the masters are older than 0.4", ctx)
     project = (job.get("asked") or {}).get("project")
     if project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
@@ -25,8 +25,8 @@ def changes_of(ctx: click.Context, job: Mapping[str, Any], command: Command | No
         del changes["kind"], changes["argv"]
         if not options["name"]:
             del changes["name"]
-    if options["array"]:
-        changes.setdefault("indices", [])
+    if options["memory"]:
+        changes.setdefault("memory_max_bytes", 0)  # One size replaces a range.
     if options["in_scratch"]:
         changes["cwd"] = ""
     if options["no_project"]:
