@@ -16,13 +16,13 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-import depalma
 from depalma.client.project.request import ProjectError, ProjectRequest, parse_toml
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
 from depalma.model.projects import Environment
 
+_FORMAT = 1  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 _UNUSED_S = 30 * 86400
 _HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and time.
 
@@ -135,7 +135,7 @@ class CacheEntry:
 def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
     """Yields the entry of a request. Other submissions of it wait meanwhile, and then find the work done."""
     variables = sorted(item for item in os.environ.items() if item[0].startswith(("UV_", "CONDA_OVERRIDE_")))
-    key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], depalma.__version__))
+    key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
     with ExitStack() as stack:
         try:
