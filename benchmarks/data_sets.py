@@ -93,7 +93,7 @@ def measure(label: str, size_bytes: int, write: Callable[..., None]) -> None:
             peaks.append(usage.ru_maxrss * 1024)
 
         def run_task() -> None:
-            client.command(["test", "-d", "measured"], data=["measured"]).result()
+            list(client.command(["test", "-d", "measured"], data=["measured"]).results())
 
         write(source, changing=False)
         added, first_task, next_task = cost_of(add), cost_of(run_task), cost_of(run_task)

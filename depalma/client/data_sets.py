@@ -43,6 +43,8 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
 
 def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
     """Returns the newest version, if there is one. A bad or foreign name is refused here, before a long upload."""
+    if not name:
+        raise Rejected("name: none given; allowed: letters, digits, '.', '_', '-'", code="bad_field")
     try:
         return (yield from typed(f"/v1/data/{segment(name)}?intent=add", DataSetView))
     except Rejected as error:

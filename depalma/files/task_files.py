@@ -7,7 +7,6 @@ only if they stay inside the tree, so that nothing from outside it is sent by mi
 from __future__ import annotations
 
 import fnmatch
-import hashlib
 import os
 import re
 import stat
@@ -15,7 +14,7 @@ import tarfile
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
-from typing import IO, Any, NamedTuple
+from typing import IO, NamedTuple
 
 from depalma import archive
 from depalma.archive import ArchiveError, Limits
@@ -25,8 +24,7 @@ from depalma.model.names import normalised
 
 #: Only the disks limit the files of a task. The ratio is beyond what gzip can reach.
 LIMITS = Limits(size_bytes=1 << 60, members=1 << 40, ratio=2000, plain=False)
-#: Packed inputs of a job: whoever submits holds them in memory.
-INPUT_BYTES = 1024**3
+#: Only a larger file is compared with the size of its disk.
 _UNSUSPICIOUS_BYTES = 4 * 1024**3
 _WILDCARDS = frozenset("*?[")
 
@@ -47,35 +45,6 @@ class Aliased(NamedTuple):
 Source = Path | Link | Aliased
 #: A path in the archive, and what is there.
 Member = tuple[str, Source]
-
-
-class _Hashed:
-    """A file that knows the SHA-256 of what was written."""
-
-    def __init__(self, file: IO[bytes], limit_bytes: int) -> None:
-        self._file = file
-        self._limit_bytes = limit_bytes
-        self.sha = hashlib.sha256()
-        self.size_bytes = 0
-
-    def write(self, data: Any) -> int:
-        self.size_bytes += len(data)
-        if self.size_bytes > self._limit_bytes:
-            raise ArchiveError(f"packed, the files have more than {self._limit_bytes} bytes")
-        self.sha.update(data)
-        return self._file.write(data)
-
-    def flush(self) -> None:
-        self._file.flush()
-
-
-def pack(
-    members: Iterable[Member], target: IO[bytes], limit_bytes: int, within: str = "", *, as_checkpoint: bool = False
-) -> tuple[str, int]:
-    """Does the same as `write_archive`; returns its SHA-256 and size."""
-    out = _Hashed(target, limit_bytes)
-    write_archive(members, out, within, as_checkpoint=as_checkpoint)  # type: ignore[arg-type]
-    return out.sha.hexdigest(), out.size_bytes
 
 
 def write_archive(
@@ -140,7 +109,7 @@ def _add_opened(packed: GzipBlocks, info: tarfile.TarInfo, fd: int) -> None:
     if status.st_size > _UNSUSPICIOUS_BYTES and hasattr(os, "fstatvfs"):
         disk = os.fstatvfs(fd)
         if 0 < disk.f_blocks * disk.f_frsize < status.st_size:  # reading its holes could take days
-            raise ArchiveError(f"{info.name!r}: it is a sparse file of more bytes than its whole disk has")
+            raise ArchiveError(f"{info.name!r}: this sparse file is too large: it has more bytes than its whole disk")
     info.size = left_bytes = status.st_size
     packed.write(info.tobuf(tarfile.PAX_FORMAT))
     if info.size >= BLOCK_BYTES:

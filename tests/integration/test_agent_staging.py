@@ -43,8 +43,8 @@ def inputs(leader: FakeLeader, directory: Path, **files: str) -> Payload:
     for name, text in files.items():
         (directory / name).write_text(text)
     target = io.BytesIO()
-    _, size_bytes = task_files.pack(task_files.input_members([directory / name for name in files]), target, 1 << 30)
-    return Payload(digest=leader.put(target.getvalue()), size_bytes=size_bytes)
+    task_files.write_archive(task_files.input_members([directory / name for name in files]), target)
+    return Payload(digest=leader.put(target.getvalue()), size_bytes=target.tell())
 
 
 def outputs(leader: FakeLeader, report: Report, directory: Path) -> dict[str, str]:

@@ -14,6 +14,7 @@ import pytest
 from depalma import archive
 from depalma.archive import ArchiveError
 from depalma.files import task_files
+from depalma.files.chunking import manifest_of
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +28,7 @@ def project(tmp_path, monkeypatch):
 
 def packed(members) -> bytes:
     target = io.BytesIO()
-    task_files.pack(members, target, 1 << 30)
+    task_files.write_archive(members, target)
     return target.getvalue()
 
 
@@ -123,3 +124,18 @@ def test_no_archive_of_links_and_second_names_leads_out_of_its_directory(tmp_pat
         assert os.listdir(target.parent) == ["files"]
         assert all(Path(os.path.realpath(found)).is_relative_to(target) for found in target.rglob("*"))
     assert accepted > 100
+
+
+def test_an_unchanged_large_file_keeps_its_chunks_and_only_text_is_compressed(tmp_path: Path) -> None:
+    weights = random.Random(1).randbytes(8 << 20)
+    (tmp_path / "weights").write_bytes(weights)
+    archives = []
+    for lines in (1, 300_000):
+        (tmp_path / "log").write_text("loss 0.5\n" * lines)
+        archives.append(packed(task_files.input_members([tmp_path / "log", tmp_path / "weights"])))
+    known = {chunk.hash for chunk in manifest_of(archives[0])}
+
+    assert sum(chunk.size_bytes for chunk in manifest_of(archives[1]) if chunk.hash not in known) < 2 << 20
+    assert len(archives[1]) < 1.01 * len(weights)
+    with tarfile.open(fileobj=io.BytesIO(archives[1])) as ordinary:
+        assert ordinary.extractfile("weights").read() == weights

@@ -3,6 +3,7 @@
 ```
 staged/JOB.TASK.ATTEMPT         its inputs, unpacked; becomes its scratch directory
 staged/JOB.TASK.ATTEMPT.done    its scratch directory after it has ended, unless it is empty
+staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store has taken it
 ```
 """
 
@@ -25,7 +26,7 @@ from depalma.agent.files import leftover_files
 from depalma.agent.files.agent_directory import remove_tree
 from depalma.archive import ArchiveError
 from depalma.files import merging, task_files
-from depalma.model import AttemptRef, Payload
+from depalma.model import AttemptRef
 from depalma.model.working_directory import DirectoryReport
 
 #: The input with the script of a job, which is always at the top of the scratch directory.
@@ -65,15 +66,10 @@ class StagingDirectory:
         self._outputs: dict[AttemptRef, set[tuple[str, int, int]]] = {}  #: likewise, of outputs not yet stored
         self._with_source: set[AttemptRef] = set()
         self.kept_bytes = 0  #: of all files that attempts have left
-        self._out = root / "blobs" / "out"
         self._limit_bytes = limit_bytes
         if not in_use:  # by the commands of an earlier agent
             remove_tree(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
-
-    def place(self, archive: Path, ref: AttemptRef) -> None:
-        """Unpacks the inputs of an attempt. Errors: ArchiveError, OSError."""
-        self.place_files(InputFiles(inputs=archive), ref)
 
     def place_files(self, files: InputFiles, ref: AttemptRef) -> None:
         """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError."""
@@ -122,25 +118,6 @@ class StagingDirectory:
     def ended(self, ref: AttemptRef) -> Path:
         """Returns the scratch directory of an attempt that has ended."""
         return self._root / f"{name_of(ref)}.done"
-
-    def collect(self, ref: AttemptRef, globs: tuple[str, ...]) -> Payload | None:
-        """Packs the outputs of an attempt, to be uploaded; None if nothing matches. Errors: ArchiveError, OSError."""
-        directory = self.ended(ref)
-        directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
-        part = self._out / f"{name_of(ref)}.part"
-        try:
-            members = task_files.output_members(directory, globs, self._scratch)
-            if not members:
-                return None
-            with open(part, "wb") as file:
-                digest, size_bytes = task_files.pack(members, file, self._limit_bytes, os.path.realpath(directory))
-            os.rename(part, self._out / digest)
-            self._elsewhere.setdefault(ref, set()).update(
-                _version(name, os.lstat(directory / name)) for name, _ in members
-            )
-            return Payload(digest=digest, size_bytes=size_bytes)
-        finally:
-            part.unlink(missing_ok=True)
 
     def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...], *, any_size: bool = True) -> Path | None:
         """Returns a new archive of an attempt's outputs; None if nothing matches. Errors: ArchiveError, OSError.

@@ -91,10 +91,6 @@ class HostTrees:
                 self._discard(path)
         blobs.count_in_budget(self._in_budget)
 
-    async def close(self) -> None:
-        """Ends all fetching."""
-        await self._tasks.close()
-
     async def have(self, digest: str, user: str, name: str = "") -> Path:
         """Returns the read-only directory of a tree, built with the help of the last one of this `name`.
 
@@ -152,7 +148,7 @@ class HostTrees:
                 for suffix in ("", *reversed(_SUFFIXES)):
                     os.rename(f"{building}{suffix}", f"{directory}{suffix}")
             finally:
-                self._discard_tree(building)
+                self._discard_tree(building)  # if the agent stops, this also makes the thread fail at once
         self._held[directory] = _Held(directory, record, time.time())
         self._blobs.spare(digest)
 

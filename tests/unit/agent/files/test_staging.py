@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 from depalma import archive
-from depalma.agent.files.staging import StagingDirectory
+from depalma.agent.files.staging import InputFiles, OutputsOfJob, StagingDirectory
 from depalma.files import task_files
+from depalma.model.working_directory import DirectoryReport
+from tests.support.directories import contents_of, write_files
 
 
 def test_sweep_takes_what_belongs_to_no_attempt(tmp_path: Path) -> None:
@@ -29,7 +31,7 @@ def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: 
     (tmp_path / "a").write_text("alpha")
     packed = tmp_path / "archive"
     with packed.open("wb") as file:
-        task_files.pack([("a", tmp_path / "a"), ("b", tmp_path / "a")], file, 1 << 20)
+        task_files.write_archive([("a", tmp_path / "a"), ("b", tmp_path / "a")], file)
     reached, go_on = threading.Event(), threading.Event()
     write = archive._write
 
@@ -39,7 +41,7 @@ def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: 
         assert go_on.wait(30.0)
 
     monkeypatch.setattr(archive, "_write", slow)
-    unpacking = threading.Thread(target=stage.place, args=(packed, (1, 0, 1)))
+    unpacking = threading.Thread(target=stage.place_files, args=(InputFiles(inputs=packed), (1, 0, 1)))
     unpacking.start()
     try:
         assert reached.wait(30.0)
@@ -49,3 +51,42 @@ def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: 
         unpacking.join()
 
     assert sorted(path.name for path in (tmp_path / "staged" / "1.0.1").iterdir()) == ["a", "b"]
+
+
+def archive_of(directory: Path, files: dict[str, bytes]) -> Path:
+    packed = directory.with_suffix(".tgz")
+    with packed.open("wb") as file:
+        task_files.write_archive(task_files.input_members(list(write_files(directory, files).iterdir())), file)
+    return packed
+
+
+def test_inputs_replace_what_a_project_has_and_follow_none_of_its_links(tmp_path: Path) -> None:
+    source = write_files(tmp_path / "source", {"app/a": b"old", "app/kept": b"1", "app/images/README": b""})
+    (source / "app/out").symlink_to(write_files(tmp_path / "elsewhere", {}))
+    files = InputFiles(
+        source=source,
+        start_in="app",
+        inputs=archive_of(tmp_path / "inputs", {"a": b"new", ".depalma/start": b"2"}),
+        job_outputs=[OutputsOfJob(7, archive_of(tmp_path / "outputs", {"b": b"3"}), "out")],
+        data_sets={"images": tmp_path / "tree"},
+    )
+
+    StagingDirectory(tmp_path, 1000).place_files(files, (1, 0, 1))
+
+    assert {name: found for name, found in contents_of(tmp_path / "staged/1.0.1").items() if found} == {
+        ".depalma/start": (b"2", False),
+        "app/a": (b"new", False),
+        "app/kept": (b"1", False),
+        "app/out/b": (b"3", False),
+        "app/images": str(tmp_path / "tree"),
+    }
+    assert contents_of(tmp_path / "elsewhere") == {}
+
+
+def test_outputs_that_the_cluster_has_not_stored_stay_on_the_host(tmp_path: Path) -> None:
+    stage = StagingDirectory(tmp_path, 1000)
+    write_files(stage.ended((1, 0, 1)), {"model": b"two days of work"})
+
+    stage.pack_outputs((1, 0, 1), ("model",))
+
+    assert stage.keep_rest((1, 0, 1), DirectoryReport()).names == ("model",)

@@ -29,7 +29,7 @@ def collect(done: Path, *globs: str) -> None:
     stage = StagingDirectory(aside.parent, 1 << 20)  # which begins empty
     aside.rename(done)
     try:
-        stage.collect((1, 0, 1), globs)
+        stage.pack_outputs((1, 0, 1), globs)
     finally:
         stage.keep_rest((1, 0, 1), DirectoryReport())
 
