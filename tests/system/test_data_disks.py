@@ -24,7 +24,7 @@ noise = random.Random(2).randbytes
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
     settings = {**STEADY, "host_data_bytes": 10 * MIB, "blob_grace_s": 60, "history_jobs": 1}
-    with start_cluster(masters=1, agents=2, slots=2, settings=settings, start_s=START_S) as made:
+    with start_cluster(masters=1, agents=3, slots=2, settings=settings, start_s=START_S) as made:
         with made.client() as client:
             wait_until(lambda: client._run(blobs.takes_chunks()))
         yield made
@@ -67,11 +67,12 @@ def check_on_host(client: Client, source: Path, **options: Any) -> None:
     list(client.command(["diff", "-r", str(source), source.name], data=source.name, **options).wait(60).results())
 
 
-def test_a_host_whose_disk_is_full_gives_the_task_to_another(
+def test_hosts_whose_disks_are_full_give_the_task_to_another(
     cluster: LocalCluster, client: Client, tmp_path: Path, mount_small_disk: Call, wait_until: Call
 ) -> None:
-    mount_small_disk(cluster.directory / "h2/trees")
-    client.set_host("h2", labels={"disk": "small"})
+    for host in ("h2", "h3"):
+        mount_small_disk(cluster.directory / host / "trees")
+        client.set_host(host, labels={"disk": "small"})
 
     check_on_host(client, add(client, "big", tmp_path, 3 * MIB), prefer=["disk=small"])
 
@@ -136,7 +137,7 @@ def test_disk_use_returns_when_data_sets_are_removed_and_their_jobs_forgotten(
     listed = add(client, "listed", tmp_path, 10_000)
     client.command(["true"]).wait(60)  # the one finished job that is kept
 
-    machines = [cluster.directory / name for name in ("m1", "h1", "h2")]
+    machines = [cluster.directory / name for name in ("m1", "h1", "h2", "h3")]
     wait_until(lambda: [stored_bytes(machine) for machine in machines], lambda used: sum(used) < MIB, timeout_s=240)
 
     held.release()

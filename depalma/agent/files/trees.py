@@ -14,8 +14,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
+import shutil
 import time
 import zlib
 from collections.abc import Callable, Iterator
@@ -147,6 +149,10 @@ class HostTrees:
                 self._discard_tree(directory)
                 for suffix in ("", *reversed(_SUFFIXES)):
                     os.rename(f"{building}{suffix}", f"{directory}{suffix}")
+            except OSError as error:
+                if error.errno == errno.ENOSPC:  # fewer files were equal than hoped, so the next try needs more room
+                    self._blobs.cache.evict(room_bytes=manifest.size_bytes)
+                raise
             finally:
                 self._discard_tree(building)  # if the agent stops, this also makes the thread fail at once
         self._held[directory] = _Held(directory, record, time.time())
@@ -239,6 +245,7 @@ def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier:
     with blob.open("rb") as file:
 
         def copy(numbers: range | list[int]) -> None:
+            _check_room(directory.parent, manifest.size_of(numbers))
             for number in numbers:
                 chunk = manifest[number]
                 data = os.pread(file.fileno(), chunk.size_bytes, chunk.offset)
@@ -255,6 +262,13 @@ def _unpack(blob: Path, manifest: Manifest, directory: Path, name: str, earlier:
     record = _Record(name, boot_id(), signature, disk_bytes + manifest.size_of(unpacked.tree.index))
     Path(f"{directory}.json").write_bytes(msgspec.json.encode(record))
     return record
+
+
+def _check_room(directory: Path, size_bytes: int) -> None:
+    """Fails early, since filling the disk at each try would harm other tasks and the owner. Errors: OSError."""
+    free_bytes = shutil.disk_usage(directory).free
+    if size_bytes > free_bytes:
+        raise OSError(errno.ENOSPC, f"No space left to unpack {size_bytes:,} bytes: {free_bytes:,} are free")
 
 
 def _opened(directory: Path) -> UnpackedTree:
