@@ -50,6 +50,8 @@ def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
     except Rejected as error:
         if error.code == "unknown_data":
             return None
+        if error.code == "not_found":
+            raise Rejected("data sets need masters of Depalma 0.4 or later", code="old_masters") from error
         raise
 
 

@@ -21,11 +21,10 @@ from itertools import groupby
 from typing import Annotated, Literal, NamedTuple
 
 import msgspec
-from blake3 import blake3
 from msgspec import Meta, Struct
 
 from depalma.archive import ArchiveError, name_problem
-from depalma.model.manifests import Chunk, Manifest
+from depalma.model.manifests import Chunk, Manifest, chunk_hash
 
 #: Smaller files are packed, since a chunk of their own would cost more than 1 % of their size in each manifest.
 LARGE_BYTES = 4096
@@ -89,7 +88,7 @@ class Member(NamedTuple):
 
 def fingerprint_of(chunk_hashes: Iterable[bytes]) -> bytes:
     """Returns what identifies the contents of a file. A small file counts as one chunk."""
-    return blake3(b"".join(chunk_hashes)).digest(length=20)
+    return chunk_hash(b"".join(chunk_hashes))[:20]
 
 
 class Tree:

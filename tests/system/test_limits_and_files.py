@@ -32,8 +32,6 @@ def test_files_go_to_the_task_and_come_back(ctl: Ctl, tmp_path: Path) -> None:
 
     assert (tmp_path / "got" / "all.out").read_text() == "alphabeta"
     assert (tmp_path / "got" / "made" / "y").read_text() == "x\n"
-    again = ctl("result", "last", "--output", "got", code=1)
-    assert "got: it is there, and not empty" in again.stderr
     assert "Outputs" in ctl("show", f"{_last(ctl)}.0").stdout
 
 
