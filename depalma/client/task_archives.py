@@ -8,11 +8,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
 
+import msgspec
+
 from depalma.archive import ArchiveError
 from depalma.client import blobs
 from depalma.client.api_call import ApiCall
-from depalma.client.calls import typed
-from depalma.client.http.transport import segment
+from depalma.client.http.transport import Request, segment
 from depalma.client.transfer_bar import TransferBar
 from depalma.errors import Rejected
 from depalma.files import task_files
@@ -51,7 +52,7 @@ def upload_inputs(packed: IO[bytes], progress: bool | None = None) -> ApiCall[Pa
 
 def fetch_outputs(task: str, directory: str | os.PathLike[str] | None) -> ApiCall[Path]:
     """Fetches the output files of a task. Errors: those of `fetch_archive`; Rejected (unknown_task, no_outputs)."""
-    view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
+    view = yield from _view_of(task)
     if view.outputs is None:
         hint = f"; for those that it left on its host: depalmactl result {task} --output DIR" if view.left_files else ""
         raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
@@ -60,11 +61,16 @@ def fetch_outputs(task: str, directory: str | os.PathLike[str] | None) -> ApiCal
 
 def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None) -> ApiCall[Path]:
     """Fetches the newest checkpoint of a task. Errors: those of `fetch_archive`; Rejected (no_checkpoint)."""
-    view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
+    view = yield from _view_of(task)
     if view.checkpoint is None:
         raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
     archive = Payload(digest=view.checkpoint.digest, size_bytes=view.checkpoint.size_bytes)
     return (yield from fetch_archive(archive, directory))
+
+
+def _view_of(task: str) -> ApiCall[TaskView]:
+    answer = yield Request("GET", f"/v1/tasks/{segment(task)}")
+    return msgspec.json.decode(answer.body, type=TaskView)
 
 
 def fetch_archive(
