@@ -16,7 +16,7 @@ from depalma.model.views import Asked
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import current_use, time_left_s
-from depalma.state.queries.verdict import Verdict, verdict_of
+from depalma.state.queries.verdict import Verdict, is_fetching_data, verdict_of
 
 
 async def with_details(api: Api, request: web.Request, job: Job, view: JobView) -> JobView:
@@ -28,7 +28,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         command_line=shlex.join(shown_argv(spec)) or view.command,
         uses=current_use(state, job),
         time_left_s=time_left_s(state, job, now()),
-        verdict=(await find_verdict(api, job)).line if job.queued else "",
+        verdict=(await find_verdict(api, job)).line if job.queued or is_fetching_data(job) else "",
         after=dependencies_of(spec),
         dependents=await in_slices(request.app[CACHES].dependents.of(state, job.id)),
     )

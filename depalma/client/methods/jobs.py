@@ -272,11 +272,6 @@ class JobHandleMethods:
     def _latest_view(self) -> ApiCall[JobView]:
         return (yield from calls.job(self.id))
 
-    def _checkpoint_files(self, index: int | None) -> ApiCall[bytes]:
-        if index is None:
-            index, _ = yield from self._indices()
-        return (yield from calls.checkpoint_files(f"{self.id}.{index}"))
-
     def _indices(self) -> ApiCall[tuple[int, int | None]]:
         """Returns the first index and the number of tasks (None: more may be added)."""
         if self._count is None:
