@@ -226,7 +226,7 @@ async def test_a_worker_answers_neither_for_others_nor_with_a_path(host: Host) -
 
 async def test_files_large_values_and_limits_work_as_outside(host: Host) -> None:
     packed = io.BytesIO()
-    task_files.pack([("table", host.home / "data/table")], packed, 10_000)
+    task_files.write_archive([("table", host.home / "data/table")], packed)
     inputs = Payload(digest=host.leader.put(packed.getvalue()), size_bytes=packed.tell())
     script, files = "umask 077; mkdir out && cp table out/ && rm $(mktemp)", {"inputs": inputs, "outputs": ("out",)}
     for job in ((shell(script, **files),), call("subprocess:check_call", ["sh", "-c", script], **files)):

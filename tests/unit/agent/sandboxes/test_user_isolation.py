@@ -96,7 +96,7 @@ def test_a_directory_that_becomes_a_link_while_outputs_are_packed_is_refused(tmp
     (scratch / "out").rename(tmp_path / "secrets")
     (scratch / "out").symlink_to(tmp_path / "secrets")
     with pytest.raises(ArchiveError, match="not in the scratch directory"):
-        task_files.pack(members, io.BytesIO(), 1000, str(scratch))
+        task_files.write_archive(members, io.BytesIO(), str(scratch))
 
 
 @pytest.mark.parametrize("setting", ["run_as: root", "shared_folders: [data]"])
