@@ -196,9 +196,17 @@ class FailureReview:
         if cause is UNPREPARED:  # its other tasks need the same
             earlier = self.attribution.record_of(job).on[name].streak - 1
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, earlier), cause.words)
+            self._try_other_hosts(job, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0)
         elif is_retried and not job.queued and any(host.used < host.slots for host in self._others(job, name)):
             self.pauses.keep_away(job.id, name, now + _pause_s(TASK_PAUSE, report.attempt) + 1.0, cause.words)
         return ""
+
+    def _try_other_hosts(self, job: Job, name: str, until_s: float) -> None:
+        """Keeps a job from the hosts that could not prepare it, if it has not failed on all: disks differ in size."""
+        failed_on = {host for host, tally in self.attribution.record_of(job).on.items() if tally.streak}
+        if any(host.name not in failed_on for host in self._others(job, name)):
+            for host in failed_on:
+                self.pauses.keep_away(job.id, host, until_s, UNPREPARED.words)
 
     def _keep_away(self, session: AgentSession, job: Job, cause: Cause) -> None:
         """Keeps a job from a host, for longer each time, and takes back what waits there."""
