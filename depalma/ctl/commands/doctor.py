@@ -43,7 +43,7 @@ _LOOPBACK = ("127.0.0.1", "localhost", "::1")
 def doctor(session: CliSession) -> None:
     """Check the context, every master, the token, the leader, versions, clocks, hosts, their accounts, code and data.
 
-    Each line is ok, warn or fail, and says what to do. Exit code 1 when one is fail.
+    Each line is ok, warn or fail, and says what to do. The exit code is 1 if a check fails.
     """
     found = list(_findings(session))
     rows = [finding._asdict() for finding in found]

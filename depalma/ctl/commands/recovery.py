@@ -30,10 +30,10 @@ from depalma.ctl.session import CliSession
 def replace(
     session: CliSession, /, lost: tuple[str, ...], file: Path, ssh_config: Path | None, no_autostart: bool, **rest: Any
 ) -> None:
-    """Replace lost masters while the others go on; nothing that was acknowledged is lost.
+    """Replace lost masters while the others keep working. No acknowledged write is lost.
 
     For another machine, first put it into the cluster file in place of the lost one, under a new id. With the file
-    unchanged, the master begins anew where it was, and a damaged log is moved aside. This makes the certificate,
+    unchanged, the master starts empty where it was, and a damaged log is moved aside. This makes the certificate,
     installs and starts the master over ssh, and waits until it has caught up.
     """
     from depalma.backup.master_replacement import issue_certificates, replace_masters
@@ -57,8 +57,10 @@ def replace(
     help="The cluster file, with any masters. If it is lost too, that of the backup is written there.",
 )  # fmt: skip
 @SSH_CONFIG
-@click.option("--force", is_flag=True, help="Also if masters still run, or have a state; that is moved aside.")
-@click.option("--revoke-tokens", is_flag=True, help="Revoke all personal tokens, as the copy may know revoked ones.")
+@click.option("--force", is_flag=True, help="Do it even if masters still run or have data. Their data is moved aside.")
+@click.option(
+    "--revoke-tokens", is_flag=True, help="Revoke all personal tokens, because the backup may have revoked ones."
+)
 @click.pass_context
 def restore(
     context: click.Context, /, copy: Path, file: Path, force: bool, revoke_tokens: bool, no_autostart: bool, **rest: Any
