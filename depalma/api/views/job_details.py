@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
+from contextlib import suppress
+from functools import lru_cache
+from itertools import islice
+from pathlib import Path
 
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma import archive
 from depalma.api.context import Api, now
 from depalma.api.views.caches import CACHES, dependencies_of
 from depalma.event_loop import in_slices
-from depalma.model import JobSpec, JobView
+from depalma.files import task_files
+from depalma.model import JobSpec, JobView, Payload
+from depalma.model.digests import is_chunked
 from depalma.model.jobs import shown_argv
 from depalma.model.views import Asked
 from depalma.scheduler import foreign_load
@@ -18,13 +26,16 @@ from depalma.state.jobs import Job
 from depalma.state.queries.progress import current_use, time_left_s
 from depalma.state.queries.verdict import Verdict, is_fetching_data, verdict_of
 
+#: The names of inputs are only in their archive. A view reads no more of it than this.
+_LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
+
 
 async def with_details(api: Api, request: web.Request, job: Job, view: JobView) -> JobView:
     """Returns the view of a live or archived job with all its fields filled."""
     state, spec = api.state, job.spec
     return replace(
         view,
-        asked=_asked(spec),
+        asked=_asked(spec, await _input_names(api, spec.inputs)),
         command_line=shlex.join(shown_argv(spec)) or view.command,
         uses=current_use(state, job),
         time_left_s=time_left_s(state, job, now()),
@@ -34,10 +45,31 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
     )
 
 
-def _asked(spec: JobSpec) -> Asked:
+def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields = {name: getattr(spec, name) for name in Asked.__struct_fields__ if name in JobSpec.__struct_fields__}
-    fields |= {"resources": spec.resources or {}, "inputs": ()}
+    fields |= {"resources": spec.resources or {}, "inputs": inputs}
     return Asked(**fields, inputs_bytes=spec.inputs.size_bytes if spec.inputs else 0)
+
+
+async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
+    """Returns the first names, if this master has the archive as a plain file. A view must not wait for a transfer."""
+    blobs = api.services.blobs
+    if inputs is None or is_chunked(inputs.digest) or not blobs.has(inputs.digest):
+        return ()
+    return await asyncio.to_thread(_names_in, blobs.path(inputs.digest))
+
+
+@lru_cache(maxsize=256)
+def _names_in(path: Path) -> tuple[str, ...]:
+    names, read_bytes = [], 0
+    with suppress(archive.ArchiveError, OSError):  # its tasks will say what is wrong with it
+        for name, size_bytes, _ in islice(archive.files_in(path, task_files.LIMITS), _LISTED_FILES):
+            if not name.startswith(".depalma/"):
+                names.append(name)
+            read_bytes += size_bytes
+            if read_bytes > _LISTED_BYTES:
+                break
+    return tuple(names)
 
 
 async def find_verdict(api: Api, job: Job) -> Verdict:

@@ -45,7 +45,7 @@ def needs_line(job: Job) -> str:
     parts += [f"group {request.group}"] * bool(request.group) + [f"host {request.on_host}"] * bool(request.on_host)
     parts += [f"label {rule}" for rule in request.labels]
     parts += [f"Python {request.python}"] * bool(request.python)
-    parts += [f"code index {request.code_index}"] * bool(request.code_index)
+    parts += [f"version {request.code_index} of the code log"] * bool(request.code_index)
     preferred = f"; prefers {', '.join(request.prefer)}" if request.prefer else ""
     gang = f"; {request.gang} tasks at once" if request.gang else ""
     return f"needs: {', '.join(parts)}{preferred}{gang}"
@@ -91,6 +91,8 @@ def _of_task(record: EventRecord, place: int) -> str:
 
 
 def _detail_text(name: str, value: object) -> str:
+    if name == "start_at" and isinstance(value, int | float):
+        return f"start at {moment(value)}"
     if name.endswith("_bytes") and isinstance(value, int | float):
         return f"{name.removesuffix('_bytes')} {size_text(value)}"
     return f"{name} {'none' if value is None else value}"

@@ -48,7 +48,7 @@ def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> St
         return Verdict(f"Job {job.id} {reason}.")
     if is_fetching_data(job):
         host, names = next(iter(job.running.values())).host, ", ".join(data.name for data in job.spec.data)
-        return Verdict(f"Job {job.id} starts as soon as {host} has its data ({names}) and a free slot.")
+        return Verdict(f"Job {job.id} starts as soon as {host} has its data ({names}).")
     if not job.queued:
         return Verdict(f"Job {job.id} is running." if job.running else f"Job {job.id} is open, and has no task to run.")
     if reason:
@@ -59,7 +59,7 @@ def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> St
 
 def is_fetching_data(job: Job) -> bool:
     """Returns whether a job with data sets is on its hosts and has not begun. Fetching them may take minutes."""
-    return bool(job.spec.data and job.running) and job.state() == "assigned"
+    return bool(job.spec.data and job.running) and all(attempt.started_at is None for attempt in job.running.values())
 
 
 def _ending(job: Job) -> str:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from depalma.jobarchive import record
 from depalma.model import Dependency
 from depalma.model.job_changes import JobChanges
+from depalma.model.sources import Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.queries.views import task_view
 from depalma.state.steps import at_once
@@ -106,6 +107,17 @@ def test_a_cancelled_job_runs_again_what_had_not_succeeded(bench):
     assert task_view(bench.state, job, 3).cpu_s == 2.0
     bench.finish(*(ref for _, ref in bench.dispatch()), exit_code=0)
     assert (job.state(), job.exit_code, waiter.state()) == ("succeeded", 0, "queued")
+
+
+def test_a_cancelled_call_waits_again_for_the_results_that_it_takes(bench):
+    call = {"kind": "function", "argv": (), "function": "m:f"}
+    bench.submit(**call)
+    job = bench.submit(2, **call, sources=(SourceGroup(0, 2, (Source(0, 1, 0),)),))
+    bench.cancel(2)
+    bench.ok(retrying(bench, job))
+    assert bench.dispatch() == [("h1", (1, 0, 1))]
+    bench.finish((1, 0, 1))
+    assert states(job) == ["queued"] * 2
 
 
 @pytest.mark.parametrize("deadline", ["start_within_s", "task_start_within_s"])

@@ -304,7 +304,7 @@ def test_a_story_that_is_too_long_says_so(bench):
 
     assert explain(bench.state, job, 0)[:2] == [
         "5 earlier attempts are no longer kept",
-        "attempt 6 on h1: returned; queued again",
+        "attempt 6 on h1: returned; queued again, which uses no retry",
     ]
 
 
