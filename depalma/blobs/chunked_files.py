@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import heapq
 import logging
 import os
@@ -21,7 +22,7 @@ from collections.abc import Callable, Container, Iterator
 from functools import lru_cache
 from pathlib import Path
 
-from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob
+from depalma.blobs.errors import BadBlob, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.files.durable import sync_to_disk
 from depalma.model.blob_protocol import INTERRUPTED
@@ -39,6 +40,7 @@ ARRIVAL_S = 10.0
 RESUMABLE_S, RESUMABLE_IF_FULL_S = 6 * 3600.0, 60.0
 #: So many blobs of the most similar size are searched for chunks. An index of all chunks would grow with the disk.
 _SIMILAR_BLOBS = 16
+_RESERVE_BYTES = 256 * 1024 * 1024
 _SLOW_TO_FREE_BYTES = 8 * 1024 * 1024
 
 
@@ -174,6 +176,8 @@ class ChunkedFiles:
             bases = [self.path(other) for other in similar]
             missing = await asyncio.to_thread(_prepare_part, self._part(digest), manifest, bases, reuse)
         self._incoming[digest] = _Incoming(manifest, missing)
+        if digest in self.sizes:  # a task here has made the same bytes meanwhile
+            self._discard_part(digest)
         self._wake_readers()
 
     async def write(self, digest: str, numbers: list[int], data: Bytes) -> None:
@@ -272,10 +276,12 @@ class ChunkedFiles:
         manifest.check_batch(numbers)
         await self._wait_for(digest, numbers)
 
+        path = self.path(digest) if digest in self.sizes else self._part(digest)
+
         def read_and_verify() -> bytes:
             try:
-                data = _read_chunks(self._part(digest), manifest, numbers)
-            except FileNotFoundError:
+                data = _read_chunks(path, manifest, numbers)
+            except FileNotFoundError:  # the part may just have got its final name
                 data = _read_chunks(self.path(digest), manifest, numbers)
             manifest.verified(numbers, data)
             return data
@@ -296,7 +302,10 @@ class ChunkedFiles:
             raise UnknownBlob(digest, f"this machine does not have blob {digest}")
 
     async def is_sound(self, digest: str, *, read_again: bool = False) -> bool:
-        """Returns whether the blob is here and undamaged. Its file is read at first, and after a change."""
+        """Returns whether the blob is here and undamaged. Its file is read at first, and after a change.
+
+        Errors: Unreachable.
+        """
         if digest not in self.sizes:
             return False
         with contextlib.suppress(OSError):
@@ -317,6 +326,9 @@ class ChunkedFiles:
         try:
             yield
         except (BadBlob, OSError) as error:
+            if isinstance(error, OSError) and error.errno not in (errno.ENOENT, errno.EIO):
+                # Such as too many open files: the blob is sound, and may be the last copy.
+                raise Unreachable(f"blob {digest[:12]} cannot be read now: {error.strerror}") from error
             self._incoming.pop(digest, None)
             if digest in self.sizes:
                 log.error("blob %s is damaged on disk: %s", digest, error)
@@ -373,9 +385,9 @@ class ChunkedFiles:
                     closing.add_done_callback(self._freeing.pop)
 
     def spare_bytes(self) -> int:
-        """Returns the free space beyond what is left to the log, to tasks and to the owner. It may be negative."""
+        """Returns the free space beyond what a master's log, or a host's tasks, need. It may be negative."""
         disk = shutil.disk_usage(self._directory)
-        return disk.free + sum(self._freeing.values()) - min(disk.total // 20, 2 * 1024**3)
+        return disk.free + sum(self._freeing.values()) - min(disk.total // 50, _RESERVE_BYTES)
 
 
 def _interrupted(digest: str) -> BadBlob:

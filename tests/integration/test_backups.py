@@ -26,11 +26,13 @@ from depalma.backup.directory import BackupDirectory, read_manifest
 from depalma.backup.errors import Damaged
 from depalma.backup.manifest import Manifest, kept
 from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
+from depalma.backup.snapshot_inspection import inspect
 from depalma.backup.worker import SCRUB_PARTS, carry_out
 from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest
 from depalma.client.client import Client
 from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.errors import DepalmaError
+from depalma.files.chunking import manifest_of
 from depalma.master import Master
 from depalma.model import Payload
 from depalma.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
@@ -344,3 +346,19 @@ def test_what_doctor_says(fields: dict[str, object], expected: list[tuple[str, s
     for (status, _, detail), (wanted, words) in zip(found, expected, strict=True):
         assert status == wanted
         assert words in detail
+
+
+async def test_a_backup_holds_chunked_blobs_and_names_what_is_only_on_hosts(lab: Lab, tmp_path: Path) -> None:
+    data = os.urandom(2_000_000)
+    manifest, files = manifest_of(data), lab.master.blobs.store.chunked
+    await files.write(manifest.digest, await files.begin(manifest), data)
+    await files.finish(manifest.digest)
+    await submit(lab.master, replace(COMMAND, stdin=manifest.payload))
+    on_hosts = await submit(lab.master, replace(COMMAND, stdin=manifest_of(b"elsewhere").payload))
+
+    choice = choose(await lab.back_up(), "", pytest.fail)
+
+    found = inspect(choice.snapshot, choice.blobs, choice.blobs_on_hosts)
+    assert (found.blob_bytes, found.blobs_missing, found.only_on_hosts) == (len(data), (), (f"job {on_hosts}",))
+    async with restored(lab.place, tmp_path / "new") as (master, _):
+        assert await master.blobs.read(manifest.digest) == data

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import enum
 import os
+import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -30,6 +31,8 @@ from depalma.model.manifests import Manifest
 MOST_CACHED = 1_000
 #: The only copy of a result may exceed the budget for this long, or it would be gone before anybody could fetch it.
 _FRESH_S = 60.0
+#: So much of the disk, but at most a twentieth, is left to the owner unless running tasks need it.
+_OWNERS_BYTES = 5 * 1024**3
 
 
 class Derived(NamedTuple):
@@ -73,6 +76,7 @@ class BlobCache:
         self.has_news = asyncio.Event()  #: set when `changes` has something that other hosts may wait for
         self.kept = {path.stem for path in self.directory.glob("*.kept")} & self.chunked.sizes.keys()
         self._budget_bytes = budget_of(self.directory, budget_bytes)
+        self._owners_bytes = min(shutil.disk_usage(self.directory).total // 20, _OWNERS_BYTES)
         self._in_use = in_use
         self._on_evicted = on_evicted
         self._entries: dict[str, _Entry] = {}
@@ -154,7 +158,8 @@ class BlobCache:
 
     def room_bytes(self) -> int:
         """Returns how much more this host could keep, if it evicted everything else."""
-        return min(self._budget_bytes - self._kept_bytes(), self.chunked.spare_bytes() + self._evictable_bytes())
+        on_disk_bytes = self.chunked.spare_bytes() - self._owners_bytes + self._evictable_bytes()
+        return min(self._budget_bytes - self._kept_bytes(), on_disk_bytes)
 
     def _kept_bytes(self) -> int:
         return sum(self._entries[digest].size_bytes for digest in self.kept)
@@ -217,7 +222,7 @@ class BlobCache:
         derived = self._derived()
         excess_bytes = self._total_bytes + sum(each.size_bytes for each in derived) - self._budget_bytes
         with contextlib.suppress(OSError):
-            excess_bytes = max(excess_bytes, room_bytes - self.chunked.spare_bytes())
+            excess_bytes = max(excess_bytes, room_bytes + self._owners_bytes - self.chunked.spare_bytes())
         if excess_bytes <= 0 and not is_short():
             return
         candidates = [(Cost.FETCH_AND_UNPACK, each) for each in derived]

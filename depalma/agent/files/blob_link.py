@@ -13,7 +13,7 @@ import msgspec
 
 from depalma.agent.files.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.blobs.chunked_files import RESUMABLE_S
-from depalma.blobs.errors import BadBlob, UnknownBlob
+from depalma.blobs.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.shared_tasks import SharedTasks
 from depalma.model import blob_protocol as protocol
 from depalma.model.blob_protocol import Reply
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 #: A report is sent at least this often, which also shows when the connection is dead.
 _REPORT_S = 10.0
-_RECONNECT_S = 0.5
+_FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.25, 4.0
 _FETCH_FOR_S = 10.0
 #: Kept blobs are read this often, so that damage is found while another copy is still sound.
 _SCRUB_S = 7 * 86_400.0
@@ -76,19 +76,23 @@ class BlobLink:
             if is_due:
                 scrub_at += _SCRUB_S
             for digest in list(self._cache.kept):
-                await self._cache.chunked.is_sound(digest, read_again=is_due)
+                with contextlib.suppress(Unreachable):
+                    await self._cache.chunked.is_sound(digest, read_again=is_due)
 
     async def _stay_connected(self) -> None:
+        pause_s = _FIRST_PAUSE_S
         while True:
             try:
                 async with asyncio.timeout(_REPORT_S):
                     socket = await self._http.ws_connect(
                         self._url, ssl=verifying(self._trust), max_msg_size=protocol.MAX_MESSAGE_BYTES
                     )
+                pause_s = _FIRST_PAUSE_S
                 await self._serve(socket)
             except (aiohttp.ClientError, OSError, msgspec.DecodeError) as error:
                 log.debug("the connection for blobs has failed: %s", error)
-            await asyncio.sleep(_RECONNECT_S)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
 
     async def _serve(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         tasks = SharedTasks()

@@ -76,7 +76,6 @@ class BlobTransfer:
         self._fetch_turn = asyncio.Semaphore(_FETCHES_AT_ONCE)
         self._avoid_until: dict[str, float] = {}
         self.offer = self._plain.offer
-        self.offer_file = self._plain.offer_file
 
     async def close(self) -> None:
         """Ends all transfers."""
@@ -95,11 +94,6 @@ class BlobTransfer:
     def count_in_budget(self, entries: Callable[[], Iterable[Derived]]) -> None:
         """Lets directories share the host's budget. `entries` is called often, and should not touch the disk."""
         self.cache.derived.append(entries)
-
-    def evict(self, in_use: Callable[[str], bool], is_short: Callable[[], bool] = bool) -> list[str]:
-        """Evicts; the cache reports what."""
-        self.cache.evict(is_short)
-        return []
 
     # ------------------------------------------------------------ fetching
 
@@ -223,10 +217,6 @@ class BlobTransfer:
 
         Errors: BlobUnavailable if it is gone or damaged, or if the cluster has no room for it.
         """
-        packed = self.cache.directory.with_name("out") / digest
-        if packed.exists():
-            packed.rename(self.cache.directory / digest)
-            self.cache.note_file(digest)
         pause_s = _FIRST_PAUSE_S
         with self.cache.pinned(digest):
             while await self.try_upload(digest, patient=pause_s > _FIRST_PAUSE_S):

@@ -13,7 +13,12 @@ _MOST_JOBS = 10
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows the state of the store, as the leader knows it."""
+    """Shows the state of the store."""
+    return api.reply(request, storage_view(api))
+
+
+def storage_view(api: Api) -> StorageView:
+    """Returns what the leader knows. It changes without a change of the replicated state."""
     blobs = api.services.blobs
     hosts = [
         HostStorage(
@@ -26,7 +31,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     ]
     copies = blobs.copies
     short = sorted((digest for digest in copies.required if copies.count(digest) < copies.wanted), key=copies.count)
-    view = StorageView(
+    return StorageView(
         copies=copies.wanted,
         master_bytes=sum(blobs.store.chunked.sizes.values()),
         master_budget_bytes=blobs.budget_bytes,
@@ -34,7 +39,6 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         too_few_copies=tuple(_hosted(api, digest) for digest in short[:_MOST_LISTED]),
         hosts=tuple(sorted(hosts, key=lambda host: host.name)),
     )
-    return api.reply(request, view)
 
 
 async def hosted_blobs_of(api: Api, job: int) -> tuple[HostedBlob, ...]:

@@ -88,9 +88,9 @@ async def test_rooms_tell_what_hosts_hold() -> None:
     leader.data_locations.note("h2", ["other"])
     capacity = HostCapacity(leader, leader)  # type: ignore[arg-type]
     assert set(capacity.now()["h1"].holds) == {"first", "second"}
-    leader.data_locations.note("h1", [*(str(number) for number in range(999)), "first"])
+    leader.data_locations.note("h1", [*(str(number) for number in range(19_999)), "first"])
     held = capacity.now()["h1"].holds
-    assert (len(held), "first" in held, "second" in held) == (1000, True, False)
+    assert (len(held), "first" in held, "second" in held) == (20_000, True, False)
 
 
 async def test_what_a_host_is_told_to_fetch_shows_in_rooms_that_are_kept() -> None:

@@ -1,0 +1,265 @@
+"""Large blobs on real clusters, whose hosts and masters are killed and whose files are damaged."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from depalma import Client, LocalCluster
+from depalma.client import blobs
+from depalma.client.http.transport import JSON, Request
+from depalma.errors import Rejected
+from depalma.files.chunking import manifest_of
+from depalma.model import Payload
+from depalma.model.manifests import Chunk
+from tests.system.calm import START_S, STEADY
+from tests.system.conftest import Ctl
+
+MIB = 2**20
+FOR_MASTERS, FOR_HOSTS = 9 * MIB, 13 * MIB
+BOTH_PLACES = pytest.mark.parametrize("size_bytes", [FOR_MASTERS, FOR_HOSTS], ids=["on masters", "on hosts"])
+WaitUntil = Callable[..., Any]
+_random = random.Random(1)
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster: Callable[..., LocalCluster], wait_until: WaitUntil) -> Iterator[LocalCluster]:
+    settings = {**STEADY, "max_blob_bytes": 10 * MIB, "host_data_bytes": 400 * MIB, "api_tls": "on", "others": "list"}
+    made = start_cluster(masters=3, agents=3, slots=1, settings=settings, start_s=START_S)
+    with made.client() as client:
+        wait_until(lambda: client._run(blobs.takes_chunks()))
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture(autouse=True)
+def _restart_what_was_killed(cluster: LocalCluster) -> Iterator[None]:
+    yield
+    for process in cluster.processes:
+        if process.pid is None:
+            cluster.restart(process.id)
+
+
+def upload(client: Client, data: bytes, at_last_chunk: Callable[[], object] = bool) -> int:
+    """Returns the bytes that were sent. `at_last_chunk` is called once, when most of the blob has arrived."""
+    faults = [at_last_chunk]
+
+    def read(chunk: Chunk) -> bytes:
+        if chunk.offset + chunk.size_bytes == len(data) and faults:
+            faults.pop()()
+        return data[chunk.offset : chunk.offset + chunk.size_bytes]
+
+    return client._run(blobs.upload_chunks(manifest_of(data), read))
+
+
+def is_downloaded(client: Client, data: bytes) -> bool:
+    received = bytearray()
+    client._run(blobs.download(manifest_of(data).payload, received.extend))
+    return received == data
+
+
+def submit_checksum(client: Client, payload: Payload, **spec: object) -> int:
+    body = msgspec.json.encode({"kind": "command", "argv": ["sha256sum"], "stdin": payload, **spec})
+    return int(client.request(Request("POST", "/v1/jobs", body, JSON)).json()["id"])
+
+
+def reaches_a_task(client: Client, data: bytes, **spec: object) -> bool:
+    job = client.job(submit_checksum(client, manifest_of(data).payload, **spec))
+    job.wait(60)
+    return (
+        hashlib.sha256(data).hexdigest().encode() in client.request(Request("GET", f"/v1/tasks/{job.id}.0/logs")).body
+    )
+
+
+def files_of(cluster: LocalCluster, data: bytes, suffix: str = "") -> dict[str, Path]:
+    """Returns the files of a blob by the running master or host that has them."""
+    running = {process.id for process in cluster.processes if process.pid}
+    found = cluster.directory.glob(f"*/blobs/*/{manifest_of(data).digest}{suffix}")
+    return {path.parents[2].name: path for path in sorted(found) if path.parents[2].name in running}
+
+
+def flip_a_bit(path: Path) -> None:
+    with path.open("r+b") as file:
+        file.seek(5 * MIB)
+        (byte,) = file.read(1)
+        file.seek(5 * MIB)
+        file.write(bytes([byte ^ 1]))
+
+
+@BOTH_PLACES
+def test_a_new_version_sends_only_what_changed(client: Client, size_bytes: int) -> None:
+    first = _random.randbytes(size_bytes)
+    second = first[: 3 * MIB] + b"inserted" + first[3 * MIB :]
+
+    assert upload(client, first) == size_bytes
+    assert upload(client, first) == 0
+    assert upload(client, second) <= 2 * MIB
+
+    assert is_downloaded(client, second)
+
+
+@BOTH_PLACES
+def test_every_master_serves_ranges(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
+    data = _random.randbytes(size_bytes)
+    path = f"/v1/blobs/{client._run(blobs.upload(data)).digest}"
+
+    for url in cluster.masters:
+        with Client([url], token_file=cluster.token_file, ca=cluster.ca) as direct:
+            answer = direct.request(Request("GET", path, headers=(("Range", f"bytes=7-{5 * MIB}"),), wait_s=30))
+        assert (answer.status, answer.body == data[7 : 5 * MIB + 1]) == (206, True)
+
+
+@BOTH_PLACES
+def test_an_interrupted_upload_is_resumed(client: Client, size_bytes: int) -> None:
+    data = _random.randbytes(size_bytes)
+    with pytest.raises(ZeroDivisionError):
+        upload(client, data, lambda: 1 / 0)
+
+    assert upload(client, data) <= 4 * MIB
+
+    assert is_downloaded(client, data)
+
+
+def test_only_the_first_host_fetches_from_the_masters(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_MASTERS)
+    upload(client, data)
+    hosts = [host.name for host in client.hosts()]
+
+    assert all(reaches_a_task(client, data, on_host=host) for host in hosts)
+
+    from_a_master = f"blob {manifest_of(data).digest[:12]} was fetched from https:"
+    assert [from_a_master in cluster.log(host) for host in hosts] == [True, False, False]
+
+
+@BOTH_PLACES
+def test_an_upload_outlives_the_leader(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
+    data = _random.randbytes(size_bytes)
+
+    upload(client, data, lambda: cluster.kill(cluster.leader()))
+
+    assert len(files_of(cluster, data)) == 2
+    assert reaches_a_task(client, data)
+
+
+def test_an_upload_outlives_the_host_that_receives_it(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_HOSTS)
+
+    upload(client, data, lambda: cluster.kill(*files_of(cluster, data, ".part")))
+
+    assert len(files_of(cluster, data, ".kept")) == 2
+    assert is_downloaded(client, data)
+
+
+def test_a_lost_copy_is_made_again(cluster: LocalCluster, client: Client, ctl: Ctl, wait_until: WaitUntil) -> None:
+    data = _random.randbytes(FOR_HOSTS)
+    job = submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+    first, second = files_of(cluster, data, ".kept")
+
+    cluster.kill(first)
+    (third,) = wait_until(lambda: files_of(cluster, data, ".kept").keys() - {second})
+    cluster.kill(second)
+
+    assert is_downloaded(client, data)
+    (blob,) = wait_until(lambda: client.job(job).view().kept_on_hosts, lambda found: found[0].hosts == (third,))
+    assert (blob.missing_copies, blob.size_bytes) == (1, FOR_HOSTS)
+    assert (
+        f"of job {job} has 1 of 2 copies (on {third})"
+        in ctl("doctor", code=None, env={"DEPALMA_CA": cluster.ca}).stdout
+    )
+    with pytest.raises(Rejected, match="the last copy"):
+        client.remove_host(third)
+
+
+def test_a_drain_waits_for_another_copy(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_HOSTS)
+    submit_checksum(client, client._run(blobs.upload(data)), hold=True)
+    drained = min(files_of(cluster, data, ".kept"))
+
+    client.drain_host(drained)
+    assert client.wait_drained(drained, 60).state == "drained"
+
+    assert len(files_of(cluster, data, ".kept").keys() - {drained}) == 2
+    client.undrain_host(drained)
+
+
+@BOTH_PLACES
+def test_a_flipped_bit_is_never_delivered(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
+    data = _random.randbytes(size_bytes)
+    upload(client, data)
+    files = files_of(cluster, data)
+    damaged = cluster.leader() if size_bytes == FOR_MASTERS else min(files)
+
+    flip_a_bit(files[damaged])
+
+    assert is_downloaded(client, data)
+    assert reaches_a_task(client, data, on_host=damaged if size_bytes == FOR_HOSTS else "h1")
+
+
+def test_a_blob_whose_copies_are_all_damaged_is_an_error(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_HOSTS)
+    upload(client, data)
+    for path in files_of(cluster, data).values():
+        flip_a_bit(path)
+
+    with pytest.raises(Rejected, match="no master and no live host has blob"):
+        is_downloaded(client, data)
+
+
+def test_a_cached_blob_that_was_damaged_after_its_first_use_is_mended(cluster: LocalCluster, client: Client) -> None:
+    data = _random.randbytes(FOR_MASTERS)
+    upload(client, data)
+    assert reaches_a_task(client, data, on_host="h1")
+
+    flip_a_bit(files_of(cluster, data)["h1"])
+
+    assert reaches_a_task(client, data, on_host="h1")
+
+
+def test_a_result_beyond_the_budget_outlives_its_host(cluster: LocalCluster, client: Client) -> None:
+    job = client.map(bytes, [FOR_HOSTS], on_host="h1")
+    job.wait(60)
+    (blob,) = client.job(job.id).view().kept_on_hosts
+    assert len(blob.hosts) == 2
+
+    cluster.kill("h1")
+
+    with cluster.client() as later:
+        assert [value.count(0) for value in later.job(job.id).results()] == [FOR_HOSTS]
+
+
+@pytest.mark.parametrize("size_bytes", [10_000, FOR_MASTERS, FOR_HOSTS], ids=["plain", "on masters", "on hosts"])
+def test_a_digest_gives_another_user_no_access(cluster: LocalCluster, client: Client, size_bytes: int) -> None:
+    data = _random.randbytes(size_bytes)
+    tokens = [client.add_user(f"{name}{size_bytes}").token for name in ("ada", "bob")]
+    ada, bob = (Client(cluster.masters, token=token, ca=cluster.ca) for token in tokens)
+    with ada, bob:
+        payload = ada._run(blobs.upload(data))
+        submit_checksum(ada, payload, hold=True)
+        reading = Request("GET", f"/v1/blobs/{payload.digest}", wait_s=30)
+        assert len(ada.request(reading).body) == size_bytes
+
+        with pytest.raises(Rejected, match=r"SHA-256|manifest"):
+            bob.request(Request("PUT", reading.path, b"other bytes"))
+        with pytest.raises(Rejected, match="that you may read"):
+            bob.request(reading)
+        with pytest.raises(Rejected, match="that you may read"):
+            submit_checksum(bob, payload)
+
+        assert upload(bob, data) == size_bytes  # nothing is taken from Ada's blob
+
+
+def test_a_host_gets_only_what_its_tasks_need(cluster: LocalCluster, client: Client) -> None:
+    digest = client._run(blobs.upload(_random.randbytes(2 * MIB))).digest
+    headers = (("Depalma-Host", "h1"),)
+
+    with Client(cluster.masters, token_file=cluster.directory / "secrets/agent.token", ca=cluster.ca) as agent:
+        with pytest.raises(Rejected, match="no task of host h1 needs"):
+            agent.request(Request("POST", f"/v1/agent/blobs/{digest}/sources", b"{}", JSON, headers=headers))
+        with pytest.raises(Rejected, match="that you may read"):
+            agent.request(Request("GET", f"/v1/blobs/{digest}", headers=headers))

@@ -1,0 +1,205 @@
+"""Manifests, the files of chunked blobs, a host's cache, and transfers between hosts, without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import random
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from depalma.agent.files import peers
+from depalma.agent.files.blob_cache import BlobCache, Cost, Derived
+from depalma.blobs import backup
+from depalma.blobs.chunked_files import ChunkedFiles
+from depalma.blobs.errors import BadBlob, NoRoom, Unreachable
+from depalma.blobs.pulling import pull
+from depalma.model.manifests import Manifest, chunk_hash, format_numbers, parse_numbers
+
+CHUNK_BYTES = 10
+#: Four batches of small chunks.
+DATA = random.Random(0).randbytes(2000 * CHUNK_BYTES)
+
+
+def manifest_of(data: bytes) -> Manifest:
+    chunks = [data[begin : begin + CHUNK_BYTES] for begin in range(0, len(data), CHUNK_BYTES)]
+    return Manifest.of((chunk_hash(chunk), len(chunk)) for chunk in chunks)
+
+
+MANIFEST = manifest_of(DATA)
+DIGEST = MANIFEST.digest
+
+
+async def store(files: ChunkedFiles, data: bytes = DATA) -> str:
+    manifest = manifest_of(data)
+    await files.begin(manifest, reuse=lambda chunk: data[chunk.offset : chunk.offset + chunk.size_bytes])
+    await files.finish(manifest.digest)
+    return manifest.digest
+
+
+def damage(path: Path, offset: int) -> None:
+    """Flips a bit as a disk does, without changing the file's time."""
+    before, data = path.stat(), bytearray(path.read_bytes())
+    data[offset] ^= 1
+    path.write_bytes(data)
+    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+@pytest.fixture
+def machines(tmp_path: Path) -> list[ChunkedFiles]:
+    return [ChunkedFiles(tmp_path / name, synced=False) for name in "abc"]
+
+
+def test_any_bytes_are_a_consistent_manifest_or_are_refused() -> None:
+    chance = random.Random(1)
+    for _ in range(1000):
+        encoded = bytearray(manifest_of(DATA[: chance.randrange(60)]).encoded)
+        at = chance.randrange(len(encoded))
+        encoded[at : at + 1] = chance.randbytes(chance.choice([0, 1, 1, 1, 2]))
+        with contextlib.suppress(BadBlob):
+            manifest = Manifest(bytes(encoded))
+            assert sum(chunk.size_bytes for chunk in manifest) == manifest.size_bytes
+            assert Manifest.of((chunk.hash, chunk.size_bytes) for chunk in manifest).digest == manifest.digest
+
+
+def test_any_text_is_a_list_of_chunks_or_is_refused() -> None:
+    chance = random.Random(2)
+    for _ in range(1000):
+        text = "".join(chance.choices("1129,,-_ ²\n", k=chance.randrange(6)))
+        with contextlib.suppress(BadBlob):
+            assert format_numbers(parse_numbers(text)) == text
+
+
+@pytest.mark.parametrize(("numbers", "data"), [([0], DATA[10:20]), ([0], DATA[:11]), ([2000], DATA[:10])], ids=len)
+async def test_wrong_chunks_are_refused(machines: list[ChunkedFiles], numbers: list[int], data: bytes) -> None:
+    files = machines[0]
+    await files.begin(MANIFEST)
+
+    with pytest.raises(BadBlob):
+        await files.write(DIGEST, numbers, data)
+
+    assert files.missing_count(DIGEST) == len(MANIFEST)
+    with pytest.raises(BadBlob, match="are missing"):
+        await files.finish(DIGEST)
+
+
+async def test_a_new_process_resumes_with_the_chunks_that_are_sound(tmp_path: Path) -> None:
+    before = ChunkedFiles(tmp_path, synced=True)
+    await before.begin(MANIFEST)
+    await before.write(DIGEST, [0, 1, 2], DATA[:30])
+    damage(tmp_path / f"{DIGEST}.part", 15)
+
+    assert await ChunkedFiles(tmp_path, synced=True).begin(MANIFEST) == [1, *range(3, 2000)]
+
+    ChunkedFiles(tmp_path, synced=True).remove_parts(0)
+    assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.parametrize("suffix", ["", ".manifest"])
+async def test_a_new_process_does_not_trust_a_file_by_its_name(tmp_path: Path, suffix: str) -> None:
+    await store(ChunkedFiles(tmp_path, synced=False))
+    damage(tmp_path / f"{DIGEST}{suffix}", 15)
+    files = ChunkedFiles(tmp_path, synced=False)
+
+    assert not await files.is_sound(DIGEST)
+    assert await files.begin(MANIFEST) == ([] if suffix else [1])
+
+
+async def test_chunks_are_reused_only_from_the_blobs_that_are_allowed(machines: list[ChunkedFiles]) -> None:
+    files = machines[0]
+    await store(files)
+
+    assert await files.begin(manifest_of(DATA + b"a"), {DIGEST}) == [2000]
+    assert len(await files.begin(manifest_of(DATA + b"b"), set())) == 2001
+
+
+async def test_a_fetch_goes_on_with_the_source_that_is_sound(machines: list[ChunkedFiles]) -> None:
+    damaged, sound, target = machines
+    await store(damaged)
+    await store(sound)
+    damage(damaged.path(DIGEST), 0)
+
+    errors = await pull(target, DIGEST, {"damaged": damaged, "sound": sound}, target.begin)
+
+    assert list(errors) == ["damaged"]
+    assert target.path(DIGEST).read_bytes() == DATA
+    assert DIGEST not in damaged.sizes
+
+
+async def test_a_blob_is_passed_on_while_it_arrives(machines: list[ChunkedFiles]) -> None:
+    first, second, third = machines
+    await store(first)
+
+    with second.expecting(DIGEST):
+        await asyncio.gather(
+            pull(third, DIGEST, {"second": second}, third.begin), pull(second, DIGEST, {"first": first}, second.begin)
+        )
+
+    assert third.path(DIGEST).read_bytes() == DATA
+
+
+@pytest.mark.parametrize("offset", [100, -100], ids=["in the manifest", "in the bytes"])
+def test_damage_to_a_chunked_blob_in_a_saved_file_is_found(tmp_path: Path, offset: int) -> None:
+    path = tmp_path / "saved"
+    with path.open("w+b", buffering=0) as file:
+        writer = backup.BlobWriter(file)
+        writer.add(DIGEST, len(DATA), [DATA[:7], DATA[7:]], MANIFEST.encoded)
+        writer.finish()
+        backup.check(file, *backup.read_blobs(file, 0))
+
+        damage(path, offset)
+
+        with pytest.raises(backup.BackupDamaged):
+            backup.check(file, *backup.read_blobs(file, 0))
+
+
+async def test_the_cheapest_is_evicted_first_and_a_kept_copy_never(tmp_path: Path) -> None:
+    evicted: list[str] = []
+    cache = BlobCache(tmp_path, 150, on_evicted=evicted.append)
+    kept, result, fetched, unpacked = [await store(cache.chunked, bytes([number]) * 100) for number in range(4)]
+    await cache.keep(kept)
+    cache.note_use(result, Cost.COMPUTE)
+    cache.note_use(unpacked, Cost.NOTHING)
+    cache.derived.append(lambda: [Derived("tree", 100, 0.0, lambda: not evicted.append("tree"))])
+
+    cache.evict()
+
+    assert evicted == [unpacked, fetched, "tree"]
+    with pytest.raises(NoRoom, match="host_data_bytes"):
+        await cache.keep(result)
+    assert BlobCache(tmp_path, 150).kept == {kept}
+    cache.drop([kept, result])
+    assert os.listdir(cache.directory) == []
+
+
+@pytest.fixture
+async def hosts(machines: list[ChunkedFiles]) -> AsyncIterator[list[peers.Peers]]:
+    made = [peers.Peers(files) for files in machines]
+    yield made
+    for host in made:
+        await host.close()
+
+
+async def test_a_host_serves_only_the_blob_and_the_host_that_were_allowed(
+    machines: list[ChunkedFiles], hosts: list[peers.Peers], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, reader, stranger = hosts
+    of_source, of_reader, of_stranger = [await host.listen("h", "127.0.0.1") for host in hosts]
+    other = await store(machines[0], b"of another user")
+    source.allow(await store(machines[0]), of_reader.certificate)
+
+    async with stranger.connect([of_source]) as sources:
+        with pytest.raises(Unreachable):
+            await sources["h"].read(DIGEST, [1])
+    async with reader.connect([peers.Peer("h", of_source.url, of_stranger.certificate)]) as sources:
+        with pytest.raises(Unreachable, match="CERTIFICATE_VERIFY_FAILED"):
+            await sources["h"].read(DIGEST, [1])
+    async with reader.connect([of_source]) as sources:
+        monkeypatch.setattr(peers, "ALLOWED_S", 0.0)  # so the permission ends with its next use
+        assert await sources["h"].read(DIGEST, [1]) == DATA[10:20]
+        for digest in (other, DIGEST):
+            with pytest.raises(BadBlob, match="has not allowed it"):
+                await sources["h"].read(digest, [0])
