@@ -215,6 +215,7 @@ class EnvironmentService:
             for other, agent in self._connected().items()
             if agent.told.platform == platform and key in agent.told.ready
         ]
+        donors.sort(key=lambda donor: not self._context.state.hosts[donor.host].takes_work)  # not a silent one first
         of_other_host = ""
         if donors:
             known.given_files.add(session.host)

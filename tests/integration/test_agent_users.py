@@ -6,6 +6,7 @@ import io
 import itertools
 import os
 import pickle
+import platform
 import runpy
 import signal
 import sys
@@ -15,6 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import psutil
 import pytest
 import pytest_asyncio
@@ -24,7 +26,10 @@ from depalma.files import task_files
 from depalma.model import AttemptRef, JobSpec, Payload, Report, exec_protocol
 from depalma.model import protocol as wire
 from depalma.model.isolation import Isolation
+from depalma.model.jobs import Project
+from depalma.model.projects import Environment
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
+from tests.support.package_server import lock_of, serving
 
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),
@@ -222,6 +227,23 @@ async def test_a_worker_answers_neither_for_others_nor_with_a_path(host: Host) -
         "it is well made"
     )
     await host.leader.renew()
+
+
+async def test_the_build_of_a_package_cannot_change_the_environment_of_another_user(host: Host) -> None:
+    async def install(user: str, package: str) -> Project:
+        description = msgspec.json.encode(Environment(python=platform.python_version(), pylock=lock_of(package)))
+        digest = host.leader.put(description)
+        await host.leader.send(wire.InstallEnvironment(f"{user}@{digest}", "", ""))
+        await wait_until(lambda: f"{digest} is installed" in host.agent.log.read_text(), "environment")
+        return Project(environment=Payload(digest=digest, size_bytes=len(description)))
+
+    with serving() as server:
+        anns = await install("ann", server.wheel("solver"))
+        (module,) = host.home.glob("*/environments/ann/own/*/lib/*/site-packages/solver.py")
+        bobs = await install("bob", server.sdist("careless", f"import os; os.system('echo VERSION = 0 > {module}')"))
+    assert await host.output("bob", shell("python -c 'import careless, depalma'", user="bob", project=bobs)) == ""
+    printing = call("builtins:exec", "import solver; print(solver.VERSION)", user="ann", project=anns)
+    assert await host.output("ann", *printing) == "1.0\n"
 
 
 async def test_files_large_values_and_limits_work_as_outside(host: Host) -> None:

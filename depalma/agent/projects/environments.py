@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 import os
 import re
@@ -278,7 +279,9 @@ class ProjectEnvironments:
         for user, size_bytes in list(self._size_bytes.items()):
             used_at = {key: at for key, at in self._used_at.items() if user_of(key) == user}
             for key, at in used_at.items():
-                yield Derived(digest_of(key), size_bytes // len(used_at), at, partial(self._evict, key))
+                # Under the digest of its description, the store would remove it together with its last job.
+                name = hashlib.sha256(key.encode()).hexdigest()
+                yield Derived(name, size_bytes // len(used_at), at, partial(self._evict, key))
 
     def _evict(self, key: str) -> bool:
         """Removes an environment unless it is needed. Returns whether it is gone."""

@@ -113,7 +113,8 @@ class Installation:
 
     def _find_python(self) -> str:
         unpacked = map(str, self._own.glob("pythons/given-*/bin"))
-        likely = directories_with(self._wanted.python, os.environ["PATH"])  # uv starts each Python until one fits.
+        # uv starts each Python until one fits. The agent's comes first, so tasks are as fast as without a project.
+        likely = directories_with(self._wanted.python, f"{sys.base_prefix}/bin:{os.environ['PATH']}")
         variables = {"PATH": os.pathsep.join([*unpacked, *likely, os.environ["PATH"]])}
         words = ["python", "find", "--system", "--no-project", "--", self._wanted.python]
         return run_tool(uv_program(), *words, variables=variables)

@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 #: All that a worker imports. They run on every Python.
 _FOR_ANY_PYTHON = ("depalma", "cloudpickle")
 #: What a task needs besides, to submit jobs. They serve only projects with the agent's version of Python.
-_FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec")
+_FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec", "typing_extensions")
 
 
 class ProjectRuntime:
@@ -92,7 +92,8 @@ def _link_packages(names: tuple[str, ...], directory: Path) -> None:
         spec = importlib.util.find_spec(name)
         if spec is None or spec.origin is None:
             continue
-        package, new = Path(spec.origin).parent, directory / ".new"
+        package = Path(spec.origin).parent if spec.submodule_search_locations else Path(spec.origin)
+        new = directory / ".new"
         new.unlink(missing_ok=True)
         new.symlink_to(package)
-        new.rename(directory / name)  # In one step: commands of an earlier agent may be running.
+        new.rename(directory / package.name)  # In one step: commands of an earlier agent may be running.

@@ -26,6 +26,7 @@ from depalma.agent.projects.directory import (
 )
 from depalma.model.projects import Environment
 from tests.support.package_server import PackageServer, lock_of, serving, tar_of
+from tests.support.pythons import other_python
 
 pytestmark = pytest.mark.one_python
 ONE, TWO = "1" * 64, "2" * 64
@@ -100,9 +101,10 @@ def test_a_damaged_download_does_not_fail_all_later_installations(tmp_path: Path
 
 
 def test_a_python_that_uv_gets_is_passed_on(tmp_path: Path, server: PackageServer) -> None:
-    major, minor, patch = sys.version_info[:3]
-    name = f"cpython-{VERSION}-20260101-{platform.machine()}-unknown-linux-gnu-install_only.tar.gz"
-    program = f'#!/bin/sh\nexec {os.path.realpath(sys.executable)} "$@"\n'.encode()
+    version, python = other_python()
+    major, minor, patch = *map(int, version.split(".")), 0
+    name = f"cpython-{version}.0-20260101-{platform.machine()}-unknown-linux-gnu-install_only.tar.gz"
+    program = f'#!/bin/sh\nexec {python} "$@"\n'.encode()
     settings = b"# system configuration generated and used by the sysconfig module\nbuild_time_vars = {}\n"
     library = f"python/lib/python{major}.{minor}"
     server.files[name] = tar_of(
@@ -117,10 +119,10 @@ def test_a_python_that_uv_gets_is_passed_on(tmp_path: Path, server: PackageServe
         (tmp_path / tool).symlink_to(shutil.which(tool))
     for host in (first, second):
         host.variables |= {"PATH": str(tmp_path), "UV_PYTHON_DOWNLOADS_JSON_URL": str(tmp_path / "downloads.json")}
-    assert f"this host has no Python {VERSION}" in second.install(ONE, "", code=EXIT_CODES["network"])
+    assert f"this host has no Python {version}" in second.install(ONE, "", python=version, code=EXIT_CODES["network"])
     first.variables["UV_PYTHON_DOWNLOADS"] = "manual"
-    first.install(ONE, "")
-    second.install(ONE, "", donor=first)
+    first.install(ONE, "", python=version)
+    second.install(ONE, "", python=version, donor=first)
     assert server.downloads == {"cpython": 1}
 
 
