@@ -27,6 +27,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import needs_line
+from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import obstacles
 from depalma.state.queries.placement_reasons import waiting_reason
@@ -105,6 +106,8 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     offers = {name: offer for name, offer in offers.items() if name not in failing}
     if waits:
         forecast = Forecaster(state, offers, api.services.rates.mean_s, at).start(tried)
+        if forecast.at is not None and forecast.at <= at and installing_text(state, job):
+            forecast = Forecast(None, "it starts when its environment is installed")
     ahead_total, ahead = jobs_ahead(state, job, tried, _AHEAD) if waits else (0, [])
     least = foreign_load.least(offer.foreign for offer in offers.values())
     reduced = {

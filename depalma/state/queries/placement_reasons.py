@@ -242,6 +242,8 @@ def _final_lines(job: Job, index: int) -> list[str]:
     record = job.outcome(index)
     if record is None:
         return []
+    if not record.host and record.state == "failed":
+        return ["failed before it could start", *filter(None, record.error.splitlines())]
     if not record.host:
         return ["cancelled while it was queued", *([_cancel_line(job)] if job.cancelled else [record.error])]
     ending = f"attempt {record.attempt} on {record.host}: {record.state}"
