@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import platform
 import shutil
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,11 +13,17 @@ from typing import Any
 import pytest
 
 from depalma import Client, HostMismatch, JobFailed, JobHandle, LocalCluster
-from depalma.agent.projects import pythons
 from depalma.files.package_files import run_tool, uv_program
 from tests.support.package_server import PackageServer, project_with, serving
+from tests.support.pythons import other_python
 
 SETTINGS = {"lease_s": 60}
+
+
+@pytest.fixture(autouse=True)
+def _own_cache(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.getbasetemp() / "cache"))
+    monkeypatch.setenv("UV_PYTHON_DOWNLOADS", "never")
 
 
 @pytest.fixture
@@ -35,14 +40,6 @@ def user_of(cluster: LocalCluster, name: str) -> Client:
 def output_of(job: JobHandle) -> str:
     assert job.wait(100).state == "succeeded", (job.tasks()[0].error, job.logs(stream="stderr"))
     return job.logs().strip()
-
-
-def other_python() -> tuple[str, str]:
-    """Returns the version and the path of a Python that is not the agent's."""
-    for minor in sorted(set(range(11, 16)) - {sys.version_info.minor}):
-        for directory in pythons.directories_with(f"3.{minor}", pythons.search_path()):
-            return f"3.{minor}", f"{directory}/python3.{minor}"
-    pytest.skip("this needs a second Python on PATH or in pyenv")
 
 
 TASKS = """
@@ -75,6 +72,8 @@ def test_two_users_run_at_once_with_their_own_numpy_and_python(cluster: LocalClu
         for job, versions in ((anns, wanted["ann"]), (bobs, wanted["bob"])):
             (result,) = job.results(300)
             assert (*result[:3], len(result[3])) == (*versions, [], 2_000_000)
+        large_arguments = [bob.submit(bytes, 2_000_000), bytes(2_000_000)]
+        assert set(bob.map("builtins:len", large_arguments, project=tmp_path / "bob").results(100)) == {2_000_000}
         command = ["python", "-c", f"import tasks; print(*tasks.meet({places})[:2])"]
         assert output_of(bob.command(command, project=tmp_path / "bob")) == " ".join(wanted["bob"])
 
@@ -107,6 +106,12 @@ def test_a_build_runs_in_the_sandbox_and_fails_its_job_once(
         assert "sees the token: False" in job.tasks()[0].error
         assert {(host.state, host.reason) for host in cay.hosts()} == {("up", "")}
     assert server.downloads == {"broken": 1}
+
+
+def test_a_task_submits_without_depalma_in_its_lock(client: Client, server: PackageServer, tmp_path: Path) -> None:
+    code = "import depalma; print(depalma.Client().submit(len, bytes(2_000_000)).result())"
+    job = client.command(["python", "-c", code], project=project_with(tmp_path, server.wheel("other")))
+    assert output_of(job) == "2000000"
 
 
 def test_a_shared_interpreter_runs_commands_and_functions(client: Client, tmp_path: Path) -> None:
