@@ -40,6 +40,9 @@ ARRIVAL_S = 10.0
 RESUMABLE_S, RESUMABLE_IF_FULL_S = 6 * 3600.0, 60.0
 #: So many blobs of the most similar size are searched for chunks. An index of all chunks would grow with the disk.
 _SIMILAR_BLOBS = 16
+#: A blob that was hashed this recently is passed on as it is. Receivers verify it in any case; a sender does so only to
+#: notice that its disk has damaged it.
+FRESH_S = 60.0
 _RESERVE_BYTES = 256 * 1024 * 1024
 _SLOW_TO_FREE_BYTES = 8 * 1024 * 1024
 
@@ -271,23 +274,34 @@ class ChunkedFiles:
             return await asyncio.to_thread(self._read_manifest, self.path(digest))
 
     async def read(self, digest: str, numbers: list[int]) -> bytes:
-        """Returns verified chunks, and waits for those that are on their way. Errors: UnknownBlob, BadBlob."""
+        """Returns chunks, and waits for those that are on their way. Errors: UnknownBlob, BadBlob."""
         manifest = await self.manifest(digest)
         manifest.check_batch(numbers)
         await self._wait_for(digest, numbers)
 
         path = self.path(digest) if digest in self.sizes else self._part(digest)
+        is_fresh = self._is_fresh(digest)
 
         def read_and_verify() -> bytes:
             try:
                 data = _read_chunks(path, manifest, numbers)
             except FileNotFoundError:  # the part may just have got its final name
                 data = _read_chunks(self.path(digest), manifest, numbers)
-            manifest.verified(numbers, data)
+            if not is_fresh:
+                manifest.verified(numbers, data)
             return data
 
         with self._reading(digest):
             return await asyncio.to_thread(read_and_verify)
+
+    def _is_fresh(self, digest: str) -> bool:
+        if digest not in self.sizes:
+            return self.is_arriving(digest)
+        try:
+            status = self.path(digest).stat()
+        except OSError:
+            return False
+        return self._verified.get(digest) == status.st_mtime_ns and 0 <= time.time() - status.st_mtime < FRESH_S
 
     async def _wait_for(self, digest: str, numbers: list[int]) -> None:
         def are_here() -> bool:
@@ -396,6 +410,8 @@ def _interrupted(digest: str) -> BadBlob:
 
 def _read_chunks(path: Path, manifest: Manifest, numbers: list[int]) -> bytes:
     with path.open("rb", buffering=0) as file:
+        if numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers))):  # as usual; it saves a copy
+            return os.pread(file.fileno(), manifest.size_of(numbers), manifest[numbers[0]].offset)
         chunks = (manifest[number] for number in numbers)
         return b"".join(os.pread(file.fileno(), chunk.size_bytes, chunk.offset) for chunk in chunks)
 

@@ -75,7 +75,7 @@ class BlobUpkeep:
         here = set(await self._blobs.store.digests())
         referenced = await self.referenced.scan()
         self._scan_s = time.monotonic() - scan_begin_s
-        grace_s = self._grace_s + self._longest_outage_s()
+        grace_s = self._grace_s + self._longest_outage_s() + self._blobs.uploads.longest_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)
         self._blobs.uploads.expire()
         self._blobs.plain_names.keep_only(referenced)

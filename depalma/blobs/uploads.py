@@ -32,6 +32,7 @@ class _Upload:
     size_bytes: int
     host: HostLink | None  #: where the chunks go; None = to this master
     owed: set[int]  #: the chunks that have to be sent before the commit
+    began_s: float = field(default_factory=time.monotonic)
     active_s: float = field(default_factory=time.monotonic)
 
 
@@ -136,6 +137,12 @@ class Uploads:
             raise BadBlob(f"no upload of blob {digest[:12]} is under way; send its manifest first", code=INTERRUPTED)
         upload.active_s = time.monotonic()
         return upload
+
+    def longest_s(self) -> float:
+        """Returns for how long the oldest upload has been going on. Its job may name blobs that were sent before it."""
+        now_s = time.monotonic()
+        active = (upload for upload in self._uploads.values() if now_s - upload.active_s < RESUMABLE_IF_FULL_S)
+        return max((upload.active_s - upload.began_s for upload in active), default=0.0)
 
     def expire(self) -> None:
         """Forgets uploads that are complete, or were given up."""

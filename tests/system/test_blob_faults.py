@@ -263,3 +263,27 @@ def test_a_host_gets_only_what_its_tasks_need(cluster: LocalCluster, client: Cli
             agent.request(Request("POST", f"/v1/agent/blobs/{digest}/sources", b"{}", JSON, headers=headers))
         with pytest.raises(Rejected, match="that you may read"):
             agent.request(Request("GET", f"/v1/blobs/{digest}", headers=headers))
+
+
+@pytest.mark.timeout(300)
+def test_disk_use_returns_when_jobs_are_forgotten(
+    fresh_cluster: Callable[..., LocalCluster], wait_until: WaitUntil
+) -> None:
+    settings = {"max_blob_bytes": 10 * MIB, "blob_grace_s": 60, "history_jobs": 0}
+    cluster = fresh_cluster(masters=1, agents=2, settings=settings)
+
+    def stored() -> set[str]:
+        return {path.stem for path in cluster.directory.glob("*/blobs/*/*")}
+
+    with cluster.client() as client:
+        wait_until(lambda: client._run(blobs.takes_chunks()))
+        wanted = _random.randbytes(FOR_HOSTS)
+        submit_checksum(client, client._run(blobs.upload(wanted)), hold=True)
+        before = stored()
+        for size_bytes in (10_000, FOR_MASTERS, FOR_HOSTS):
+            submit_checksum(client, client._run(blobs.upload(_random.randbytes(size_bytes))))
+        assert stored() > before
+
+        wait_until(stored, before.__eq__, timeout_s=240)
+
+        assert is_downloaded(client, wanted)

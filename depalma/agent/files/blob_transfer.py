@@ -161,15 +161,13 @@ class BlobTransfer:
         asked = self._blobs_at(f"{leader}/v1/agent/blobs")
         answer = await asked.request("POST", f"{digest}/sources", json={"avoid": sorted(failed)})
         sources = msgspec.json.decode(answer, type=Sources)
-        begin = partial(self.cache.begin, reuse=reuse)
         if sources.peers:
-            async with self.peers.connect(sources.peers) as used:
-                errors = await pull(self._files, digest, used, begin)
+            used = {peer.host: self.peers.blobs_of(peer) for peer in sources.peers}
         else:
             is_follower_usable = sources.follower in self._masters() and sources.follower not in failed
             url = sources.follower if is_follower_usable else leader
             used = {url: self._blobs_at(f"{url}/v1/blobs", ticket=sources.ticket)}
-            errors = await pull(self._files, digest, used, begin)
+        errors = await pull(self._files, digest, used, partial(self.cache.begin, reuse=reuse))
         for name, error in errors.items():
             log.info("blob %s cannot be fetched from %s: %s", digest[:12], name, error)
             failed.add(name)

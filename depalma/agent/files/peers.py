@@ -7,13 +7,12 @@ that the leader has named with it.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import secrets
 import ssl
 import tempfile
 import time
-from collections.abc import AsyncIterator, Iterable
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 import aiohttp
@@ -45,6 +44,9 @@ class Peers:
         self._server_context: ssl.SSLContext | None = None
         self._runner: web.ServerRunner | None = None
         self._url = URL()
+        self._http: aiohttp.ClientSession | None = None
+        # A connection is used again only with the same context.
+        self._client_context = lru_cache(maxsize=32)(self._context_trusting)
         self._starting = asyncio.Lock()
 
     async def listen(self, host: str, address: str) -> Peer:
@@ -57,7 +59,7 @@ class Peers:
                 self._key, self._certificate = await asyncio.to_thread(peer_identity, secrets.token_hex(16))
                 self._server_context = self._context(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
             if self._url.host != address:  # the first time, or the machine has moved to another network
-                await self.close()
+                await self._stop_listening()
                 self._runner = web.ServerRunner(web.Server(self._serve, access_log=None), shutdown_timeout=0.1)
                 await self._runner.setup()
                 await web.TCPSite(self._runner, address, 0, ssl_context=self._server_context).start()
@@ -66,7 +68,12 @@ class Peers:
         return Peer(host, str(self._url), self._certificate.decode())
 
     async def close(self) -> None:
-        """Stops listening."""
+        """Ends all connections."""
+        await self._stop_listening()
+        if self._http is not None:
+            await self._http.close()
+
+    async def _stop_listening(self) -> None:
         runner, self._runner, self._url = self._runner, None, URL()
         if runner is not None:
             await runner.cleanup()
@@ -90,8 +97,10 @@ class Peers:
         self._allowed_until = {key: until_s for key, until_s in self._allowed_until.items() if until_s > now_s}
         self._allowed_until[encoded, digest] = now_s + ALLOWED_S
 
-    async def _serve(self, request: web.BaseRequest) -> web.Response:
+    async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         from aiohttp import web
+
+        from depalma.blobs.sending import send_bytes
 
         digest, _, part = request.path.removeprefix("/").partition("/")
         connection = request.get_extra_info("ssl_object")
@@ -101,19 +110,20 @@ class Peers:
         self._allowed_until[key] = time.monotonic() + ALLOWED_S
         try:
             if part == "manifest":
-                return web.Response(body=(await self._files.manifest(digest)).encoded)
-            return web.Response(body=await self._files.read(digest, parse_numbers(request.query.get("numbers", ""))))
+                return await send_bytes(request, (await self._files.manifest(digest)).encoded)
+            return await send_bytes(
+                request, await self._files.read(digest, parse_numbers(request.query.get("numbers", "")))
+            )
         except (UnknownBlob, BadBlob) as error:
             return web.json_response({"code": error.code, "detail": str(error)}, status=404)
 
-    @contextlib.asynccontextmanager
-    async def connect(self, peers: Iterable[Peer]) -> AsyncIterator[dict[str, HttpBlobs]]:
-        """Yields the blobs of other hosts by their names. Errors: OSError."""
-        # Not the agent's own session, whose headers hold its token.
-        async with aiohttp.ClientSession(auto_decompress=False) as http:
-            sources = {}
-            for peer in peers:
-                context = self._context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
-                context.load_verify_locations(cadata=peer.certificate)
-                sources[peer.host] = HttpBlobs(http, peer.url, context)
-            yield sources
+    def blobs_of(self, peer: Peer) -> HttpBlobs:
+        """Returns the blobs of another host. Errors: OSError."""
+        if self._http is None:  # not the agent's own session, whose headers hold its token
+            self._http = aiohttp.ClientSession(auto_decompress=False)
+        return HttpBlobs(self._http, peer.url, self._client_context(peer.certificate))
+
+    def _context_trusting(self, certificate: str) -> ssl.SSLContext:
+        context = self._context(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        context.load_verify_locations(cadata=certificate)
+        return context

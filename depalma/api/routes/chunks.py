@@ -16,6 +16,7 @@ from depalma.api.schemas import Empty
 from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
 from depalma.blobs.pulling import Source
 from depalma.blobs.readers import UPLOADER_PATH, Uploader, is_restricted
+from depalma.blobs.sending import send_bytes
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.model.attachments import AttachmentsToSend
@@ -99,10 +100,10 @@ async def _send(
 ) -> web.StreamResponse:
     blobs = api.services.blobs
     if api.caller.role == "master":  # asks for this master's own copy, which may still be arriving
-        return web.Response(body=await read(blobs.store.chunked))
+        return await send_bytes(request, await read(blobs.store.chunked))
 
     async def respond() -> web.StreamResponse:
-        return web.Response(body=await blobs.read_chunked(digest, read))
+        return await send_bytes(request, await blobs.read_chunked(digest, read))
 
     return await if_permitted(api, request, digest, respond)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from depalma import items
-from depalma.blobs import upkeep
+from depalma.blobs import references, upkeep
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
 from depalma.model import HostFacts, JobSpec, Payload, Report
@@ -211,7 +211,7 @@ async def test_a_scan_covers_changed_jobs_only_and_does_not_block_the_event_loop
     keeping.machine = restored
     assert await look() == ({digests[0], digests[2]}, [1, 3])
 
-    results = 10 * upkeep._AT_ONCE
+    results = 10 * references._AT_ONCE
     keeping.do(c.SubmitJob("", JobSpec(kind="command", argv=("true",), count=results), 4.0))
     keeping.machine.state.jobs[4].done._results += [None] * results  # what tasks without a result leave
     referenced.changed({4})

@@ -116,7 +116,11 @@ async def test_chunks_are_reused_only_from_the_blobs_that_are_allowed(machines: 
     assert len(await files.begin(manifest_of(DATA + b"b"), set())) == 2001
 
 
-async def test_a_fetch_goes_on_with_the_source_that_is_sound(machines: list[ChunkedFiles]) -> None:
+@pytest.mark.parametrize("is_fresh", [True, False], ids=["the receiver notices", "the sender notices"])
+async def test_a_fetch_goes_on_with_the_source_that_is_sound(
+    machines: list[ChunkedFiles], monkeypatch: pytest.MonkeyPatch, is_fresh: bool
+) -> None:
+    monkeypatch.setattr("depalma.blobs.chunked_files.FRESH_S", 3600.0 if is_fresh else 0.0)
     damaged, sound, target = machines
     await store(damaged)
     await store(sound)
@@ -126,7 +130,7 @@ async def test_a_fetch_goes_on_with_the_source_that_is_sound(machines: list[Chun
 
     assert list(errors) == ["damaged"]
     assert target.path(DIGEST).read_bytes() == DATA
-    assert DIGEST not in damaged.sizes
+    assert (DIGEST in damaged.sizes) == is_fresh
 
 
 async def test_a_blob_is_passed_on_while_it_arrives(machines: list[ChunkedFiles]) -> None:
@@ -191,15 +195,13 @@ async def test_a_host_serves_only_the_blob_and_the_host_that_were_allowed(
     other = await store(machines[0], b"of another user")
     source.allow(await store(machines[0]), of_reader.certificate)
 
-    async with stranger.connect([of_source]) as sources:
-        with pytest.raises(Unreachable):
-            await sources["h"].read(DIGEST, [1])
-    async with reader.connect([peers.Peer("h", of_source.url, of_stranger.certificate)]) as sources:
-        with pytest.raises(Unreachable, match="CERTIFICATE_VERIFY_FAILED"):
-            await sources["h"].read(DIGEST, [1])
-    async with reader.connect([of_source]) as sources:
-        monkeypatch.setattr(peers, "ALLOWED_S", 0.0)  # so the permission ends with its next use
-        assert await sources["h"].read(DIGEST, [1]) == DATA[10:20]
-        for digest in (other, DIGEST):
-            with pytest.raises(BadBlob, match="has not allowed it"):
-                await sources["h"].read(digest, [0])
+    with pytest.raises(Unreachable):
+        await stranger.blobs_of(of_source).read(DIGEST, [1])
+    with pytest.raises(Unreachable, match="CERTIFICATE_VERIFY_FAILED"):
+        await reader.blobs_of(peers.Peer("h", of_source.url, of_stranger.certificate)).read(DIGEST, [1])
+    with pytest.raises(BadBlob, match="has not allowed it"):
+        await reader.blobs_of(of_source).read(other, [0])
+    monkeypatch.setattr(peers, "ALLOWED_S", 0.0)  # so the permission ends with its next use
+    assert await reader.blobs_of(of_source).read(DIGEST, [1]) == DATA[10:20]
+    with pytest.raises(BadBlob, match="has not allowed it"):
+        await reader.blobs_of(of_source).read(DIGEST, [1])
