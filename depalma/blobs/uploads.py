@@ -6,7 +6,7 @@ The chunks go to one machine, the leader itself or a host. The other copies are 
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.blobs.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
@@ -32,8 +32,8 @@ class _Upload:
     size_bytes: int
     host: HostLink | None  #: where the chunks go; None = to this master
     owed: set[int]  #: the chunks that have to be sent before the commit
-    began_s: float = field(default_factory=time.monotonic)
-    active_s: float = field(default_factory=time.monotonic)
+    began_s: float
+    active_s: float
 
 
 class Uploads:
@@ -69,7 +69,8 @@ class Uploads:
         if resumed and readable is not None and digest not in readable:
             # These chunks may be another user's. Only sending them proves that this user has them too.
             owed.update(earlier.owed if earlier else range(len(manifest)))
-        self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed)
+        now_s = time.monotonic()
+        self._uploads[digest, user] = _Upload(manifest.size_bytes, host, owed, began_s=now_s, active_s=now_s)
         return sorted(owed)
 
     def _check_budget(self, manifest: Manifest) -> None:

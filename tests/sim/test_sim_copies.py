@@ -46,13 +46,18 @@ class Connection:
     def __init__(self, lab: Lab, machine: Machine) -> None:
         self._lab, self._machine, self._links = lab, machine, lab.links
         self._busy_until_s = 0.0
-        self.link = HostLink(machine.host.name, self._send, lambda: None)
+        self.link = HostLink(machine.host.name, self._send, lambda: self._later(self._reconnect))
         machine.connection = self
         self.report()
 
     def _later(self, action: Callable[[], object]) -> None:
         self._busy_until_s = max(self._busy_until_s + 1e-6, self._lab.loop.time() + self._lab.chance.expovariate(3))
         self._lab.loop.call_at(self._busy_until_s, action)
+
+    def _reconnect(self) -> None:
+        """Does what an agent does when the leader has closed its connection."""
+        if self._machine.connection is self:
+            self._lab.connect(self._machine)
 
     async def _send(self, call: Call) -> None:
         self._later(lambda: self._carry_out(call))

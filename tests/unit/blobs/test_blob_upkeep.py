@@ -14,6 +14,8 @@ from depalma import items
 from depalma.blobs import references, upkeep
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.blobs.upkeep import BlobUpkeep
+from depalma.blobs.uploads import Sender
+from depalma.files.chunking import manifest_of
 from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.model.attachments import Attached, header
 from depalma.state import commands as c
@@ -80,6 +82,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
     monkeypatch.setattr(upkeep, "time", made)
     monkeypatch.setattr("depalma.blobs.service.time", made)
+    monkeypatch.setattr("depalma.blobs.uploads.time", made)
     return made
 
 
@@ -299,3 +302,17 @@ async def test_attachments_stay_as_long_as_a_task_may_need_them(keeping: Keeping
     assert await kept() == [True, False, True, True]
     keeping.do(c.CancelJobs("", (1,), 4.0, "ann"))
     assert await kept() == [False] * 4
+
+
+async def test_a_blob_outlasts_the_long_upload_of_another_one_of_its_job(keeping: Keeping, clock: Clock) -> None:
+    await keeping.put(b"sent first")
+    await keeping.round()
+    manifest = manifest_of(b"slow")
+    await keeping.blobs.uploads.begin(manifest, Sender("", None, ""))
+
+    clock.now += 10 * GRACE_S
+    await keeping.blobs.uploads.write(manifest.digest, "", [0], b"slow")
+    assert await keeping.round() == (0, 0)
+
+    clock.now += 10 * GRACE_S
+    assert await keeping.round() == (0, 1)
