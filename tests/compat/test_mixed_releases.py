@@ -380,3 +380,7 @@ def _work_at_the_command_line(release: Release, cluster: MixedCluster, directory
     assert value("host", "drain", "h1", "--wait")["state"] == "drained"
     assert [(host["name"], host["state"]) for host in value("host", "ls")] == [("h1", "drained")]
     assert "h1" in ctl("top")
+    if "--both" in ctl("logs", "--help"):  # today's command line makes do with what older masters know
+        assert ctl("logs", "2", "--both") == ctl("logs", "2", "--both", "-f") == "11\n22\n33\n"
+        assert "doubled" in ctl("show", "2")
+        assert ctl("jobs", "--me", "--failed", "-o", "name") == "1\n"
