@@ -15,6 +15,7 @@ behind it. The rules of a planning round:
 6. A task with alternatives runs as the first of them that has room on some host, in a free slot.
 7. The slots of tasks that wait for their own tasks are free, first of all for these (`scheduler/lent_slots.py`).
 8. What has just failed is passed over for a while, everywhere or on a host (`scheduler/pauses.py`).
+9. A short task may be queued ahead where its large arguments are, despite rule 3 (`scheduler/near_results.py`).
 
 A round costs time in proportion to the tasks placed, plus a fraction of a microsecond for each connected host and for
 each job class (`state/queue/ready_jobs.py`) and user that comes first and may not start; of these, a class of gangs
@@ -26,7 +27,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from copy import copy
-from functools import partial
 from heapq import heapify, heappop, heapreplace
 from itertools import chain, filterfalse
 from math import inf
@@ -38,7 +38,7 @@ from depalma.scheduler.data_locality import data_of
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
 from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_tasks
-from depalma.scheduler.near_results import large_results, nearest
+from depalma.scheduler.near_results import nearer_hosts
 from depalma.scheduler.pauses import JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
@@ -437,6 +437,7 @@ class _Round:
         job_id, first, histories = job.id, job.first, job.histories
         choices = self._choices(alternative)
         near = self._near(job, request, choices) if mean_s is None else []
+        is_in_pipeline = job.sources is not None or job_id in self.state.dependents.results.by_job
         placed = 0
         position, positions = cursor.position, cursor.positions
         while placed < most and position >= 0:
@@ -446,17 +447,19 @@ class _Round:
                 candidate, is_near = self._choose(choices, request, mean_s), False
             if candidate is None:
                 break
-            results = large_results(self.state, job.sources.of_task(position)) if job.sources else None
-            if results:
-                best, fitting = candidate, self.state.host_index.of(alternative, self.state.hosts)
-                candidate = nearest(pool, request, fitting, best, results, partial(self._has_room, request, mean_s))
-                is_near = candidate is not best
+            is_queued = mean_s is not None
+            if is_in_pipeline:
+                nearer = self._nearer(job, position, alternative, candidate)
+                if nearer is not None:
+                    candidate, is_near = nearer, True
+                    is_queued = is_queued or not self._has_room(request, None, nearer)
+                pool.last_host = candidate.host.name
             history = histories.get(position) if histories else None
             ref = (job_id, first + position, history.last + 1 if history else 1)
             candidate.used += slots
             if needs:
                 candidate.take(request, ref)
-            if mean_s is None:
+            if not is_queued:
                 special = is_near or not plain
                 own = candidate.refs(request, near=is_near, alternative=number) if special else candidate.free_refs
                 own.append(ref)
@@ -470,6 +473,25 @@ class _Round:
         cursor.position = position
         cursor.left -= placed
         return placed
+
+    def _nearer(
+        self, job: Job, position: int, alternative: AlternativeHosts | JobClass, best: HostCandidate
+    ) -> HostCandidate | None:
+        """Returns a host that is nearer to a task's data than the best one, and on which it can start or be queued."""
+        if job.id in self.pauses:
+            return None
+        request, mean_s = alternative.request, self.mean_s.get(job.id, inf)
+        # While free slots are filled, nothing is queued once another job has found no room: it may wait for that host.
+        may_queue = mean_s <= AHEAD_S and not job.request.alternatives and (self.ahead or not self.shut)
+        fitting = self.state.host_index.of(alternative, self.state.hosts)
+        for near in nearer_hosts(self.pool, job, position, request, fitting, best):
+            if self._has_room(request, None, near.candidate):
+                return near.candidate
+            # Its queue may be twice as long as others, which in a busy cluster are all full.
+            is_soon = may_queue and self._has_room(request, mean_s / 2, near.candidate)
+            if is_soon and (self.ahead or near.is_worth_waiting(mean_s)):
+                return near.candidate
+        return None
 
     def _choices(self, job_class: JobClass | AlternativeHosts) -> list[Choice]:
         """Returns the heap of the candidates for the request of a job class, or of one alternative, in this phase."""
