@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import math
 import os
-import shutil
 import signal
 import sys
 import tempfile
@@ -28,6 +27,7 @@ from depalma.errors import ConfigError, DepalmaError, NoLeader, Rejected
 from depalma.local import directory as folder
 from depalma.local.directory import LocalClusterRecord, ProcessEntry
 from depalma.local.forked_daemons import DaemonForkServer
+from depalma.local.orphan_guard import remove_directory
 from depalma.local.polling import pause_s
 from depalma.local.processes import (
     MARK,
@@ -389,7 +389,7 @@ class LocalCluster:
             self._close_fork_server()
             self._dismiss_orphan_guard()
             if self._temporary:
-                shutil.rmtree(self.directory, ignore_errors=True)
+                remove_directory(self.directory)
             else:
                 (self.directory / folder.RECORD_FILE).unlink(missing_ok=True)
         return self.leftovers

@@ -7,6 +7,7 @@ library only, so that it is small and starts fast.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -42,6 +43,14 @@ def end(processes: dict[int, int]) -> None:
             time.sleep(0.05)
 
 
+def remove_directory(directory: str | os.PathLike[str]) -> None:
+    """Deletes the directory of a cluster, also the read-only data sets in it."""
+    for below, _, _ in os.walk(directory):
+        with contextlib.suppress(OSError):
+            os.chmod(below, 0o700)
+    shutil.rmtree(directory, ignore_errors=True)
+
+
 def main() -> None:
     """Reads until stdin closes, then cleans up."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -60,7 +69,7 @@ def main() -> None:
     for processes in known.values():  # agents first: they report to the masters how their tasks ended
         end(processes)
     if directory:
-        shutil.rmtree(directory, ignore_errors=True)
+        remove_directory(directory)
 
 
 if __name__ == "__main__":
