@@ -26,6 +26,7 @@ COMMANDS = (
     "latency.py --rounds 5",
     "shell_peers.py --tasks 2000 --rounds 1",
     "python_peers.py --only grid_search closure no_ops --rounds 1",
+    "data_flow.py",
     "scale.py --only queue,hosts",
 )
 TIME_UNITS = ("s", "ms", "µs")

@@ -74,6 +74,7 @@ class SlotExecutors:
         self.by_id: dict[int, SlotExecutor] = {}
         self._idle: list[SlotExecutor] = []  #: workers, most recently used last
         self._next_id = 1
+        self._last_call: LocalJob | None = None  #: the job of a single call that has ended last
 
     def resize(self, slots: int) -> None:
         """Changes the number of slots. What runs goes on, and if there are fewer now its slot goes with it."""
@@ -147,14 +148,19 @@ class SlotExecutors:
 
     def _hand_ahead(self, job: LocalJob, given: dict[int, list[LocalAttempt]]) -> bool:
         """Gives attempts of `job`, the first that waits, to executors that run one. Returns whether it gave any."""
-        if job.prefetch <= 1:
+        # Each call of a `client.submit` loop is a new job, which is taken to be as short as the one before it.
+        last = self._last_call
+        measured = last if last is not None and _is_single_call(job) and job.spec.name == last.spec.name else job
+        prefetch = measured.prefetch
+        if prefetch <= 1:
             return False
         key = self.waiting[0].worker_key
         takers = [
             executor
             for executor in self.by_id.values()
             if executor.key == key
-            and 0 < len(executor.queue) < job.prefetch
+            and 0 < len(executor.queue) < prefetch
+            and (measured is job or executor.queue[0].job.average_s < AHEAD_S)  # not behind one that has stalled
             and executor.weight == job.weight
             and not executor.stopping
             and not executor.recalling
@@ -163,9 +169,11 @@ class SlotExecutors:
         ]
         if not takers:
             return False
+        if measured is not job:
+            takers.sort(key=lambda executor: len(executor.queue))
         share = max(1, len(self.waiting) // len(takers))
         for executor in takers:
-            for _ in range(min(share, job.prefetch - len(executor.queue))):
+            for _ in range(min(share, prefetch - len(executor.queue))):
                 if not self.waiting or self.waiting[0].job is not job or self.waiting[0].worker_key != key:
                     return True
                 self._give(executor, self.waiting.popleft(), given)
@@ -211,6 +219,8 @@ class SlotExecutors:
         executor = self.by_id[attempt.executor]
         executor.queue.remove(attempt)
         executor.head_since_s = now
+        if _is_single_call(attempt.job):
+            self._last_call = attempt.job
         if not executor.queue:
             self._became_idle(executor)
 
@@ -246,6 +256,11 @@ class SlotExecutors:
             del self.by_id[executor.id]
             return
         self._idle.append(executor)
+
+
+def _is_single_call(job: LocalJob) -> bool:
+    spec = job.spec
+    return spec.function_pickle is not None and spec.count == 1 and not (spec.open or spec.gang)
 
 
 def learn_duration(job: LocalJob, duration_s: float) -> None:

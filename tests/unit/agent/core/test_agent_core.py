@@ -25,7 +25,7 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.worker_key import worker_key
-from depalma.model import HostFacts, JobSpec
+from depalma.model import HostFacts, JobSpec, Payload
 from depalma.model.jobs import Alternative
 from depalma.model.protocol import Assign, Assignment, CodeLog, Forget, JobTemplate, Kill, ReportsCommitted
 
@@ -239,6 +239,19 @@ def test_short_tasks_are_handed_ahead_in_order(rig_of: Any) -> None:
     rig.none(actions, StartWorker)
     actions = rig.end(*[(1, index, 1) for index in range(10)])
     assert rig.sent(actions) == {worker: [(1, index, 1) for index in range(32, 42)]}
+
+
+def test_single_calls_go_ahead_after_a_short_one_but_not_behind_one_that_has_stalled(rig_of: Any) -> None:
+    rig = rig_of(slots=1)
+    worker = ready_worker(rig)
+    call = JobSpec(kind="function", name="f", function_pickle=Payload(inline=b"f"))
+    calls = [(job, 0, 1) for job in range(2, 6)]
+
+    assert rig.sent(rig.assign(*calls, spec=call)) == {worker: calls[:1]}
+    assert rig.sent(rig.end(calls[0])) == {worker: calls[1:]}
+
+    rig.one(rig(Tick(), 0.15), Recall)
+    rig.none(rig(Recalled(worker, tuple(calls[2:]))), SendTasks)
 
 
 def test_slots_are_filled_before_anything_goes_ahead(rig_of: Any) -> None:
