@@ -25,6 +25,7 @@ from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import gang_of
+from depalma.state.steps import at_once
 
 log = logging.getLogger(__name__)
 
@@ -36,6 +37,8 @@ MAX_SENT_JOBS = 2_000
 _FRAME_LIMIT_BYTES = 1024 * 1024
 #: A task that is given back comes again at once, and the masters' disks may stay full for long.
 _AFTER_FAILED_STORE_S = 1.0
+#: The results of so many sources never need a blob.
+_FEW_SOURCES = TABLE_LIMIT_BYTES // INLINE_LIMIT_BYTES - 1
 
 
 class TaskMessages:
@@ -88,7 +91,8 @@ class TaskMessages:
         job = self._context.state.jobs[job_id]
         function = job.spec.function_pickle
         arguments, position = job.argument_of(task)
-        if (arguments and arguments.digest) or (function and function.digest) or self._sources(ref):
+        sources = self._sources(ref)
+        if (arguments and arguments.digest) or (function and function.digest) or len(sources) > _FEW_SOURCES:
             return False
         assignment = _bare(job, ref, attempt)
         if job.spec.kind == "function":
@@ -97,6 +101,12 @@ class TaskMessages:
                 assignment = _with_attachments(assignment, of_function, of_calls, position)
         if arguments is not None:
             assignment = replace(assignment, argument=items.read(arguments.inline, position))
+        if sources:
+            complete = at_once(with_results(self._context.state, assignment, sources))
+            if complete is None:
+                return False
+            assignment = complete
+            self.data_locations.note(session.host, assignment.attached)
         templates = {} if session.sent_jobs.get(job_id) == job.revision else {job_id: self._template(session, job)}
         self._send(session, templates, [assignment])
         return True
