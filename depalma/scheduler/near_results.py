@@ -7,7 +7,7 @@ queued there although another host has a free slot, if that takes less time than
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from depalma.model.sources import Source
@@ -82,34 +82,3 @@ def _with_neighbour(pool: HostPool, job: Job, position: int, best: HostCandidate
 
 def _size_of(outcome: FinishedTask) -> int:
     return outcome.result.size_bytes if outcome.result is not None else 0
-
-
-def nearest(
-    pool: HostPool,
-    request: ResourceRequest,
-    fitting: int,
-    best: HostCandidate,
-    results: Iterable[FinishedTask],
-    has_room: Callable[[HostCandidate], bool],
-) -> HostCandidate:
-    """Returns the host that has made most bytes of the results, if that is more than the `best` host has of them.
-
-    `fitting` are the bits of the hosts that fit the request.
-    """
-    bytes_by_host: Counter[str] = Counter()
-    for outcome in results:
-        assert outcome.result is not None
-        bytes_by_host[outcome.host] += outcome.result.size_bytes
-        if outcome.host != best.host.name and outcome.result.digest in best.holds:
-            bytes_by_host[best.host.name] += outcome.result.size_bytes
-    for name, size_bytes in bytes_by_host.most_common():
-        if size_bytes <= bytes_by_host[best.host.name]:
-            break
-        number = pool.state.host_index.numbers.get(name)
-        if number is None or not (fitting & pool.open) >> number & 1:
-            continue
-        candidate = pool.candidate(number)
-        is_as_good = choice(candidate, request)[:2] == choice(best, request)[:2]  # by preferences and priority level
-        if is_as_good and candidate.takes(request) and has_room(candidate):
-            return candidate
-    return best

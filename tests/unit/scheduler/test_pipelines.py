@@ -37,6 +37,29 @@ def test_tasks_go_where_most_of_their_data_is_but_do_not_wait_for_that_host(resu
     assert [by_task[task] for task in range(5)] == ["h3", "h3", "h2", "h2", "h1"]
 
 
+@pytest.mark.parametrize(("mean_s", "has_rival", "on_h3"), [(0.01, False, 4), (0.2, False, 2), (0.01, True, 2)])
+def test_a_short_task_waits_for_its_host_if_that_is_faster_and_passes_nobody(
+    results: Any, mean_s: float, has_rival: bool, on_h3: int
+) -> None:
+    reader_of(results, 2, count=2)
+    results.dispatch()
+    reader_of(results, 2, count=2)
+    if has_rival:
+        results.submit(on_host="h3", priority=1)
+    results.dispatch({4: mean_s, 5: mean_s}, ahead=100)
+    assert len(results.state.hosts["h3"].attempts) == on_h3
+
+
+def test_neighbours_with_large_results_that_are_awaited_are_queued_on_one_host(results: Any) -> None:
+    job = results.submit(16, **CALL)
+    results.submit(**CALL, sources=(SourceGroup(0, 1, tuple(Source(task, job.id, task) for task in range(16))),))
+    results.assign((job.id, 0, 1))
+    results.finish((job.id, 0, 1), result=large(4))
+    by_task = {ref[1]: host for host, ref in results.dispatch({job.id: 0.01}, ahead=100)}
+    assert all(by_task[task] == by_task[task - task % 4] for task in range(4, 16))
+    assert len(set(by_task.values())) == 3
+
+
 @pytest.mark.parametrize("option", ["prefer", "labels"])
 def test_what_the_job_asks_for_comes_before_its_data(results: Any, option: str) -> None:
     reader_of(results, 2, **{option: ("name=h1",)})
