@@ -47,11 +47,6 @@ Source = Path | Link | Aliased
 Member = tuple[str, Source]
 
 
-def pack(members: Iterable[Member], target: IO[bytes], _limit_bytes: int, within: str = "") -> None:
-    """The former name of `write_archive`."""
-    write_archive(members, target, within)
-
-
 def write_archive(
     members: Iterable[Member],
     target: IO[bytes],

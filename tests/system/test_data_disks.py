@@ -70,7 +70,7 @@ def check_on_host(client: Client, source: Path, **options: Any) -> None:
 def test_hosts_whose_disks_are_full_give_the_task_to_another(
     cluster: LocalCluster, client: Client, tmp_path: Path, mount_small_disk: Call, wait_until: Call
 ) -> None:
-    for host in ("h2",):
+    for host in ("h2", "h3"):
         mount_small_disk(cluster.directory / host / "trees")
         client.set_host(host, labels={"disk": "small"})
 
