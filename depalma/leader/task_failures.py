@@ -74,6 +74,8 @@ class FailureReader:
         if record is None or record.state not in _BAD_STATES:
             return None
         argument = await self.argument(job, index, _TEXT_BYTES) if spec.kind == "command" else None
+        # A task that has failed without a host has the output of its environment's installer in its error.
+        stderr = await self.stderr(record.tail) if record.host else record.error.rpartition("\n")[0][-_TEXT_BYTES:]
         return TaskFailure(
             task=f"{job.id}.{index}",
             state=record.state,
@@ -83,8 +85,8 @@ class FailureReader:
             host=record.host,
             command=(shlex.join(shown_argv(spec)) or command_of(spec))[:_TEXT_BYTES],
             argument=None if argument is None else argument.decode(errors="backslashreplace"),
-            stderr=await self.stderr(record.tail),
-            stderr_file=spec.stderr,
+            stderr=stderr,
+            stderr_file=spec.stderr if record.host else "",
         )
 
     async def argument(self, job: Job, index: int, limit_bytes: int) -> bytes | None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 #: By the numbers of Linux, on which tasks run, whatever system reads this.
+#: How the last line of a task's error begins if no host could install its packages. The installer's lines come before.
+NOT_INSTALLED = "the project's environment cannot be installed"
 _SIGNALS = {
     1: "SIGHUP: hang-up",
     2: "SIGINT: interrupted",
@@ -32,7 +34,8 @@ def cause_of(exit_code: int | None, signal: int | None, error: str) -> str:
     """Returns in one line what ended a task: its error, if that says more than a number."""
     lines = error.strip().splitlines()
     if lines and not error.startswith(("exit code ", "killed by ")):
-        return lines[-1] if error.startswith("Traceback") else lines[0]
+        ends_with_cause = error.startswith("Traceback") or lines[-1].startswith(NOT_INSTALLED)
+        return lines[-1] if ends_with_cause else lines[0]
     if signal:
         return f"signal {signal}" + (f" ({_SIGNALS[signal]})" if signal in _SIGNALS else "")
     if exit_code:
