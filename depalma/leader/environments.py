@@ -20,6 +20,7 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.model import protocol
 from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of
+from depalma.model.exit_words import NOT_INSTALLED
 from depalma.model.features import LEVEL_0_4
 from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
 from depalma.state.commands import AnyCommand, FailQueuedTasks, NoteEnvironments
@@ -297,4 +298,4 @@ class EnvironmentService:
 def _error_of(failure: Failure) -> str:
     """Returns the error of the tasks. Its last line is the one that summaries show."""
     details, _, headline = failure.error.rpartition("\n")
-    return f"{details}\nthe project's environment cannot be installed on {failure.host}: {headline}".strip()
+    return f"{details}\n{NOT_INSTALLED} on {failure.host}: {headline}".strip()

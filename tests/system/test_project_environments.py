@@ -103,7 +103,9 @@ def test_a_build_runs_in_the_sandbox_and_fails_its_job_once(
         with pytest.raises(JobFailed, match=r"cannot be installed on h\d: broken 1.0 has no wheel"):
             list(job.results(100))
         assert {(task.state, task.attempt) for task in job.tasks()} == {("failed", 0)}
-        assert "sees the token: False" in job.tasks()[0].error
+        failure = job.view().failure
+        assert "broken 1.0 has no wheel" in failure.cause
+        assert "sees the token: False" in failure.stderr
         assert {(host.state, host.reason) for host in cay.hosts()} == {("up", "")}
     assert server.downloads == {"broken": 1}
 
