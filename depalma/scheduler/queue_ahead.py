@@ -13,6 +13,7 @@ from typing import NamedTuple
 from depalma.model import MAX_TASKS
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
+from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queue.ready_jobs import JobQueue, PriorityLevel, UserQueues
 from depalma.state.queue.user_shares import DEFAULT_WEIGHT
 
@@ -131,6 +132,8 @@ def _own_most(work: QueuedWork) -> int:
 def _waiting(state: ClusterState, user_queues: UserQueues, most: int, below: float) -> Iterator[Before]:
     """Yields the ready jobs of a user whose ids are below a bound."""
     for _, queue in user_queues.heads:
+        if no_host_cause(state, queue.job_class.request):
+            continue  # jobs that can never start delay nobody
         looked = [state.jobs[each] for each in islice(queue.jobs, most) if each < below]
         for each in looked:
             if each.queued > each.blocked:

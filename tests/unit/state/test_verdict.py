@@ -2,8 +2,10 @@
 
 import pytest
 
-from depalma.model import Dependency
+from depalma.dispatcher import HostOffer
+from depalma.model import Dependency, Load
 from depalma.model.progress import TaskSample
+from depalma.scheduler.forecast import Forecaster
 from depalma.state import commands as c
 from depalma.state.queries.verdict import verdict_of
 from depalma.state.queries.views import job_view
@@ -59,6 +61,15 @@ def test_a_quota_names_the_jobs_under_it(bench):
     assert verdict(bench, bench.submit(user="ann")).in_the_way == (1,)
     never = "Job 4 can never start: it needs 2 CPUs, and the quota of user ann is 1 CPU."
     assert verdict(bench, bench.submit(user="ann", cpus=2)).line == never
+
+
+def test_a_job_with_no_chance_does_not_spoil_the_forecast(bench):
+    bench.submit(cpus=9)
+    bench.submit(5, timeout_s=60)
+    bench.dispatch()
+    job = bench.submit()
+    offers = {name: HostOffer(host.incarnation, host.slots, 0, Load()) for name, host in bench.state.hosts.items()}
+    assert Forecaster(bench.state, offers, {}, bench.now).start(job).at == pytest.approx(bench.now + 60, abs=5)
 
 
 def test_other_causes(bench):
