@@ -4,11 +4,6 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-#: The variable of a task that holds the absolute path of its checkpoint directory.
-CHECKPOINT_VARIABLE = "DEPALMA_CHECKPOINT"
-#: Added to the name of the agent's socket for tasks, it gives the socket that takes the two requests below.
-SOCKET_SUFFIX = "-checkpoints"
-
 
 class CommitRequest(Struct, frozen=True, tag="commit"):
     """A task asks its agent to commit its checkpoint directory."""

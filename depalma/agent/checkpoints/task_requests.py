@@ -12,7 +12,8 @@ from depalma.agent.checkpoints.committer import Committer
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.task_access import TaskAccessServer, peer_pid
-from depalma.model.checkpoints import SOCKET_SUFFIX, AgentAnswer, CommitRequest, WarningRequest
+from depalma.model.checkpoints import AgentAnswer, CommitRequest, WarningRequest
+from depalma.model.in_task import SOCKET_SUFFIX
 
 _REQUEST_S, _REQUEST_BYTES = 5.0, 1024
 _decoder: msgspec.json.Decoder[CommitRequest | WarningRequest] = msgspec.json.Decoder(CommitRequest | WarningRequest)
