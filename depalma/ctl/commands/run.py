@@ -99,5 +99,7 @@ def attend(session: CliSession, job: int) -> int:
     elif view["state"] != "succeeded" and view.get("reason"):
         failure = view.get("failure")
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
+        if failure and not failure["host"]:  # It never ran, so the installer's output has not been shown.
+            why = "\n  ".join(map(clean, [failure["cause"], *(failure["stderr"] or "").splitlines()]))
         session.narrate(f"job {job} {view['state']}: {why}")
     return exit_code(session, view)
