@@ -306,14 +306,6 @@ def blob(payload: Payload) -> ApiCall[bytes | bytearray]:
     return data
 
 
-def checkpoint_files(task: str) -> ApiCall[bytes]:
-    """Returns the archive of a task's newest checkpoint. Errors: Rejected (unknown_task, no_checkpoint)."""
-    view = yield from typed(f"/v1/tasks/{segment(task)}", TaskView)
-    if view.checkpoint is None:
-        raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
-    return (yield from blob(Payload(digest=view.checkpoint.digest, size_bytes=view.checkpoint.size_bytes)))
-
-
 def results_request(session: str, cursors: Mapping[int, int], follow: bool = True) -> Request:
     """Returns the request that opens a stream of results."""
     body = ResultsRequest(session=session, cursors={str(job): cursor for job, cursor in cursors.items()}, follow=follow)

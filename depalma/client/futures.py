@@ -175,7 +175,8 @@ class TaskFuture(Future[R], FutureArgument):
         try:
             value = super().result(timeout)
             if type(value) is _RemoteValue:
-                value = value.get(None if timeout is None else began + timeout - time.monotonic())
+                remote: Any = value
+                value = remote.get(None if timeout is None else began + timeout - time.monotonic())
             return value
         finally:
             del self  # or the traceback of its exception would keep it alive

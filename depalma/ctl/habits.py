@@ -80,7 +80,7 @@ _OPTIONS = {
     "-o json": ("--json", "--format"),
 }
 #: Options of other tools that are another command here, by our command.
-_OPTION_ADVICE = {
+_OPTION_ADVICE: dict[str, dict[str, tuple[str, ...]]] = {
     "run": {"`submit` starts a job in the background": ("-d", "--detach")},
     "ps": {"`jobs --all` lists all jobs": ("-a", "--all")},
     "cancel": {"`jobs --me --do cancel` cancels all your jobs": ("-u", "--user", "--me", "-a", "--all")},

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-#: By the numbers of Linux, on which tasks run, whatever system reads this.
 #: How the last line of a task's error begins if no host could install its packages. The installer's lines come before.
 NOT_INSTALLED = "the project's environment cannot be installed"
+#: By the numbers of Linux, on which tasks run, whatever system reads this.
 _SIGNALS = {
     1: "SIGHUP: hang-up",
     2: "SIGINT: interrupted",

@@ -84,8 +84,8 @@ class _GullibleServices(LeaderServices):
 class _HastyServices(LeaderServices):
     """The first tasks of a submission are sent to their agents when they are proposed, not when they are committed."""
 
-    def first_assignments(self, command: AnyCommand) -> list[AssignTasks]:
-        proposals = super().first_assignments(command)
+    def first_assignments(self, command: AnyCommand, *, authenticated: bool = False) -> list[AssignTasks]:
+        proposals = super().first_assignments(command, authenticated=authenticated)
         state = self._context.state
         for planned in proposals:
             if isinstance(command, SubmitJob) and not command.spec.gpus:

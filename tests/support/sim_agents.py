@@ -482,7 +482,10 @@ class SimAgent:
             frame,
             protocol.CheckpointAnswer
             | protocol.MastersChanged
-            | protocol.CheckpointAnswer
+            | protocol.InstallEnvironment
+            | protocol.EnvironmentsWanted
+            | protocol.AskPackageFiles
+            | protocol.AskReach
             | protocol.Question
             | protocol.ToExecSession,
         ):

@@ -157,6 +157,7 @@ class JobHandleMethods:
     """Methods of `JobHandle` and `AsyncJobHandle`."""
 
     id: int
+    _core: ClientCore
     _count: int | None  #: how many tasks; None: to be asked for
     _first: int  #: index of the first task
     _results: JobResults | None = None

@@ -158,7 +158,7 @@ class _OutputPoller(_Poller):
             if screen.task is not None:
                 index = screen.task
             else:
-                index = shown.index if shown and shown.indices else _interesting_task(self._session, job)
+                index = shown.task if shown and shown.indices else _interesting_task(self._session, job)
             self._latest = _fetch_output(self._session, job, index)
         except DepalmaError as error:
             self._latest = TaskOutput(job, lines=[str(error)])

@@ -31,7 +31,7 @@ class TaskOutput(NamedTuple):
 
     job: int
     indices: Sequence[int] = ()  #: the tasks between which the arrow keys move
-    index: int = 0
+    task: int = 0
     title: str = ""
     lines: Sequence[str] = ()
 
@@ -90,7 +90,7 @@ def _in_output(screen: Screen, key: str, output: TaskOutput | None, height: int)
     if output is None:
         return screen
     if key in ("left", "right"):
-        current = output.index if screen.task is None else screen.task
+        current = output.task if screen.task is None else screen.task
         task = _moved(output.indices, current, 1 if key == "right" else -1)
         return Screen(screen.selected, shows_output=True, task=task)
     scrolled = min(screen.scrolled - _MOVES.get(key, 0), len(output.lines) - height)
