@@ -135,7 +135,8 @@ def test_what_it_finds_there_is_what_the_task_has(client: Client, job: JobHandle
     look = "cat /proc/$p/cgroup; readlink /proc/$p/cwd; tr '\\0' '\\n' </proc/$p/environ | grep -v _PROCESS | sort"
     its = client.run_in(job, ["sh", "-c", f"p=$(cat pid); {look}"])
     own = client.run_in(job, ["sh", "-c", f"p=$$; {look}"])
-    assert its.stdout == own.stdout
+    # The descriptor for reports is open only in the task's own processes, so only they are told its number.
+    assert its.stdout.replace(b"DEPALMA_REPORT_FD=3\n", b"") == own.stdout
     assert b"COLOUR=a b" in own.stdout
     assert b"DEPALMA_JOB_ID=%d" % job.id in own.stdout
     assert own.host == "h1"

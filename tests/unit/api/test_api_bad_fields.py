@@ -12,6 +12,7 @@ from msgspec import inspect
 from depalma.api.app import ROUTES
 from depalma.api.route import Route
 from depalma.model import JobSpec
+from depalma.model.digests import CHUNKED_SUFFIX
 from depalma.state.commands import AddCode, AddSchedule, AddWebhook
 from depalma.state.machine import digest_of
 
@@ -20,11 +21,20 @@ if TYPE_CHECKING:
 
 #: What the paths name; it is there.
 PLACES = {
-    "job": "1", "task": "1.0", "digest": "0" * 64, "index": "1", "host": "h1", "group": "g", "master": "m1",
+    "job": "1", "task": "1.0", "index": "1", "host": "h1", "group": "g", "master": "m1",
     "webhook": "w", "schedule": "s", "kind": "tag", "name": "t", "user": "ann", "visit": "k",
+    "digest": CHUNKED_SUFFIX.rjust(64, "0"),
 }  # fmt: skip
 #: Parameters that any text fits.
 FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind"})
+#: The same for single paths: names that tasks choose, a kind, and opaque values that are only compared.
+FREE_TEXT_AT = {
+    "/v1/jobs/{job}/progress": {"sort"},
+    "/v1/history/marks": {"without"},
+    "/v1/agent/blobs": {"incarnation"},
+    "/v1/blobs/{digest}/manifest": {"ticket", "base"},
+    "/v1/blobs/{digest}/chunks": {"ticket"},
+}
 
 
 def good(type_: Any) -> Any:
@@ -97,6 +107,7 @@ BODIES = [
     for route in ROUTES
     if route.body is not None and route.path != "/v1/agent/certificate" and not route.path.startswith("/internal/")
 ]
+QUERIES = [route for route in ROUTES if route.query and not route.path.startswith("/internal/")]
 
 
 @pytest.mark.parametrize("route", BODIES, ids=name_of)
@@ -118,11 +129,11 @@ async def test_bodies(stage: Bench, route: Route) -> None:
             assert (await refusal(stage, route, body)).startswith("body: ")
 
 
-@pytest.mark.parametrize("route", [route for route in ROUTES if route.query], ids=name_of)
+@pytest.mark.parametrize("route", QUERIES, ids=name_of)
 async def test_parameters(stage: Bench, route: Route) -> None:
     """Those that say nothing, and one that there is not."""
     body = {} if route.body else None
-    for name in sorted(route.query - FREE_TEXT):
+    for name in sorted(route.query - FREE_TEXT - FREE_TEXT_AT.get(route.path, set())):
         for text in ("", "é", "nan", "1e999"):
             detail = await refusal(stage, route, body, **{name: text})
             assert detail.startswith(f"{name}: "), detail

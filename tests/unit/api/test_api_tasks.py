@@ -243,7 +243,7 @@ async def test_what_its_host_keeps_no_longer_comes_from_the_masters(bench: Bench
     )
 
 
-@pytest.mark.parametrize("query", ["stream=both", "offset=-1", "limit=9999999", "attempt=x"])
+@pytest.mark.parametrize("query", ["stream=stdin", "offset=-1", "limit=9999999", "attempt=x"])
 async def test_bad_parameters_are_named(bench: Bench, query: str) -> None:
     job = bench.submit()
     problem = await bench.get(f"/v1/tasks/{job}.0/logs?{query}", 400)

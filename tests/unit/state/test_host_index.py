@@ -1,4 +1,4 @@
-"""The index of hosts that fit job classes says what `misfit` says, and compares again only what has changed."""
+"""The index of hosts that fit job classes says what `may_start` says, and compares again only what has changed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.queue import host_index as module
-from depalma.state.queue.eligibility import misfit
+from depalma.state.queue.eligibility import may_start
 
 FACTS = HostFacts(2, 2, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.1")
 
@@ -24,11 +24,11 @@ class Cluster:
         self.machine = ClusterStateMachine()
         self.compared = 0
 
-        def counted(*arguments: object) -> str:
+        def counted(*arguments: object) -> bool:
             self.compared += 1
-            return misfit(*arguments)  # type: ignore[arg-type]
+            return may_start(*arguments)  # type: ignore[arg-type]
 
-        monkeypatch.setattr(module, "misfit", counted)
+        monkeypatch.setattr(module, "may_start", counted)
 
     @property
     def state(self) -> ClusterState:
@@ -54,7 +54,7 @@ class Cluster:
         bits = state.host_index.of(job_class, state.hosts)
         known = {name for name, number in state.host_index.numbers.items() if bits >> number & 1}
         assert bits.bit_count() == len(known), "a bit of nobody"
-        assert known == {name for name, host in state.hosts.items() if not misfit(job_class.request, host, inf)}
+        assert known == {name for name, host in state.hosts.items() if may_start(job_class.request, host, inf)}
         return known
 
     def plan(self) -> list[c.AssignTasks]:
