@@ -104,6 +104,7 @@ async def test_surroundings_are_those_of_the_task_and_streams_are_apart(leader: 
     assert await user.over() == (3, "")
     own = [line for line in user.output[1].decode().splitlines() if not line.startswith("DEPALMA_PROCESS=")]
     its = [line for line in told.splitlines() if not line.startswith("DEPALMA_PROCESS=")]
+    its.remove("DEPALMA_REPORT_FD=3")  # That descriptor is open only in the task's own processes.
     assert own == its
     assert "COLOUR=a b" in own
     assert user.output[2] == b"e\0\xff"

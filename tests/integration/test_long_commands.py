@@ -104,7 +104,7 @@ async def test_a_repeated_graph_goes_into_the_log_once(slow: Slow, monkeypatch: 
 
     answers = [*await asyncio.gather(*attempts), await slow.call("POST", "/v1/graphs", GRAPH)]
 
-    assert answers == [{"ids": list(range(1, 11))}] * 5
+    assert [answer["ids"] for answer in answers] == [list(range(1, 11))] * 5
     assert proposed.count(c.SubmitGraph) == 1
 
 
@@ -116,7 +116,7 @@ async def test_what_no_master_could_hold_or_check_in_time_is_refused_by_name(slo
         ("/v1/schedules", {"name": "a", "cron": "1-0 " * 10_000, "job": spec()}, "cron: 40000 characters given"),
     ):
         assert said in (await slow.call("POST", path, body))["detail"]
-    assert await slow.call("POST", "/v1/jobs", spec(env={"LONG": "x" * 130_000})) == {"id": 1}
+    assert (await slow.call("POST", "/v1/jobs", spec(env={"LONG": "x" * 130_000})))["id"] == 1
 
 
 async def test_a_long_dry_run_is_seen_by_nobody_and_leaves_nothing_when_cancelled(slow: Slow) -> None:

@@ -30,7 +30,7 @@ def step_of_pipelines(fuzzer: Any) -> c.AnyCommand:
             fuzzer.pass_time,
         ]
         return rng.choice(others)()
-    return rng.choice([_submit, _add_tasks, _recompute, *[_run] * 8])(fuzzer)
+    return rng.choice([_submit, _add_tasks, recompute, *[_run] * 8])(fuzzer)
 
 
 def _groups(fuzzer: Any, count: int, *other_jobs: int) -> tuple[SourceGroup, ...]:
@@ -63,7 +63,7 @@ def _add_tasks(fuzzer: Any) -> c.AnyCommand:
     return c.AddTasks(fuzzer.request(), fuzzer.job_id(), fuzzer.packed(3), 3, fuzzer.bench.now, _groups(fuzzer, 3))
 
 
-def _recompute(fuzzer: Any) -> c.AnyCommand:
+def recompute(fuzzer: Any) -> c.AnyCommand:
     return c.RecomputeResult((fuzzer.job_id(), fuzzer.rng.randint(0, 1), fuzzer.rng.randint(1, 2)), fuzzer.bench.now)
 
 

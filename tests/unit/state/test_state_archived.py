@@ -50,7 +50,7 @@ def rounded(value: object) -> object:
     if isinstance(value, float):
         return round(value, 3)
     if isinstance(value, dict):
-        return {key: rounded(each) for key, each in value.items() if key not in ("outputs", "archived")}
+        return {key: rounded(each) for key, each in value.items() if key not in ("outputs", "checkpoint", "archived")}
     return [rounded(each) for each in value] if isinstance(value, list | tuple) else value
 
 
@@ -86,7 +86,7 @@ def assert_told_alike(state: ClusterState, job: Job) -> JobUse:
     before, use, view = shown(job), use_of(job), job_view(state, job)
     record = archived(job)
     assert shown(records.unpack(record.detail)) == before
-    assert records.view(record) == msgspec.structs.replace(view, archived=True)
+    assert records.view(record) == msgspec.structs.replace(view, archived=True, checkpoint=None)
     assert records.use(record) == use
     return use
 

@@ -84,6 +84,7 @@ def battery() -> dict[str, c.AnyCommand]:
         "resume": c.ResumeJobs("", (1,), at),
         "retry": c.RetryJobs("", (1,), at),
         "set": c.SetJobs("", (1,), at, priority=3),
+        "fail queued": c.FailQueuedTasks((1,), "no host can install it", at),
         "time": c.PassTime(at),
         "code": c.AddCode("", "pkg", "module", "a" * 64, 1, "ann", at),
         "ack": c.AckCode(host, life, 0, "", "sig", at),
