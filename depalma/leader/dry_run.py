@@ -15,6 +15,7 @@ from depalma.scheduler.gangs import could_start, starts
 from depalma.scheduler.placement import candidates_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
+from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
@@ -69,6 +70,7 @@ def trial_in_steps(
             lines=lines[1:],
             starts_about=about.at,
             forecast=about.why,
+            no_host=no_host_cause(state, job.request),
         )
     finally:
         job.held = True  # removes it from the queue

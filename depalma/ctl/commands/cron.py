@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -18,6 +19,7 @@ from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.job_options import OPTION_GROUPS, login_name, spec_options
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
+from depalma.errors import DepalmaError
 
 _COLUMNS = (
     Column("NAME", lambda one: one["name"]),
@@ -104,9 +106,17 @@ def add(
             "by": login_name(),
         },
     )
+    _warn_if_no_host(session, spec)
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
     session.narrate(f"schedule {clean(view['name'])}: next at {_time_in_zone(view, 'next_at')}")
+
+
+def _warn_if_no_host(session: CliSession, spec: Mapping[str, Any]) -> None:
+    with suppress(DepalmaError):  # The schedule exists by now, so the command must not fail.
+        cause = session.post("/v1/trials", spec).get("no_host")
+        if cause:
+            session.warn(f"No host can ever run the jobs of this schedule: {clean(cause)}.")
 
 
 @cron.command("ls", examples=("depalmactl cron ls", "depalmactl cron ls -o wide"))
