@@ -16,6 +16,7 @@ from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import cleaned, follow_task
 from depalma.ctl.option_values import Whole
+from depalma.ctl.render.job_table import FINAL
 from depalma.ctl.render.output import Row, is_read_by_person, print_document, print_json
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
@@ -139,6 +140,7 @@ class _JobOutput:
         self._has_printed = False
         self._first_readable: str | None = None
         self._not_started = 0
+        self._never_started = False
         self._unavailable: list[str] = []
 
     def has_several_tasks(self) -> bool:
@@ -154,6 +156,10 @@ class _JobOutput:
             tail = last if task["attempt"] else None  # all output of a task that starts later is new
             for chunk in follow_task(self._session, task["id"], self._stream, tail=tail, search=search):
                 self._write(task["id"], chunk.attempt, chunk.data)
+            if not (task["attempt"] or self._has_printed or self._never_started):
+                ended = self._session.get(f"/v1/tasks/{task['id']}")
+                if not ended["attempt"]:
+                    self._note_never_started(ended)
 
     def print_all(self) -> None:
         session, documents = self._session, []
@@ -188,6 +194,8 @@ class _JobOutput:
 
     def report_missing(self) -> None:
         """Errors: Failure if the one task has not started, or if the output of all tasks is gone."""
+        if self._never_started and self._index is not None:
+            raise Failure(f"{self._job}.{self._index} has no output", code="not_started")
         advice = f"-f waits for the output, and `depalmactl why {self._job}` gives the reason"
         if self._not_started and self._index is not None:
             raise Failure(f"{self._job}.{self._index} has not started; {advice}", code="not_started")
@@ -210,8 +218,17 @@ class _JobOutput:
         for task in ids.tasks(self._session, self._job, self._index):
             if task["attempt"]:
                 yield task["id"], AttemptOutput(task["id"], self._stream, self._attempt or task["attempt"], warn)
+            elif task["state"] in FINAL:
+                self._note_never_started(task)
             else:
                 self._not_started += 1
+
+    def _note_never_started(self, task: Row) -> None:
+        """Prints the error, such as an installer's output, of the first task that has ended without an attempt."""
+        if not self._never_started:
+            lines = [f"task {task['id']} never started ({task['state']})", *task.get("error", "").splitlines()]
+            self._session.narrate("\n  ".join(map(clean, lines)))
+        self._never_started = True
 
     def _lines(self, output: AttemptOutput, last: int | None, search: Search | None) -> Iterator[Line]:
         if last is not None:
