@@ -39,6 +39,25 @@ def test_a_job_that_is_too_large_is_told_so_and_runs_once_it_is_changed(client, 
     assert client.submit_like(job, cpus=1).wait(60).logs() == "1 kept\n"
 
 
+def test_a_schedule_whose_jobs_are_too_large_is_told_so(ctl):
+    said = ctl("cron", "add", "large", "0 3 29 2 *", "--cpus", "64", "--", "true").stderr
+    ctl("cron", "rm", "large")
+    assert "No host can ever run the jobs of this schedule: it needs 64 CPUs" in said
+
+
+def test_large_inputs_are_named(client, tmp_path):
+    (tmp_path / "weights").write_bytes(os.urandom(3 << 20))
+    job = client.command(["true"], inputs=[f"{tmp_path}/weights=weights"])
+    assert job.wait(60).view().asked.inputs == ("weights",)
+
+
+def test_logs_does_not_advise_waiting_for_a_task_that_will_never_start(client, ctl):
+    job = client.command(["true"], cpus=64)
+    job.cancel()
+    for words in ([str(job.id)], ["-f", str(job.id)]):
+        assert ctl("logs", *words).stderr == f"task {job.id}.0 never started (cancelled)\n"
+
+
 def test_a_cancelled_map_runs_again_with_changes(client, wait_until):
     def work(index):
         while index and os.environ["DEPALMA_CPUS"] == "1":

@@ -116,8 +116,9 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
     job = find_job(api, str(job_id))
     view, version = job_view(api.state, job), api.state.version
-    if not until:
+    if not until or job.is_final:  # Clients keep the final view, and do not ask again.
         view = await with_details(api, request, job, view)
+    if not until:
         view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id))
     (view,) = await with_failures(api.state, api.services.blobs, [view])
     return api.reply(request, view, version=version)

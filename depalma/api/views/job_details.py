@@ -18,7 +18,6 @@ from depalma.api.views.caches import CACHES, dependencies_of
 from depalma.event_loop import in_slices
 from depalma.files import task_files
 from depalma.model import JobSpec, JobView, Payload
-from depalma.model.digests import is_chunked
 from depalma.model.jobs import shown_argv
 from depalma.model.views import Asked
 from depalma.scheduler import foreign_load
@@ -52,9 +51,9 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
 
 
 async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
-    """Returns the first names, if this master has the archive as a plain file. A view must not wait for a transfer."""
+    """Returns the first names, if this master has the archive. A view must not wait for a transfer."""
     blobs = api.services.blobs
-    if inputs is None or is_chunked(inputs.digest) or not blobs.has(inputs.digest):
+    if inputs is None or not blobs.has(inputs.digest):
         return ()
     return await asyncio.to_thread(_names_in, blobs.path(inputs.digest))
 
