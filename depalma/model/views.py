@@ -96,7 +96,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     checkpoint: CheckpointView | None = None  #: of its first task
     never_starts: bool = False  #: no host of the cluster could run its waiting tasks, even if it were idle
     progress: Progress | None = None
-    # The rest is not in lists of jobs, nor in the answer to a wait.
+    # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None
     command_line: str = ""  #: quoted for a shell
     uses: CurrentUse | None = None
@@ -157,6 +157,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     checkpoint: CheckpointView | None = None
     memory_bytes: int | None = None  #: in a job with a range of memory: the limit of its running or final attempt
     progress: Progress | None = None
+    array_index: int | None = None  #: in an array with gaps: its DEPALMA_TASK_INDEX, which is not its `index`
 
 
 class HostView(Struct, frozen=True, kw_only=True):

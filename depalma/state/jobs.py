@@ -216,6 +216,16 @@ class Job:
         """Returns whether there is a task of this index."""
         return 0 <= index - self.first < len(self.states)
 
+    def no_such_task(self, index: int) -> str:
+        """Returns the message for a task number that the job does not have."""
+        if index in self.spec.indices:
+            hint = f"the task with the array index {index} is {self.id}.{self.spec.indices.index(index)}"
+        elif self.total:
+            hint = f"it has {self.first} to {self.first + self.total - 1}"
+        else:
+            hint = "it has none"
+        return f"job {self.id} has no task {index}; {hint}"
+
     def is_cancelled(self, index: int) -> bool:
         """Returns whether a task on a host is to be killed, and never to run again."""
         return self.cancelled or index in self.cancelling

@@ -208,6 +208,8 @@ def test_an_array_with_gaps_names_its_indices():
     failed = call("submit --wait --array 1,3,7-8 'echo $DEPALMA_TASK_INDEX; test $DEPALMA_TASK_INDEX != 7'", code=1)
     assert "index 7" in failed.stderr
     assert [call(f"logs last.{task}").stdout.strip() for task in range(4)] == ["1", "3", "7", "8"]
+    assert re.search(r"\d\.2 +7 +failed", call("show last --tasks failed").stdout)
+    assert re.search(r"the array index 7 is \d+\.2", call("logs last.7", code=3).stderr)
     assert "same indices" in call("submit --array 0-3 --after-each last -- true", code=5).stderr
 
 

@@ -78,7 +78,7 @@ def _job_with(api: Api, request: web.Request, indices: tuple[int, ...]) -> Job:
     job = find_job(api, request.match_info["job"])
     for index in indices:
         if not job.has(index):
-            raise Problem("unknown_task", f"job {job.id} has no task {index}")
+            raise Problem("unknown_task", job.no_such_task(index))
     return job
 
 

@@ -42,8 +42,7 @@ def find_task(api: Api, text: str) -> tuple[Job, int]:
 def _index(job: Job, text: str) -> int:
     index = integer(text.partition(".")[2], "task")
     if not job.has(index):
-        has = f"{job.first} to {job.first + job.total - 1}" if job.total else "none"
-        raise Problem("unknown_task", f"job {job.id} has no task {index}; it has {has}")
+        raise Problem("unknown_task", job.no_such_task(index))
     return index
 
 

@@ -87,7 +87,7 @@ async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
     indices = list(dict.fromkeys(integer(text, "tasks") for text in texts))
     for index in indices:
         if not job.has(index):
-            raise Problem("unknown_task", f"job {job.id} has no task {index}")
+            raise Problem("unknown_task", job.no_such_task(index))
     return indices
 
 

@@ -150,6 +150,8 @@ def _show_job(session: CliSession, view: Row, state: str | None, limit: int | No
     if reported and state is None:  # the numbers say more than why a task was placed where it is
         reason = reason._replace(optional=True)
         columns[3:5] = [column._replace(wide=True) for column in columns[3:5]]
+    if any(task.get("array_index") is not None for task in tasks):
+        columns.insert(1, Column("INDEX", lambda task: task["array_index"], right=True))
     show_rows(session, tasks[:limit], [*columns, *reported, reason], key="id")
     if len(tasks) > limit:
         session.narrate(f"these are the first {limit} tasks; --limit and --tasks STATE show others")
@@ -270,6 +272,7 @@ def _most_used(session: CliSession, job: Row) -> Lines:
 def _show_task(session: CliSession, task: dict[str, Any]) -> None:
     lines: Lines = [
         ("Task", task["id"]),
+        ("Array index", task.get("array_index")),
         ("State", task["state"]),
         ("Reason", _reason(task)),
         *(failure_details(task["failure"]) if task.get("failure") else ()),

@@ -55,8 +55,7 @@ def exec_target(job: Job, index: int | None) -> AttemptRef | CommandRejected:
             return chosen
         index = chosen
     if not job.has(index):
-        last = job.first + job.total - 1
-        return CommandRejected("unknown_task", f"job {job.id} has no task {index}; it has {job.first} to {last}")
+        return CommandRejected("unknown_task", job.no_such_task(index))
     name = f"task {job.id}.{index}"
     attempt = job.running.get(index)
     if attempt is None:

@@ -68,6 +68,5 @@ def _tasks_problem(state: ClusterState, command: CancelTasks) -> CommandRejected
         if job is None:
             return CommandRejected("unknown_job", f"there is no job {job_id}")
         if not job.has(index):
-            has = f"{job.first} to {job.first + job.total - 1}" if job.total else "none"
-            return CommandRejected("unknown_task", f"job {job_id} has no task {index}; it has {has}")
+            return CommandRejected("unknown_task", job.no_such_task(index))
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")

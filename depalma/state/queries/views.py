@@ -115,6 +115,8 @@ def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
         view = replace(view, checkpoint=_checkpoint_view(job, index))
+    if job.spec.indices:
+        view = replace(view, array_index=job.spec.indices[index])
     progress = task_progress(state, job, index)
     return view if progress is None else replace(view, progress=progress)
 

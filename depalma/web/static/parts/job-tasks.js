@@ -52,8 +52,11 @@ export function TaskMap({ job, query }) {
   `;
 }
 
+/** In an array with gaps, a task's number is not its index. */
+const taskName = (task) => [taskLink(task.id), task.array_index != null && ` (index ${task.array_index})`];
+
 const COLUMNS = [
-  { title: "Task", cell: (task) => taskLink(task.id) },
+  { title: "Task", cell: taskName },
   { title: "State", cell: (task) => html`<${State} state=${task.state} />` },
   { title: "Host", cell: (task) => hostLink(task.host) },
   { title: "Attempts", class: "figure minor muted", cell: (task) => task.attempt },
