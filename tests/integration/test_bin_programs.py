@@ -132,7 +132,7 @@ def test_a_directory_without_a_cluster_is_named(tmp_path: Path) -> None:
     assert str(tmp_path) in done.stderr
 
 
-@pytest.mark.parametrize(("program", "words"), [("master", "--id"), ("agent", "--name"), ("ctl", "Run work")])
+@pytest.mark.parametrize(("program", "words"), [("master", "--id"), ("agent", "--name"), ("ctl", "Run jobs")])
 def test_run_starts_each_program_from_any_directory(program: str, words: str, tmp_path: Path) -> None:
     argv = [sys.executable, str(BIN / "run.py"), program, "--help"]
     done = subprocess.run(argv, capture_output=True, text=True, timeout=60, cwd=tmp_path)
