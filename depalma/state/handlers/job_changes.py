@@ -12,9 +12,9 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import CommandRejected
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import NOTHING_ADDED, Job
-from depalma.state.queue.gangs import members
-from depalma.state.steps import Steps
-from depalma.state.task_states import CANCELLED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
+from depalma.state.queue.gangs import failed_members, members
+from depalma.state.steps import Steps, batches
+from depalma.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
 
 _IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
 
@@ -108,9 +108,7 @@ def reopen_cancelled(state: ClusterState, job: Job, at: float) -> Steps[int]:
     """
     if job.tally[SUCCEEDED] == job.total:
         return 0
-    # Its start deadlines count from the submission, and would cancel it again at once.
-    job.change_spec({"start_within_s": 0.0, "task_start_within_s": 0.0})
-    job.added = NOTHING_ADDED
+    _drop_start_deadlines(job)
     job.cancelled_by, job.first_bad, job.exit_code_seen = "", -1, 0
     if job.request.gang:
         yield from job.wait_again((), at)
@@ -120,6 +118,28 @@ def reopen_cancelled(state: ClusterState, job: Job, at: float) -> Steps[int]:
         yield from job.reopen(job.positions_of(*FAILURES))
     state.timers.add_job(job)
     return job.queued
+
+
+def reopen_failed(job: Job) -> Steps[int]:
+    """Queues the failed tasks of a job again, with their gangs, and returns how many."""
+    if job.spec.start_within_s or job.spec.task_start_within_s:
+        # A task whose environment could not be installed has failed without ever starting.
+        for batch in batches(job.positions_of(FAILED)):
+            outcomes = (job.outcome(job.first + position) for position in batch)
+            if any(outcome is not None and not outcome.host for outcome in outcomes):
+                _drop_start_deadlines(job)
+                break
+            yield
+    return (yield from job.reopen(failed_members(job) if job.request.gang else job.positions_of(*FAILURES)))
+
+
+def _drop_start_deadlines(job: Job) -> None:
+    """They count from the submission, so they would cancel retried tasks that have never started.
+
+    Replicas would not even agree on that, since only some of them may still have the timers.
+    """
+    job.change_spec({"start_within_s": 0.0, "task_start_within_s": 0.0})
+    job.added = NOTHING_ADDED
 
 
 def _ended_members_of_unsuccessful_gangs(job: Job) -> Iterator[int]:

@@ -21,6 +21,7 @@ from depalma.state.handlers.job_changes import (
     change_job,
     change_problem,
     reopen_cancelled,
+    reopen_failed,
     rerun_problem,
     was_cancelled,
 )
@@ -28,9 +29,7 @@ from depalma.state.handlers.validation import MAX_PRIORITY, bad_field, range_pro
 from depalma.state.jobs import Job, Suspension
 from depalma.state.queue import sources as task_sources
 from depalma.state.queue.dependencies import watch
-from depalma.state.queue.gangs import failed_members
 from depalma.state.steps import Steps
-from depalma.state.task_states import FAILURES
 
 
 def hold_jobs(state: ClusterState, command: HoldJobs) -> Steps[Applied | CommandRejected]:
@@ -169,7 +168,7 @@ def _retry(state: ClusterState, job: Job, command: RetryJobs) -> Steps[bool]:
     elif job.cancelled:
         return False
     else:
-        tasks = yield from job.reopen(failed_members(job) if job.request.gang else job.positions_of(*FAILURES))
+        tasks = yield from reopen_failed(job)
     changes = _further_changes(command)
     if job.is_final or not (tasks or changes):
         return False

@@ -119,3 +119,13 @@ def test_many_are_cancelled_by_several_commands(bench, monkeypatch):
     other = bench.submit(5, task_start_within_s=50.0)
     assert [bench.ok(c.PassTime(bench.now + 60, 1)) for _ in range(4)] == [2, 2, 1, 0]
     assert other.state() == "cancelled"
+
+
+def test_deadlines_do_not_cancel_a_retried_task_that_had_failed_in_the_queue(bench):
+    for deadline in ("start_within_s", "task_start_within_s"):
+        job = bench.submit(**{deadline: 50.0})
+        bench.ok(c.FailQueuedTasks((job.id,), "no such package", bench.tick()))
+        bench.check_snapshot()  # The restored replica has no timers for a job that has ended.
+        bench.ok(c.RetryJobs("", (job.id,), bench.tick()))
+        bench.ok(c.PassTime(bench.now + 100))
+        assert job.state() == "queued"
