@@ -95,7 +95,7 @@ def test_an_installation_holds_nothing_and_its_files_are_fetched_once(
 
 
 def test_a_build_runs_in_the_sandbox_and_fails_its_job_once(
-    cluster: LocalCluster, server: PackageServer, tmp_path: Path
+    cluster: LocalCluster, ctl: Any, server: PackageServer, tmp_path: Path
 ) -> None:
     code = f"import os; raise SystemExit('sees the token: %s' % os.access({cluster.token_file!r}, os.R_OK))"
     with user_of(cluster, "cay") as cay:
@@ -106,6 +106,7 @@ def test_a_build_runs_in_the_sandbox_and_fails_its_job_once(
         failure = job.view().failure
         assert "broken 1.0 has no wheel" in failure.cause
         assert "sees the token: False" in failure.stderr
+        assert ctl("logs", str(job.id)).stderr.count("sees the token: False") == 1
         assert {(host.state, host.reason) for host in cay.hosts()} == {("up", "")}
     assert server.downloads == {"broken": 1}
 
