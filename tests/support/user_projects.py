@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import BinaryIO
 
 from depalma.files.package_files import run_tool, uv_program
 
@@ -87,10 +88,11 @@ class _Public(SimpleHTTPRequestHandler):
 
 
 class _Private(_Public):
-    def send_head(self):
+    def send_head(self) -> BinaryIO | None:
         if self.headers.get("Authorization") == f"Basic {base64.b64encode(f'ann:{PASSWORD}'.encode()).decode()}":
             return super().send_head()
-        return self.send_error(401)
+        self.send_error(401)
+        return None
 
 
 @contextmanager

@@ -68,9 +68,20 @@ class WorkerHandle:
         self, attempt: LocalAttempt, argument: tuple[bytes | None, str, int, str, str], job: tuple[Any, ...] | None
     ) -> bool:
         """Sends one attempt, with its job if the worker does not know it. Returns whether there was room."""
-        own = gpus_of(attempt), own_variables(attempt), attempt.job.key, attempt.argument.source_results
         value, path, item, inputs, keep_scratch = argument
-        task = WorkerTask(*attempt.ref, attempt.argument.fence, value, path, item, inputs, keep_scratch, *own)
+        task = WorkerTask(
+            *attempt.ref,
+            attempt.argument.fence,
+            value,
+            path,
+            item,
+            inputs,
+            keep_scratch,
+            gpus_of(attempt),
+            own_variables(attempt),
+            attempt.job.key,
+            attempt.argument.source_results,
+        )
         try:
             self.near.send(marshal.dumps((tuple(task), job)))
         except BlockingIOError:

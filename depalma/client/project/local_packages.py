@@ -156,7 +156,7 @@ def _import_paths(installation: Path, directory: Path) -> tuple[str, ...] | None
 
 def _with_files(package: Package, built: Path) -> Package:
     (wheel,) = built.glob("*.whl")
-    result = {key: package[key] for key in ("name", "marker") if key in package}
+    result: Package = {key: package[key] for key in ("name", "marker") if key in package}
     result |= {"version": wheel.name.split("-")[1], "wheels": [{"path": str(wheel)}]}
     if not wheel.name.endswith("-none-any.whl"):  # Hosts of other platforms build their own.
         result["sdist"] = {"path": str(next(built.glob("*.tar.gz")))}
