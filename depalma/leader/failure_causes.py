@@ -7,6 +7,7 @@ import re
 from typing import NamedTuple
 
 from depalma.model import Report
+from depalma.model.in_task import OUTPUT_NOT_WRITTEN
 
 #: An attempt that fails later than this eats no queue, and is too expensive to repeat on suspicion.
 QUICK_S = 30.0
@@ -38,7 +39,6 @@ _SIGILL = 4
 #: How agents begin to say that they could not fetch or unpack something (agent/files/task_data.py).
 _NEED = re.compile(r"stage:|tree:|[0-9a-f]{20}: ")
 _NOT_STARTED = ("the command cannot be started", "its argument cannot be written", "no worker process could be started")
-_OUTPUT_NOT_WRITTEN = "its output could not be written"
 
 
 def duration_s(report: Report) -> float:
@@ -53,7 +53,7 @@ def cause_of(report: Report, stderr: str = "") -> Cause | None:
         return UNPREPARED if _NEED.match(error) else None
     if report.outcome == "timed_out":
         return HANGING if "hangs in the kernel" in error or "it had not begun" in error else None
-    lost_output = report.error_code == "bad_outputs" and _OUTPUT_NOT_WRITTEN in error  # as on a failed disk
+    lost_output = report.error_code == "bad_outputs" and OUTPUT_NOT_WRITTEN in error  # as on a failed disk
     if report.outcome != "failed" or (report.error_code and not lost_output):
         return None
     # The monitor has words of its own only for a program that it could not start.

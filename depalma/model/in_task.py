@@ -12,6 +12,8 @@ SOCKET_SUFFIX = "-checkpoints"
 REPORT_DIRECTORY = "DEPALMA_REPORT_DIR"
 REPORT_SUFFIX = ".report"
 MAX_NAME_BYTES = 64
+#: In a task's error, it tells the leader to suspect the host. The monitor cannot import it, so a test compares the two.
+OUTPUT_NOT_WRITTEN = "its output could not be written"
 
 
 def report_file_name(attempt: Iterable[int | str]) -> str:

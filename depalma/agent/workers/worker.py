@@ -46,6 +46,7 @@ from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
+from depalma.model.in_task import OUTPUT_NOT_WRITTEN
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
     coroutines,
@@ -412,7 +413,7 @@ class Worker:
 
 def _with_lost_output(outcome: Outcome, reason: str) -> Outcome:
     """Fails a task whose output is incomplete, since its function saw no error. One that has failed keeps its cause."""
-    message = f"its output could not be written: {reason}"
+    message = f"{OUTPUT_NOT_WRITTEN}: {reason}"
     if outcome.error:
         return outcome._replace(error=f"{message}\n{outcome.error}")  # Summaries show the last line.
     return Outcome(error=message, error_code="bad_outputs")

@@ -9,6 +9,7 @@ import psutil
 import pytest
 
 from depalma.agent.monitor.messages import SpawnRequest
+from depalma.model.in_task import OUTPUT_NOT_WRITTEN
 
 REOPENS = "echo a; echo b > /dev/stdout; echo c | sort -o /dev/stdout; echo d >&2; echo e > /dev/stderr; echo f"
 #: The monitor takes every path through /proc for one that may hang, like a file on NFS.
@@ -39,7 +40,7 @@ def test_a_file_of_the_user_gets_both_streams_whole_and_in_order(monitor: Any, p
 @HERE_AND_AFAR
 def test_output_that_cannot_be_written_fails_the_command(monitor: Any, prefix: str) -> None:
     psutil.Process(monitor.process.pid).rlimit(psutil.RLIMIT_FSIZE, (100, 100))
-    assert run_into_file(monitor, prefix, "seq 100000") == (0, "its output could not be written: File too large")
+    assert run_into_file(monitor, prefix, "seq 100000") == (0, f"{OUTPUT_NOT_WRITTEN}: File too large")
     assert monitor.exits[1].error_code == "bad_outputs"
 
 
