@@ -178,6 +178,16 @@ def test_the_password_of_an_index_reaches_no_master_and_no_host(cluster, root, t
     assert found.stdout == ""
 
 
+def test_a_password_in_a_file_that_is_sent_gets_a_warning(root):
+    written = "--index-url http://ann:written-out@127.0.0.1:1/simple"
+    write(root, {"requirements/gpu.txt": written, "requirements/ignored.txt": written, ".gitignore": "ignored.txt"})
+    write(root, {"requirements/variable.txt": written.replace("written-out", "${TOKEN}")})
+    (root / "constraints.txt").write_text(written, encoding="utf-16")
+    told = call("submit --hold --project . -- true").stderr
+    assert set(re.findall(r"(\w+)\.txt has a password", told)) == {"gpu", "constraints"}
+    assert "written-out" not in told
+
+
 def test_functions_see_edits_and_not_what_earlier_calls_wrote(root):
     with Client(project=".") as client:
         assert client.submit(eval, READ).result(WAIT_S) == ("1.0", "old")

@@ -16,7 +16,10 @@ from depalma.client.project.request import parse_toml, table_at
 from depalma.errors import ConfigError
 
 _URL = r"""\b(?:https?|ssh)://[^\s"'`<>]+"""
-_CONFIGURATION_SUFFIXES = (".toml", ".txt", ".in", ".yml", ".yaml")
+_CONFIGURATION_SUFFIXES = (".toml", ".txt", ".in", ".yml", ".yaml", ".conf")
+_PACKAGE_LIST = re.compile(r"(^|/)(pyproject|uv|pylock|pip|environment)[.-]|requirements|constraints")
+#: A URL with a password that is written out, unlike `${TOKEN}`.
+_WRITTEN_PASSWORD = re.compile(rb"""://[^\s/:"']*:[^\s/@$"'][^\s/@"']*@""")
 
 
 def server_of(url: str) -> str:
@@ -39,6 +42,14 @@ def public_url(url: str) -> str:
 def without_credentials(message: str) -> str:
     """Returns a message in which all URLs are public."""
     return re.sub(_URL, lambda url: public_url(url[0]), message)
+
+
+def holds_password(root: Path, name: str) -> bool:
+    """Returns whether a file of a project lists packages or indexes, and has a password in a URL. Errors: OSError."""
+    if not (name.endswith(_CONFIGURATION_SUFFIXES) and _PACKAGE_LIST.search(name) and (root / name).is_file()):
+        return False
+    content = (root / name).read_bytes().replace(b"\0", b"")  # PowerShell writes UTF-16.
+    return _WRITTEN_PASSWORD.search(content) is not None
 
 
 class Credentials:

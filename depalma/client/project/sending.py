@@ -16,6 +16,7 @@ from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
+from depalma.client.project.credentials import holds_password
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.project.snapshot import Snapshot, git_facts
 from depalma.client.transfer_bar import TransferBar
@@ -87,6 +88,7 @@ class SentProject:
                     files = self._files_of(root) if request.root else []  # A build may have written `_version.py`.
                 self._send_environment(resolution, entry)
                 files += self._own_packages(resolution.own_packages, entry)
+            self._warn_of_passwords()
             if request.root or files:
                 source = self._upload("the project", root if request.root else entry.directory, files)
                 self.project = replace(self.project, source=source)
@@ -122,6 +124,15 @@ class SentProject:
             import_paths += [posixpath.normpath(posixpath.join(place, path)) for path in package.import_paths]
         self.project = replace(self.project, import_paths=(*import_paths, f"{OWN_PACKAGES}/metadata"))
         return files
+
+    def _warn_of_passwords(self) -> None:
+        for root, snapshot in self._snapshots.items():
+            for found in snapshot.files:
+                if holds_password(root, found.name):
+                    self._cluster.tell(
+                        f"warning: {_printable(str(root / found.name))} has a password in a URL, and is sent to the "
+                        "cluster with the project. Move the password to ~/.netrc"
+                    )
 
     def _tell_of_secrets(self, entry: CacheEntry) -> None:
         """Names the files that were left out as secrets, once."""
