@@ -134,7 +134,7 @@ class CacheEntry:
 @contextmanager
 def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
     """Yields the entry of a request. Other submissions of it wait meanwhile, and then find the work done."""
-    variables = sorted(item for item in os.environ.items() if item[0].startswith(("UV_", "CONDA_OVERRIDE_")))
+    variables = sorted(item for item in os.environ.items() if item[0].startswith(("UV_", "PIP_", "CONDA_OVERRIDE_")))
     key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
     with ExitStack() as stack:

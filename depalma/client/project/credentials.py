@@ -63,7 +63,10 @@ class Credentials:
             if path.endswith(_CONFIGURATION_SUFFIXES):
                 with suppress(ConfigError):  # Then uv has not used it either.
                     self._read(WatchedFiles().text(Path(path)))
-        for text in (*texts, *(value for name, value in os.environ.items() if name.startswith("UV_"))):
+        for text in (
+            *texts,
+            *(value for name, value in os.environ.items() if name.startswith(("UV_", "PIP_INDEX_URL"))),
+        ):
             self._read(text)
 
     def _read(self, text: str) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from depalma.client.project.cache import CacheEntry, OwnPackage, WatchedFiles, short_hash
 from depalma.client.project.credentials import Credentials, server_of, without_login
 from depalma.client.project.lock import Package
+from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.request import ProjectError
 from depalma.client.project.snapshot import Snapshot
 from depalma.files.package_files import PackageProblem, run_tool, uv_program
@@ -64,7 +65,7 @@ class LocalPackages:
                 "--python-version",
                 self._python.rstrip("t"),
             ]
-            run_tool(uv_program(), "--directory", directory, "pip", "install", *words, "--target", target, "-e", ".")
+            self._uv(directory, "pip", "install", *words, "--target", target, "-e", ".")
             (metadata,) = target.glob("*.dist-info")
             import_paths = _import_paths(target, directory)
             if import_paths is None or "-none-any" not in (metadata / "WHEEL").read_text("utf-8"):
@@ -118,8 +119,11 @@ class LocalPackages:
         for directory in (target, partial_build):
             shutil.rmtree(directory, ignore_errors=True)
         words = ["--sdist", "--wheel", "--python", self._interpreter]
-        run_tool(uv_program(), "--directory", source, "build", *words, "--out-dir", partial_build)
+        self._uv(source, "build", *words, "--out-dir", partial_build)
         partial_build.rename(target)
+
+    def _uv(self, directory: Path, *words: str | Path) -> None:
+        run_tool(uv_program(), "--directory", directory, *words, variables=pip_index_variables(self._watched))
 
     @cached_property
     def _interpreter(self) -> str:

@@ -24,6 +24,7 @@ from depalma.client.project import conda
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.installed import installed_in
 from depalma.client.project.lock import Package, lock_text, overlaid, read_lock
+from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.python_version import choose_python
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest, parse_toml, table_at
 from depalma.files.package_files import PackageProblem, run_tool, uv_program
@@ -195,9 +196,11 @@ class Resolver:
 
     # ------------------------------------------------------------ uv
 
-    def _uv(self, *words: str | Path) -> str:
-        # UV_FROZEN would let a stale lock pass.
-        return run_tool(uv_program(), "--directory", self._directory, *words, variables={"UV_FROZEN": "0"})
+    def _uv(self, *words: str | Path, requirements: Sequence[str] = ()) -> str:
+        variables = {"UV_FROZEN": "0"}  # It would let a stale lock pass.
+        if "--locked" not in words:  # With another index, uv would take a lock for stale.
+            variables |= pip_index_variables(self.watched, [*requirements, self._request.script_metadata or ""])
+        return run_tool(uv_program(), "--directory", self._directory, *words, variables=variables)
 
     def _export(self, lock: Path | None, requires: object, *options: str) -> list[Package]:
         self.is_locked = lock is not None
@@ -226,7 +229,7 @@ class Resolver:
         output = self._scratch / "pylock.toml"
         output.write_text(lock_text([pin for pin in pins if _is_version(pin["version"])]), encoding="utf-8")
         words = ["--quiet", "--universal", "--python-version", self.python.rstrip("t"), "--python", sys.executable]
-        self._uv("pip", "compile", *words, "--output-file", output, requirements, *options)
+        self._uv("pip", "compile", *words, "--output-file", output, requirements, *options, requirements=lines)
         packages = read_lock(output.read_text("utf-8"), self._scratch, self.python, "the lock that uv has made")
         return [one for one in packages if self._from_conda.get(one["name"], "") != one.get("version")]
 

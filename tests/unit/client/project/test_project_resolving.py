@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import configparser
 import json
 import sys
 import tomllib
@@ -289,3 +290,25 @@ def test_conda_is_solved_for_each_platform_and_pip_adds_only_the_rest(root, inde
     write(root, {"environment.yml": text.replace("- apple", "- pear")})
     with pytest.raises(ProjectError, match="pear"):
         resolved()
+
+
+def test_the_index_of_pip_is_used_unless_the_project_names_one(root, index, tmp_path, monkeypatch):
+    for name in ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "UV_CONFIG_FILE", "PIP_INDEX_URL"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("PIP_CONFIG_FILE", str(tmp_path / "pip.conf"))
+    with package_index(tmp_path / "mirror", private=True) as mirror:
+        settings = configparser.RawConfigParser()
+        settings["global"] = {"index-url": mirror.replace("//", f"//ann:{PASSWORD}@")}
+        with (tmp_path / "pip.conf").open("w") as file:
+            settings.write(file)
+        write(root, {"requirements.txt": "apple"})
+        resolution = resolved()
+        assert f"{mirror}/" in resolution.environment.pylock
+        assert PASSWORD not in resolution.environment.pylock
+        assert fetched(resolution, hosts_reach_it=True) == {"apple-2.0-py3-none-any.whl"}
+
+    write(root, {"requirements.txt": f"-i {index}\napple"})
+    assert f"{index}/" in resolved().environment.pylock
+    write(root, {"requirements.txt": "apple", "uv.toml": f'[[index]]\nurl = "{index}"\ndefault = true'})
+    assert f"{index}/" in resolved().environment.pylock
