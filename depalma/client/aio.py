@@ -45,7 +45,7 @@ from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import AsyncDataSetMethods
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, ids_of
+from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add_schedule, ids_of
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
@@ -53,7 +53,7 @@ from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
 from depalma.client.task_outcome import error_of, value_of
 from depalma.errors import DepalmaError
-from depalma.model import EventView, JobView
+from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.views import ExecGranted
 from depalma.model.wire import TaskResult
 from depalma.request_trace import RequestTrace, noting
@@ -159,6 +159,24 @@ class AsyncClient(
         """Returns a `concurrent.futures.Executor`, for `loop.run_in_executor`."""
         return self._sync.executor(max_workers, **options)
 
+    async def add_schedule(
+        self,
+        name: str,
+        /,
+        cron: str,
+        argv: Sequence[str],
+        *,
+        zone: str = "UTC",
+        catch_up: str = "one",
+        overlap: str = "run",
+        cwd: str = "",
+        array: int | str | None = None,
+        **options: Unpack[JobOptions],
+    ) -> ScheduleView:
+        """Submits a command job at each tick of `cron`, as `Client.add_schedule` does."""
+        prepared = await self._with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
+        return await self._run(add_schedule(name, cron, prepared, zone=zone, catch_up=catch_up, overlap=overlap))
+
     def graph(self) -> AsyncGraph:
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""
         return AsyncGraph(self)
@@ -166,8 +184,8 @@ class AsyncClient(
     async def _with_project(self, prepared: specs.PreparedJob, *, in_loop: bool = False) -> specs.PreparedJob:
         if not self._core.projects.has_project(prepared):
             return prepared
-        return await asyncio.to_thread(
-            self._core.with_project, prepared, in_loop=in_loop
+        return await _in_thread(
+            lambda: self._core.with_project(prepared, in_loop=in_loop)
         )  # It reads files and runs uv.
 
     async def _start(self, prepared: specs.PreparedJob) -> AsyncJobHandle:
@@ -364,7 +382,7 @@ class AsyncGraph(JobGraph):
 
     async def submit(self) -> dict[str, AsyncJobHandle]:
         """Submits all jobs, or none; returns a handle for each name. Errors: as `Graph.submit`."""
-        prepared_jobs = await asyncio.to_thread(with_projects, self._client._core, resolved(self._jobs))
+        prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs))
         await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
         ids = await self._client._run(calls.submit_graph(list(prepared_jobs.values())))
         expect_notices(self._client._core, prepared_jobs.values(), ids)

@@ -32,13 +32,13 @@ from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
 from depalma.client.methods.data_sets import DataSetMethods
 from depalma.client.methods.hosts import HostMethods
-from depalma.client.methods.jobs import HasId, JobMethods, ids_of
+from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, ids_of
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
 from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.specs import JobOptions
-from depalma.model import EventView, JobView
+from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.views import ExecGranted
 
 T = TypeVar("T")
@@ -166,6 +166,29 @@ class Client(
         """Returns a `concurrent.futures.Executor` whose calls run on the cluster with these options, at most
         `max_workers` at once."""
         return Executor(self, max_workers=max_workers, **options)
+
+    def add_schedule(
+        self,
+        name: str,
+        /,
+        cron: str,
+        argv: Sequence[str],
+        *,
+        zone: str = "UTC",
+        catch_up: str = "one",
+        overlap: str = "run",
+        cwd: str = "",
+        array: int | str | None = None,
+        **options: Unpack[JobOptions],
+    ) -> ScheduleView:
+        """Submits a command job at each tick of `cron`, exactly once, whichever master leads.
+
+        `catch_up`: after ticks that were missed while there was no leader: one job for all of them, one each (`all`),
+        or `none`. `overlap`: `skip` leaves a tick out while the last job is not over. Errors: Rejected (name_taken,
+        bad_field).
+        """
+        prepared = self._core.with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
+        return self._run(add_schedule(name, cron, prepared, zone=zone, catch_up=catch_up, overlap=overlap))
 
     def graph(self) -> Graph:
         """Returns an empty graph: jobs that wait for each other, and are submitted all at once or not at all."""

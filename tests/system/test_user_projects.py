@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import shlex
@@ -14,6 +15,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from depalma import AsyncClient, Client, LocalCluster
+from depalma.client.project.cache import cache_entry
+from depalma.client.project.request import request_of
 from depalma.ctl.main import cli
 from depalma.errors import HostMismatch
 from tests.support.user_projects import (
@@ -212,6 +215,16 @@ async def test_the_asynchronous_client_and_its_graphs_take_a_project():
         graph.command("with", ["python", "train.py"])
         graph.command("without", ["test", "!", "-e", "train.py"], project=False, after="with")
         assert (await (await graph.submit())["without"].wait()).state == "succeeded"
+
+
+async def test_the_loop_runs_while_the_project_of_a_schedule_is_resolved():
+    async with AsyncClient(project=".") as client:
+        with cache_entry(request_of(".")):  # Resolving waits for this lock, which a blocked loop would never release.
+            adding = asyncio.create_task(client.add_schedule("leap", "0 0 29 2 *", ["true"]))
+            await client.schedules()
+            assert not adding.done()
+        assert (await adding).name == "leap"
+        await client.remove_schedule("leap")
 
 
 def test_an_array_with_gaps_names_its_indices():

@@ -14,7 +14,7 @@ from depalma.client.api_call import ApiCall, api_method
 from depalma.client.http.transport import MSGPACK, Request, segment
 from depalma.client.job_results import JobResults
 from depalma.client.options import ChangeOptions
-from depalma.client.specs import JobOptions, login_name
+from depalma.client.specs import login_name
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.progress import JobCurves, Sweep, TaskProgress
@@ -49,10 +49,20 @@ def ids_of(jobs: Iterable[int | HasId]) -> list[int]:
     return ids
 
 
+def add_schedule(
+    name: str, cron: str, prepared: specs.PreparedJob, *, zone: str, catch_up: str, overlap: str
+) -> ApiCall[ScheduleView]:
+    """Adds a schedule for a job that has its project already."""
+    body = {
+        "name": name, "cron": cron, "job": (yield from calls.stored(prepared)), "zone": zone, "catch_up": catch_up,
+        "overlap": overlap, "by": login_name(),
+    }  # fmt: skip
+    answer = yield Request("POST", "/v1/schedules", msgspec.msgpack.encode(body), MSGPACK)
+    return msgspec.json.decode(answer.body, type=ScheduleView)
+
+
 class JobMethods:
     """Changing submitted jobs, and schedules. Errors: Rejected (unknown_job), then nothing is changed."""
-
-    _core: ClientCore
 
     @api_method
     def cancel(self, *jobs: int | HasId) -> ApiCall[list[int]]:
@@ -112,35 +122,6 @@ class JobMethods:
         """
         tags = None if tags is None else specs.texts("tags", tags)
         return (yield from job_changes.change("set", ids_of(jobs), changes, priority=priority, name=name, tags=tags))
-
-    @api_method
-    def add_schedule(
-        self,
-        name: str,
-        /,
-        cron: str,
-        argv: Sequence[str],
-        *,
-        zone: str = "UTC",
-        catch_up: str = "one",
-        overlap: str = "run",
-        cwd: str = "",
-        array: int | str | None = None,
-        **options: Unpack[JobOptions],
-    ) -> ApiCall[ScheduleView]:
-        """Submits a command job at each tick of `cron`, exactly once, whichever master leads.
-
-        `catch_up`: after ticks that were missed while there was no leader: one job for all of them, one each (`all`),
-        or `none`. `overlap`: `skip` leaves a tick out while the last job is not over. Errors: Rejected (name_taken,
-        bad_field).
-        """
-        prepared = self._core.with_project(specs.command_job(argv, cwd=cwd, indices=array, options=options))
-        body = {
-            "name": name, "cron": cron, "job": (yield from calls.stored(prepared)), "zone": zone, "catch_up": catch_up,
-            "overlap": overlap, "by": login_name(),
-        }  # fmt: skip
-        answer = yield Request("POST", "/v1/schedules", msgspec.msgpack.encode(body), MSGPACK)
-        return msgspec.json.decode(answer.body, type=ScheduleView)
 
     @api_method
     def schedules(self) -> ApiCall[list[ScheduleView]]:
