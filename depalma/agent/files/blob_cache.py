@@ -85,7 +85,10 @@ class BlobCache:
         self._changed: set[str] = set()
         self._reported_derived: set[str] = set()
         _drop_doubtful(self.directory, root / "blobs" / "boot")
-        for digest in filter(is_digest, os.listdir(self.directory)):
+        self._note_unknown_files()
+
+    def _note_unknown_files(self) -> None:
+        for digest in filter(is_digest, set(os.listdir(self.directory)) - self._entries.keys()):
             self.note_file(digest)
 
     def note_file(self, digest: str) -> None:
@@ -218,6 +221,9 @@ class BlobCache:
 
     def evict(self, is_short: Callable[[], bool] = bool, room_bytes: int = 0) -> None:
         """Evicts until the budget is met and the disk has `room_bytes` to spare, and for as long as it `is_short`."""
+        if is_short():  # users' output is deleted next, so no file of the cache may be overlooked
+            with contextlib.suppress(OSError):
+                self._note_unknown_files()
         self._limit_plain_blobs()
         derived = self._derived()
         excess_bytes = self._total_bytes + sum(each.size_bytes for each in derived) - self._budget_bytes
