@@ -173,7 +173,7 @@ async def test_the_next_agent_finishes_the_upload_of_a_command_whose_slot_is_tak
     ended = await host.submit("ann", shell(script, outputs=("kept",), survive_s=LONG_S))
     await settled(host, ended)
     (host.common / "gate").touch()
-    await wait_until(lambda: os.listdir(host.agent.root / "blobs/out"), "archive that waits for its upload")
+    await wait_until(lambda: os.listdir(host.agent.root / "blobs/cache"), "archive that waits for its upload")
     following, _ = await running(host, "ann", "echo next", survive_s=LONG_S)
 
     await kill_agent(host)

@@ -180,12 +180,13 @@ def test_revoking_ends_shells_and_streams_also_on_a_master_that_was_away(lab: La
         wait_until(lambda: shell.done() or "sleep 601" in str(admin.get("/v1/ps")))
         assert not shell.done(), shell.result()
         digest = hashlib.sha256(data := bytes(16 << 20)).hexdigest()
-        admin._core.connections.call(Request("PUT", f"/v1/blobs/{digest}", data))
+        eve._core.connections.call(Request("PUT", f"/v1/blobs/{digest}", data))  # she may read only her own
         streams = [
             stack.enter_context(lab.send("eve", master, request, Accept="application/x-ndjson"))
             for master in ("m1", "m2", "m3")
             for request in ("GET /v1/events?follow=1&consistency=stale", f"GET /v1/blobs/{digest}")
         ]
+        assert {stream.status for stream in streams} == {200}
         lab.cluster.pause(away)
         try:
             admin.revoke_tokens("eve")
