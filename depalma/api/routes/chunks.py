@@ -73,7 +73,8 @@ def _user(api: Api) -> str:
 async def _polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
     """Answers `pending` if the work takes long. It goes on meanwhile, as it only waits for shared tasks."""
     try:
-        state = UploadState(await asyncio.wait_for(work, POLL_S) or [])
+        missing = await asyncio.wait_for(work, POLL_S)
+        state = UploadState(missing or [])
     except TimeoutError:
         state = UploadState(pending=True)
     return api.reply(request, state)
