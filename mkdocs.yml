@@ -52,17 +52,21 @@ nav:
   - How-to:
       - Run work:
           - guide.md
+          - projects.md
           - map.md
           - jobs/pipelines.md
           - jobs/failures.md
+          - changing-jobs.md
           - jobs/stopping.md
           - files.md
+          - data.md
           - checkpoints.md
           - placement.md
           - code.md
           - Examples to copy: source/examples/README.md
       - Watch work:
           - jobs/watching.md
+          - progress.md
           - web.md
           - accounting.md
           - mail.md
@@ -90,6 +94,8 @@ nav:
           - operations/revocation.md
           - operations/monitoring.md
           - operations/capacity.md
+          - operations/storage.md
+          - operations/environments.md
           - operations/health.md
           - operations/upgrades.md
           - operations/backup.md

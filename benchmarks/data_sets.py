@@ -7,6 +7,8 @@
 The cluster has one master and one host, with `copies: 1`, because all share one disk. That disk (TMPDIR) needs room for
 five times the data. What travels is counted on the loopback interface, in both directions and with all overhead, so
 nothing else should use it meanwhile.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

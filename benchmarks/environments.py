@@ -2,6 +2,8 @@
 
 `python benchmarks/environments.py [--hosts 8] [--wheels 20] [--megabytes 2]`. The wheels come from a server on this
 machine, which counts. The tasks are one gang that takes every slot, so every host has to install.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

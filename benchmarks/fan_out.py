@@ -3,6 +3,8 @@
     python benchmarks/fan_out.py [--megabytes 2000]
 
 It needs twelve times the size as disk space.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
     python benchmarks/projects.py [--packages numpy scipy] [--files 20000] [--calls 10000] [--rounds 5]
 
 The packages come from the index that uv is set up for.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

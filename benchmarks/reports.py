@@ -1,6 +1,8 @@
 """What 10,000 reports a second cost the task that makes them, its agent and the leader.
 
 `python benchmarks/reports.py [SECONDS]` runs the same loop with and without reports, for so long in each round.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

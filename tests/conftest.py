@@ -46,6 +46,8 @@ signal.pthread_sigmask(signal.SIG_SETMASK, ())  # nor blocked ones: `perf` block
 if _cas := ssl.get_default_verify_paths().cafile:
     os.environ.setdefault("PIP_CERT", _cas)
 os.environ["SSL_CERT_FILE"] = os.devnull
+# Tests of projects use the Pythons of this machine.
+os.environ["UV_PYTHON_DOWNLOADS"] = "never"
 # Containers set it and users do not; it would hide what goes wrong with buffered streams.
 os.environ.pop("PYTHONUNBUFFERED", None)
 
