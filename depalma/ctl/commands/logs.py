@@ -16,7 +16,7 @@ from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import cleaned, follow_task
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.job_table import FINAL
+from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Row, is_read_by_person, print_document, print_json
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
