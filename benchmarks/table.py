@@ -3,6 +3,7 @@
 
     benchmarks/table.py        on an otherwise idle machine, as root (some hosts are network namespaces)
 
+It takes a quarter of an hour, and 50 GB in the temporary directory.
 Each JSON line of a benchmark that has the key `work` becomes a row (see `print_row` in rows.py).
 """
 
