@@ -61,6 +61,7 @@ nav:
           - files.md
           - data.md
           - checkpoints.md
+          - interactive.md
           - placement.md
           - code.md
           - Examples to copy: source/examples/README.md

@@ -12,7 +12,7 @@ import sys
 import sysconfig
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,6 +42,7 @@ from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor.spawner import FORK_SERVER
 from depalma.agent.monitor.task_limits import encode
 from depalma.agent.monitor_link import MonitorLink
+from depalma.agent.ports import TaskPorts
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
@@ -63,6 +64,7 @@ from depalma.model.in_task import CHECKPOINT_VARIABLE, REPORT_DIRECTORY, report_
 from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER
+from depalma.model.ports import with_numbers
 from depalma.model.working_directory import KILLED_AT_END, DirectoryReport
 
 log = logging.getLogger(__name__)
@@ -129,6 +131,7 @@ class Runner:
         )
         self._by_key: dict[int, AttemptRef | WorkerHandle | ForkServerClient] = {}  #: what runs under a monitor's key
         self._next_key = 1
+        self._ports = TaskPorts()
         self._argument_files: dict[AttemptRef, str] = {}  #: arguments too large for a message
         self._known_environments: dict[int, None] = {}
         self._tainted: deque[tuple[int, str]] = deque(maxlen=32)  #: what was logged last, and is not again
@@ -216,6 +219,7 @@ class Runner:
                 directory.hand_over(attempt)
                 stdin = stdin_of(job.spec, directory.blob)
                 self.tell_environment(job, user)
+                self._ports.assign(attempt, self._handed_out())
                 argv = self._argv(attempt)
             except (OSError, ValueError, RuntimeError) as error:
                 self._fail(attempt, f"the command cannot be started: {error}")
@@ -262,6 +266,7 @@ class Runner:
             self._next_key = max(self._next_key, key + 1)
             attempt = attempts.get(command.ref)
             if attempt is not None:
+                self._ports.assign(attempt, self._handed_out())
                 self._by_key[key] = attempt.ref
                 self.commands[attempt.ref] = RunningCommand(key, attempt, command.slot, job_slot)
                 self.queues.setdefault(command.slot, CommandQueue(attempt.executor)).refs[attempt.ref] = None
@@ -298,7 +303,7 @@ class Runner:
         return variables
 
     def _argv(self, attempt: LocalAttempt) -> list[bytes]:
-        words = attempt.job.spec.argv
+        words = with_numbers(attempt.job.spec.argv, attempt.ports)
         argument = attempt.argument.argument
         if attempt.argument.argument_blob:
             path, item = self.blob_path(attempt.argument.argument_blob), attempt.argument.argument_item
@@ -445,6 +450,8 @@ class Runner:
                     if job.spec.checkpoint:
                         variables[CHECKPOINT_VARIABLE] = _checkpoint_path(job, directory, f"w{number}")
                     message = job_message(job, path, variables, directory.given, *imports)
+                if job.spec.ports:
+                    self._ports.assign(attempt, self._handed_out())
                 argument = self._argument(attempt, directory)
                 directory.hand_over(attempt)
             except OSError as error:
@@ -635,6 +642,11 @@ class Runner:
             known.clear()
         self._argument_files.clear()
         self._unread.clear()
+
+    def _handed_out(self) -> Iterator[AttemptRef]:
+        yield from self.commands
+        for handle in self.workers.values():
+            yield from handle.sent
 
     def command_slot(self, ref: AttemptRef) -> int | None:
         """Returns the slot on which a command runs, as far as is known; None if it does not run."""

@@ -134,6 +134,11 @@ class JobOptions(TypedDict, total=False):
     restartable: bool
     """Whether a task may run again when its host was lost. Default: True."""
 
+    # Servers
+    ports: str | Sequence[str]
+    """Names of ports. For `"web"`, each task gets a free port in `DEPALMA_PORT_WEB`, and as `{port}` in its command.
+    `Client.forward` reaches it. Default: none."""
+
     # Long tasks
     survive_s: float
     """How long an attempt may go on without a leader. Default: a quarter of the time that it has run, up to 30

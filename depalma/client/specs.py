@@ -87,7 +87,7 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
     for name, field in _SIZES.items():
         if name in values:
             values[field] = size_bytes(values.pop(name), name)
-    for name in ("tags", "labels", "prefer", "outputs"):
+    for name in ("tags", "labels", "prefer", "outputs", "ports"):
         if name in values:
             values[name] = texts(name, values[name])
     for name in ("resources", "limits", "env"):

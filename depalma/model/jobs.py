@@ -182,6 +182,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     indices: tuple[int, ...] = ()
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
     data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
+    ports: tuple[str, ...] = ()  #: names; each attempt gets a free TCP port of its host for each (model/ports.py)
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:

@@ -62,6 +62,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     max_running: int
     gang: int
     first_index: int
+    ports: tuple[str, ...] = ()
     # The rest is only for those who may read the job's output.
     checkpoint: str = ""
     cwd: str = ""

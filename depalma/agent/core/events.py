@@ -201,6 +201,7 @@ class KeptCommand(Struct, frozen=True):
     grace_s: float
     polls: bool = False
     notice: Notice | None = None
+    ports: dict[str, int] = {}
 
     @property
     def ref(self) -> AttemptRef:
@@ -342,6 +343,7 @@ class LocalAttempt:
         "missing_needs",
         "notice",
         "polls",
+        "ports",
         "reason",
         "ref",
         "state",
@@ -365,6 +367,7 @@ class LocalAttempt:
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
+        self.ports: dict[str, int] = {}  #: by name, once the runner has chosen them
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
         self.commits_at_exit = False  #: it has exited, and left a checkpoint

@@ -32,6 +32,7 @@ def describe(executor: SlotExecutor, template: JobTemplate) -> KeptCommand:
         grace_s=attempt.grace_s,
         polls=attempt.polls,
         notice=attempt.notice,
+        ports=attempt.ports,
     )
 
 
@@ -42,6 +43,7 @@ def restore(command: KeptCommand, job: LocalJob, executors: SlotExecutors, now: 
     attempt.kept, attempt.grace_s = command, command.grace_s
     attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
     attempt.polls, attempt.notice = command.polls, command.notice
+    attempt.ports = command.ports
     executor = executors.adopt(attempt, command.slot)
     executor.head_since_s = command.since_s
     for reason in command.suspended:

@@ -19,6 +19,7 @@ from depalma.agent.workers.output_reader import OutputReader
 from depalma.model import AttemptRef, JobSpec, Payload, Report
 from depalma.model.nesting import TASK_ID
 from depalma.model.output_tail import OutputTail
+from depalma.model.ports import variable_of
 from depalma.model.working_directory import DirectoryReport
 
 _BUFFER_BYTES = 1024 * 1024
@@ -250,18 +251,18 @@ def task_variables(attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
         variables[b"CUDA_VISIBLE_DEVICES"] = variables[b"DEPALMA_GPUS"] = gpus_of(attempt).encode()
         # So that the numbers mean the same GPUs as in nvidia-smi, which measures their load.
         variables[b"CUDA_DEVICE_ORDER"] = b"PCI_BUS_ID"
-    if attempt.argument.gpus or attempt.argument.gang or attempt.argument.alternative or attempt.job.spec.alternatives:
-        variables |= {name.encode(): value.encode() for name, value in own_variables(attempt).items()}
-    return variables
+    return variables | {name.encode(): value.encode() for name, value in own_variables(attempt).items()}
 
 
 def own_variables(attempt: LocalAttempt) -> dict[str, str]:
-    """Returns the variables for its share of a GPU, its gang and its alternative; none if it has none of these."""
+    """Returns the variables for its share of a GPU, its gang, its alternative and its ports, if it has any."""
     variables = gang_variables(attempt)
     if attempt.argument.alternative or attempt.job.spec.alternatives:
         variables["DEPALMA_ALTERNATIVE"] = str(attempt.argument.alternative)
     if attempt.argument.gpus and attempt.job.spec.gpus < 1:
         variables["DEPALMA_GPU_SHARE"] = str(attempt.job.spec.gpus)
+    for name, port in attempt.ports.items():
+        variables[variable_of(name)] = str(port)
     return variables
 
 

@@ -194,6 +194,14 @@ _COMMON = (
     click.option(
         "--in-scratch", is_flag=True, help="Run a script in a scratch directory, even if the host shares yours."
     ),
+    click.option(
+        "--port",
+        "ports",
+        multiple=True,
+        metavar="NAME",
+        help="Give each task a free port, as {port} in its command and in $DEPALMA_PORT_NAME. "
+        "Reach it with `forward`. May be repeated.",
+    ),
     *project_options.OPTIONS,
     *long_job_options.OPTIONS,
     *mail_options.OPTIONS,
@@ -235,7 +243,7 @@ _MAX_RUNNING = click.option(
 OPTION_GROUPS = {
     "Common options": (
         "--project", "--cpus", "--memory", "--gpus", "--timeout", "--name", "--array", "--max-running", "--wait",
-        "--like", "--dry-run", "--tty", "--pass-stdin",
+        "--like", "--dry-run", "--tty", "--pass-stdin", "--port",
     ),
     "Packages and variables": ("--with", "--python", "--no-project", "--env", "--code-index"),
     "Files": ("--input", "--output", "--data", "--cwd", "--in-scratch", "--stdin", "--stdout", "--stderr"),
@@ -326,6 +334,7 @@ def build_spec(
         "scratch_bytes": options.get("scratch"),
         "data": [{"name": name} for name in dict.fromkeys(options.get("data") or ())],
         "outputs": [checked_output(glob) for glob in options.get("outputs") or ()],
+        "ports": list(dict.fromkeys(options.get("ports") or ())),
         "cwd": _absolute(os.path.expanduser(cwd)) if cwd else None,
         "restartable": False if options.get("not_restartable") else None,
         "hold": options.get("hold") or None,

@@ -20,6 +20,7 @@ from depalma.model.arrays import MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.jobs import MAX_ALTERNATIVES
+from depalma.model.ports import unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
 from depalma.state.printable_text import is_plain, shown
@@ -142,7 +143,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
-    wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec)
+    wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     if (wrong := wrong or _alternatives_problem(spec) or _resumption_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
@@ -161,6 +162,11 @@ def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
         if wrong:
             return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
     return None
+
+
+def _ports_problem(spec: JobSpec) -> CommandRejected | None:
+    rule = unmet_rule(spec.ports, spec.argv)
+    return bad_field("ports", ", ".join(spec.ports), rule) if rule else None
 
 
 def _resumption_problem(spec: JobSpec) -> CommandRejected | None:

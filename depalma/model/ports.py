@@ -1,0 +1,52 @@
+"""The names of a job's ports, and how a task learns their numbers. [pure]"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+MAX_PORTS = 8
+HIGHEST_PORT = 65_535
+#: The tag of the jobs that `depalmactl notebook` starts.
+NOTEBOOK_TAG = "depalma-notebook"
+
+_NAME = r"[A-Za-z][A-Za-z0-9_-]{0,31}"
+#: `${port}` is a variable of the shell.
+_PLACEHOLDER = rf"(?<!\$)\{{port(?::({_NAME}))?\}}"
+
+
+def variable_of(name: str) -> str:
+    """Returns the variable that holds a port's number, such as DEPALMA_PORT_WEB."""
+    return f"DEPALMA_PORT_{name.upper().replace('-', '_')}"
+
+
+def port_number(text: str) -> int | None:
+    """Returns the number of a TCP port; None if the text is not one."""
+    return int(text) if re.fullmatch(r"[1-9][0-9]{0,4}", text) and int(text) <= HIGHEST_PORT else None
+
+
+def unmet_rule(names: Sequence[str], argv: Sequence[str]) -> str:
+    """Returns what is allowed, if a job with this command cannot have these ports; otherwise nothing."""
+    if not names:
+        return ""
+    if len(names) > MAX_PORTS:
+        return f"at most {MAX_PORTS} ports"
+    if any(name[:1].isdigit() for name in names):
+        return "names such as web; the host chooses the number, and puts it where the command has {port}"
+    if not all(re.fullmatch(_NAME, name) for name in names):
+        return "names of up to 32 letters, digits, '_' and '-' that begin with a letter"
+    if len(set(map(variable_of, names))) < len(names):
+        return "names that give different variables"
+    for word in argv:
+        for used in re.findall(_PLACEHOLDER, word):
+            if used and used not in names:
+                return f"names that include {used}, since the command has {{port:{used}}}"
+    return ""
+
+
+def with_numbers(argv: Sequence[str], ports: Mapping[str, int]) -> Sequence[str]:
+    """Returns a command with the first port in place of `{port}`, and the named one in place of `{port:NAME}`."""
+    if not ports:
+        return argv
+    first = next(iter(ports))
+    return [re.sub(_PLACEHOLDER, lambda found: str(ports[found[1] or first]), word) for word in argv]
