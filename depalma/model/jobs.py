@@ -180,6 +180,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     durable: bool = True  #: False: large results stay on their hosts, and are computed again if they are lost
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
     indices: tuple[int, ...] = ()
+    hosts: int = 0  #: equal to `gang` if each member is to have another host, and the addresses of the rest
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
     data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
     ports: tuple[str, ...] = ()  #: names; each attempt gets a free TCP port of its host for each (model/ports.py)
