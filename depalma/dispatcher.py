@@ -546,7 +546,7 @@ class _Round:
         # A wide task may have a host that has nothing else of ours, however busy it is.
         if candidate.used and candidate.used + request.slots > room:
             return False
-        if request.needs and not candidate.host.has_room(request.needs, candidate.taken):
+        if request.needs and not candidate.host.has_room(request, candidate.taken):
             return False
         return candidate.reserved is None or candidate.reserved.admits(request, candidate, self.now)
 

@@ -13,6 +13,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request
 from depalma.errors import DepalmaError
 from depalma.model import JobSpec
+from depalma.model.jobs import wants_gpus
 from depalma.model.nesting import DEADLOCK, PARENT
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.5, 60.0
@@ -22,7 +23,7 @@ at_risk: deque[int] = deque(maxlen=1000)
 
 def note(job: int, spec: JobSpec) -> None:
     """Takes a job that was just submitted."""
-    if PARENT in spec.env and (spec.memory_bytes or spec.gpus or spec.resources or spec.alternatives):
+    if PARENT in spec.env and (spec.memory_bytes or wants_gpus(spec) or spec.resources or spec.alternatives):
         at_risk.append(job)
 
 

@@ -23,6 +23,7 @@ from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
+from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import gang_of
 from depalma.state.steps import at_once
@@ -94,7 +95,7 @@ class TaskMessages:
         sources = self._sources(ref)
         if (arguments and arguments.digest) or (function and function.digest) or len(sources) > _FEW_SOURCES:
             return False
-        assignment = _bare(job, ref, attempt)
+        assignment = _bare(self._context.state, job, ref, attempt)
         if job.spec.kind == "function":
             of_function, of_calls = _inline_table(function), _inline_table(arguments)
             if of_function or of_calls:
@@ -192,7 +193,7 @@ class TaskMessages:
         attempt = self._live(session, ref)
         if job is None or attempt is None:
             return None
-        bare = _bare(job, ref, attempt)
+        bare = _bare(self._context.state, job, ref, attempt)
         payload, position = job.argument_of(task)
         if job.spec.kind == "function":
             if (of_function := tables.get(job.spec.function_pickle)) is None:
@@ -258,11 +259,19 @@ def warns_gangs(job: Job) -> bool:
     return bool(job.spec.checkpoint) and not job.cancelled and not job.cancelling
 
 
-def _bare(job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
+def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
     checkpoint = job.resumption.digest_for(ref[1]) if job.resumption else ""
+    cards = state.hosts[attempt.host].cards_of(attempt.gpus) if attempt.gpus else ()
     return Assignment(
-        *ref, attempt.fence, gpus=attempt.gpus, gang=gang, alternative=attempt.alternative, checkpoint=checkpoint
+        *ref,
+        attempt.fence,
+        gpus=attempt.gpus,
+        cards=cards,
+        gpu_parts=attempt.gpu_parts,
+        gang=gang,
+        alternative=attempt.alternative,
+        checkpoint=checkpoint,
     )
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from depalma.model.jobs import Alternative, JobSpec, further_requests, spec_as
+from depalma.model.jobs import Alternative, JobSpec, first_request, further_requests, spec_as, wants_gpus
 
 #: Most requests that a job remembers. Agents count on numbers below 1,000.
 MAX_EARLIER_REQUESTS = 900
@@ -33,6 +33,8 @@ class JobChanges(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
     retries: int | None = None
     priority: int | None = None
     start_at: float | None = None
+    gpu_memory_bytes: int | None = None
+    gpu_model: str | None = None
 
     def given(self) -> dict[str, Any]:
         """Returns the fields that are to change."""
@@ -44,6 +46,10 @@ def changed_spec(spec: JobSpec, changes: dict[str, Any]) -> JobSpec:
     spec = replace(spec, **changes)
     if "memory_max_bytes" not in changes and not 0 < spec.memory_bytes <= spec.memory_max_bytes:
         spec = replace(spec, memory_max_bytes=0)
+    if changes.get("gpus") == 0 and changes.keys().isdisjoint(("gpu_memory_bytes", "gpu_model")):
+        spec = replace(spec, gpu_memory_bytes=0, gpu_model="")
+    if spec.idle_gpu_s and "idle_gpu_s" not in changes and not any(map(wants_gpus, requests_of(spec))):
+        spec = replace(spec, idle_gpu_s=0.0)
     if "resume_on_timeout" not in changes and not spec.timeout_s:
         spec = replace(spec, resume_on_timeout=0)
     return spec
@@ -51,8 +57,7 @@ def changed_spec(spec: JobSpec, changes: dict[str, Any]) -> JobSpec:
 
 def requests_of(spec: JobSpec) -> tuple[Alternative, ...]:
     """Returns all that an attempt may be given: the first request, then its alternatives or steps of memory."""
-    first = Alternative(cpus=spec.cpus, memory_bytes=spec.memory_bytes, gpus=spec.gpus, resources=spec.resources)
-    return (first, *further_requests(spec))
+    return (first_request(spec), *further_requests(spec))
 
 
 def spec_of_attempt(spec: JobSpec, earlier_requests: tuple[Alternative, ...], number: int) -> JobSpec:

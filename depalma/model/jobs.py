@@ -10,8 +10,9 @@ from operator import attrgetter
 from typing import Literal
 
 from msgspec import Struct
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import asdict, force_setattr, replace
 
+from depalma.model.cards import GpuUse
 from depalma.model.features import (
     LEVEL_0_1,
     LEVEL_0_4,
@@ -76,6 +77,8 @@ class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     memory_bytes: int = 0
     gpus: int | float = 0
     resources: dict[str, int] | None = None
+    gpu_memory_bytes: int = 0  #: this and the model: since 0.4
+    gpu_model: str = ""
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
@@ -184,6 +187,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
     data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
     ports: tuple[str, ...] = ()  #: names; each attempt gets a free TCP port of its host for each (model/ports.py)
+    gpu_memory_bytes: int = 0  #: with `gpus`: each card has at least this much; without: so much of one shared card
+    gpu_model: str = ""  #: words of the card's name, such as `a100`; commas separate several models
+    idle_gpu_s: float = 0.0  #: a task that leaves its cards unused for this long is warned and ended; 0 = never
 
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
@@ -202,7 +208,19 @@ def spec_level(spec: JobSpec) -> int:
     """
     if takes_job_outputs(spec):
         return LEVEL_0_4
+    if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
+        return LEVEL_0_4
     return LEVEL_0_1 if _options_of_0_4(spec) == _DEFAULTS_OF_0_4 else LEVEL_0_4
+
+
+def wants_gpus(spec: JobSpec | Alternative) -> bool:
+    """Returns whether each task gets a GPU, or a part of one."""
+    return bool(spec.gpus or spec.gpu_memory_bytes or spec.gpu_model)
+
+
+def fixed_gpus(spec: JobSpec | Alternative) -> int | float:
+    """Returns how many GPUs each task gets; 0 also if that depends on the card. A model alone asks for one."""
+    return spec.gpus or int(bool(spec.gpu_model) and not spec.gpu_memory_bytes)
 
 
 def shown_argv(spec: JobSpec) -> tuple[str, ...]:
@@ -232,6 +250,11 @@ def trees_of(spec: JobSpec) -> list[Payload]:
     return trees
 
 
+def first_request(spec: JobSpec) -> Alternative:
+    """Returns the resources that a job asks for by its own fields."""
+    return Alternative(**{name: getattr(spec, name) for name in Alternative.__struct_fields__})
+
+
 def further_requests(spec: JobSpec) -> tuple[Alternative, ...]:
     """Returns what an attempt may have instead of the job's first request; its `alternative` counts these from 1.
 
@@ -241,7 +264,7 @@ def further_requests(spec: JobSpec) -> tuple[Alternative, ...]:
     memory_bytes = spec.memory_bytes
     while 0 < memory_bytes < spec.memory_max_bytes:
         memory_bytes = min(2 * memory_bytes, spec.memory_max_bytes)
-        steps.append(Alternative(cpus=spec.cpus, memory_bytes=memory_bytes, gpus=spec.gpus, resources=spec.resources))
+        steps.append(replace(first_request(spec), memory_bytes=memory_bytes))
     return spec.alternatives or tuple(steps)
 
 
@@ -249,10 +272,7 @@ def spec_as(spec: JobSpec, number: int) -> JobSpec:
     """Returns the specification of a task that runs with this alternative; 0: with the job's first request."""
     if not number:
         return spec
-    one = further_requests(spec)[number - 1]
-    return replace(
-        spec, cpus=one.cpus, memory_bytes=one.memory_bytes, gpus=one.gpus, resources=one.resources, alternatives=()
-    )
+    return replace(spec, **asdict(further_requests(spec)[number - 1]), alternatives=())
 
 
 #: Parts of a slot: powers of two, so that sums of them are exact.
@@ -287,10 +307,11 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
     folder: DirectoryReport | None = None
     values: LastValues = ()  #: what it has reported last; since 0.4
+    gpu: GpuUse | None = None  #: since 0.4
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files could not be had.
 ERROR_CODES = (
     "memory_limit", "cpu_time_limit", "process_limit", "output_limit", "scratch_limit", "time_limit",
-    "bad_inputs", "bad_outputs",
+    "bad_inputs", "bad_outputs", "gpu_memory_limit", "gpu_idle",
 )  # fmt: skip

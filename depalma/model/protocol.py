@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
+from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import CodeEntry
 from depalma.model.environments import FailureKind, Platform
@@ -272,6 +273,8 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     attached: tuple[str, ...] = ()  #: digests of the blobs with its large data
     checkpoint: str = ""  #: digest of the checkpoint that it resumes from; empty = none
     source_results: bytes = b""  #: the results of its sources, for the worker (shipping/source_results.py)
+    cards: tuple[Card, ...] = ()  #: what `gpus` stand for; empty = the host has only a number of GPUs
+    gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):

@@ -16,8 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from depalma.state.jobs import Job
-from depalma.state.queue.gpus import short
-from depalma.state.queue.resource_requests import GPUS, ResourceRequest, held
+from depalma.state.queue.resource_requests import GPUS, ResourceRequest
 
 if TYPE_CHECKING:
     from depalma.scheduler.placement import HostCandidate
@@ -46,27 +45,27 @@ class Reservation:
             return True
         kept = dict(self.request.needs)
         slots = self.request.slots * self.tasks
-        if not candidate.host.has_room(self.request.needs, candidate.taken):
+        if not candidate.host.has_room(self.request, candidate.taken):
             slots -= min(slots, self.gives_back)  # what ends and gives back what is missing gives back this, too
         if candidate.used + request.slots + slots > candidate.slots:
             return False
         return all(
-            _leaves_gpus(request, kept.get(name, 0) * self.tasks, kept.get(name, 0), candidate)
+            self._leaves_gpus(request, candidate)
             if name == GPUS
             else candidate.taken.get(name, 0) + number + kept.get(name, 0) * self.tasks <= candidate.host.capacity(name)
             for name, number in request.needs
         )
 
-
-def _leaves_gpus(request: ResourceRequest, all_parts: int, parts: int, candidate: HostCandidate) -> bool:
-    """Returns whether tasks that ask for `parts` of a GPU can have so many of them together beside one with the
-    request, for which there is room now."""
-    if not parts:
-        return True
-    taken = dict(candidate.taken)
-    for name, number in held(request.needs, candidate.host.choose_gpus(request, taken) or ()):
-        taken[name] = taken.get(name, 0) + number
-    return candidate.host.free(GPUS, parts, taken) >= all_parts
+    def _leaves_gpus(self, request: ResourceRequest, candidate: HostCandidate) -> bool:
+        """Returns whether a task with the request leaves enough GPUs, or takes only some that are of no use here."""
+        host, parts = candidate.host, dict(self.request.needs).get(GPUS, 0)
+        gpus = host.choose_gpus(request, candidate.taken) or ()
+        if not parts or host.gpu_fit(self.request).parts.keys().isdisjoint(gpus):
+            return True
+        taken = dict(candidate.taken)
+        for name, number in host.held_with(request, gpus):
+            taken[name] = taken.get(name, 0) + number
+        return host.free(self.request, GPUS, taken) >= parts * self.tasks
 
 
 def reserve(
@@ -100,7 +99,7 @@ def _missing(request: ResourceRequest, candidate: HostCandidate) -> float:
     missing = max(0, candidate.used + request.slots - candidate.slots) / request.slots
     for name, number in request.needs:
         if name == GPUS:
-            missing += short(candidate.host.gpu_count, candidate.taken, number) / number
+            missing += candidate.host.gpu_fit(request).short(candidate.taken) / number
         else:
             missing += max(0, candidate.taken.get(name, 0) + number - candidate.host.capacity(name)) / number
     return missing
@@ -119,7 +118,7 @@ def latest_start(state: ClusterState, request: ResourceRequest, candidate: HostC
         used -= gone.slots
         for name, number in candidate.held(ref, gone):
             taken[name] -= number
-        if used + request.slots <= candidate.slots and host.has_room(request.needs, taken):
+        if used + request.slots <= candidate.slots and host.has_room(request, taken):
             return max(end, now)
     return inf
 

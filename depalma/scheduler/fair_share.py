@@ -91,7 +91,7 @@ class FairShare:
         self._keys[number] = self.key(usage) + tasks * self._cost(request, usage, mean_s)
         self._by_user[number] = self._by_user.get(number, 0) + tasks
         for holder in holders_of(job) if self._quotas else ():
-            add(self._by_holder, holder, request, tasks)
+            add(self._by_holder, holder, self._quotas.at_most(request), tasks)
         spec = job.spec
         if not (spec.tags or spec.limits or spec.group):
             return

@@ -105,7 +105,7 @@ class FirstTasks:
         while choices and task < tasks.stop:
             best = choices[0][-1]  # a choice is the keys that the heap sorts by, followed by the host
             lacks_slots = best.used and best.used + request.slots > best.limit
-            lacks_resources = request.needs and not best.host.has_room(request.needs, best.taken)
+            lacks_resources = request.needs and not best.host.has_room(request, best.taken)
             if lacks_slots or lacks_resources:
                 heappop(choices)
                 continue

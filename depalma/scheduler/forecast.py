@@ -18,6 +18,7 @@ from math import inf
 from msgspec import Struct
 
 from depalma.model import MAX_TASKS
+from depalma.model.jobs import wants_gpus
 from depalma.scheduler.capacity_timeline import CapacityTimeline, Takes, level
 from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of
 from depalma.scheduler.queue_ahead import (
@@ -185,19 +186,19 @@ class Forecaster:
     def _room_on(self, job: Job, candidate: HostCandidate) -> float:
         """Returns when the host has room for a task, if nothing comes before it."""
         at = max(level(timeline, self._now) for timeline in self._of_hosts(job, [candidate], 1))
-        return max(at, self._gpus_on(job, candidate)) if job.spec.gpus else at
+        return max(at, self._gpus_on(job, candidate)) if wants_gpus(job.spec) else at
 
     def _gpus_on(self, job: Job, candidate: HostCandidate) -> float:
         """Returns when GPUs of the host have room for a task, beside what runs there: sums of parts do not say that."""
-        host, needs, taken = candidate.host, job.request.needs, dict(candidate.taken)
+        host, request, taken = candidate.host, job.request, dict(candidate.taken)
         jobs, ends = self._state.jobs, self._durations.end
         live = sorted((ends(jobs[ref[0]], began_at, self._now), ref) for ref, began_at in candidate.live(self._now))
         at = self._now
-        while not host.has_room(needs, taken) and live:
+        while not host.has_room(request, taken) and live:
             at, ref = live.pop(0)
             for name, number in candidate.held(ref, candidate.request_of(ref, jobs[ref[0]])):
                 taken[name] -= number
-        return at if host.has_room(needs, taken) else inf
+        return at if host.has_room(request, taken) else inf
 
     # ------------------------------------------------------------ timelines
 
@@ -224,10 +225,10 @@ class Forecaster:
         runs = [run for candidate in candidates for run in self._runs[candidate.host.name]]
         slots = sum(candidate.limit if len(candidates) > 1 else candidate.slots for candidate in candidates)
         yield CapacityTimeline(slots, job.request.slots * size, lambda other: other.request.slots, runs)
-        for name, number in job.request.needs:
+        for name, number in self._state.quotas.at_most(job.request).needs:
             others = sum(candidate.taken.get(name, 0) - candidate.host.taken.get(name, 0) for candidate in candidates)
             has = sum(candidate.host.capacity(name) for candidate in candidates) - others
-            yield CapacityTimeline(has, number * size, _of(name), runs)
+            yield CapacityTimeline(has, number * size, _of(self._state, name), runs)
 
     def _of_limits(self, job: Job, size: int) -> Iterator[CapacityTimeline]:
         """Yields the limits and quotas that the job is under, with what runs."""
@@ -237,8 +238,8 @@ class Forecaster:
                 yield CapacityTimeline(bound, size, _under(key), runs)
         for holder in holders_of(job) if state.quotas else ():
             for name, most in state.quotas.of(holder).items():
-                if need := amount(job.request, name) * size:
-                    yield CapacityTimeline(in_units(name, most), need, _of(name, holder), runs)
+                if need := amount(state.quotas.at_most(job.request), name) * size:
+                    yield CapacityTimeline(in_units(name, most), need, _of(state, name, holder), runs)
 
     def _before(self, job: Job) -> tuple[list[QueuedWork], list[LimitedWork]]:
         """Returns what comes before a job; apart what takes no more than a limit of its own lets it."""
@@ -283,9 +284,10 @@ def _one_alternative_each(job: Job) -> Iterator[Job]:
         yield one
 
 
-def _of(name: str, holder: Holder | None = None) -> Takes:
+def _of(state: ClusterState, name: str, holder: Holder | None = None) -> Takes:
     """Returns what takes so much of something as a task does, if it is under a holder's quota."""
-    return lambda other: amount(other.request, name) if holder is None or holder in holders_of(other) else 0.0
+    sized = state.quotas.at_most
+    return lambda other: amount(sized(other.request), name) if holder is None or holder in holders_of(other) else 0.0
 
 
 def _under(key: tuple[str, str]) -> Takes:

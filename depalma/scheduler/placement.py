@@ -13,6 +13,7 @@ from heapq import heapify
 from msgspec import Struct
 
 from depalma.model import AttemptRef, Load
+from depalma.model.cards import ANY_CARD
 from depalma.model.gpu_fractions import WHOLE
 from depalma.scheduler.backfill import Reservation
 from depalma.scheduler.foreign_load import allowed, least
@@ -22,7 +23,7 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.queue.gpus import without
 from depalma.state.queue.label_constraints import holds, rule_of
-from depalma.state.queue.resource_requests import GPUS, ResourceRequest, held
+from depalma.state.queue.resource_requests import GPUS, ResourceRequest
 
 
 class HostOffer(Struct, frozen=True, gc=False):
@@ -42,9 +43,27 @@ class HostCandidate:
     """A host in this round, with what is placed there."""
 
     __slots__ = (
-        "ahead", "ahead_refs", "alternatives", "avoid", "cpu", "free_refs", "gang_refs", "gpus", "holds", "host",
-        "incarnation", "limit", "number", "preferred_refs", "reserved", "shares_gpus", "short_slots", "slots", "taken",
-        "used", "was",
+        "ahead",
+        "ahead_refs",
+        "alternatives",
+        "avoid",
+        "cpu",
+        "free_refs",
+        "gang_refs",
+        "gpus",
+        "holds",
+        "host",
+        "incarnation",
+        "limit",
+        "names_gpus",
+        "number",
+        "preferred_refs",
+        "reserved",
+        "short_slots",
+        "slots",
+        "taken",
+        "used",
+        "was",
     )  # fmt: skip
 
     def __init__(self, host: Host, offer: HostOffer, least_busy: float, number: int = 0, lent: float = 0) -> None:
@@ -61,14 +80,14 @@ class HostCandidate:
         self.taken = host.taken  #: replaced when something is placed, never changed
         self.avoid: tuple[int, ...] = ()
         if offer.busy_gpus:
-            given = range(host.gpu_count)  # the machine may have more than it was said to have
+            given = host.offered_gpus  # the machine may have more than it was said to have
             self.avoid = tuple(gpu for gpu in offer.busy_gpus if gpu in given and not host.taken.get(gpu))
             self.taken = without(host.taken, self.avoid)
             self.taken[GPUS] = host.taken.get(GPUS, 0) + WHOLE * len(self.avoid)
         self.reserved: Reservation | None = None  #: for a task that needs much
         self.short_slots: float = -1  #: slots that short tasks hold; -1 = not counted yet
         self.gpus: dict[AttemptRef, tuple[int, ...]] = {}  #: what of them goes to what is placed here
-        self.shares_gpus = False  #: some of that gets a part of one
+        self.names_gpus = False  #: some of that gets a part of one, or accepts only some
         self.free_refs: list[AttemptRef] = []
         self.gang_refs: list[AttemptRef] = []  #: in free slots, with the rest of their gangs
         self.ahead_refs: list[AttemptRef] = []
@@ -86,21 +105,21 @@ class HostCandidate:
         gpus = self.host.choose_gpus(request, self.taken)
         if gpus:
             self.gpus[ref] = gpus
-            self.shares_gpus = self.shares_gpus or dict(request.needs)[GPUS] < WHOLE
+            self.names_gpus |= request.cards != ANY_CARD or dict(request.needs)[GPUS] < WHOLE
         taken = dict(self.taken)
-        for name, number in held(request.needs, gpus or ()):
+        for name, number in self.host.held_with(request, gpus or ()):
             taken[name] = taken.get(name, 0) + number
         self.taken = taken
 
     def named_gpus(self, refs: Iterable[AttemptRef]) -> tuple[tuple[int, ...], ...]:
         """Returns the GPUs of each of these that were placed here; nothing if they would be the same in any order."""
         # Parts may fit in the order of the plan alone, which is not that of its commands.
-        return tuple(self.gpus.get(ref, ()) for ref in refs) if self.shares_gpus else ()
+        return tuple(self.gpus.get(ref, ()) for ref in refs) if self.names_gpus else ()
 
     def held(self, ref: AttemptRef, request: ResourceRequest) -> Iterable[tuple[str | int, int]]:
         """Returns what an attempt that runs or was placed here has besides slots."""
         attempt = self.host.attempts.get(ref)
-        return held(request.needs, attempt.gpus if attempt is not None else self.gpus.get(ref, ()))
+        return self.host.held_with(request, attempt.gpus if attempt is not None else self.gpus.get(ref, ()))
 
     def request_of(self, ref: AttemptRef, job: Job) -> ResourceRequest:
         """Returns what an attempt that runs or was placed here takes."""
@@ -139,7 +158,7 @@ class HostCandidate:
             full += f"; {self.slots - self.limit} slots left to what else runs there"
 
         def command(refs: list[AttemptRef], reason: str, alternative: int = 0) -> AssignTasks:
-            gpus = self.named_gpus(refs) if self.shares_gpus else ()
+            gpus = self.named_gpus(refs) if self.names_gpus else ()
             return AssignTasks(term, name, self.incarnation, tuple(refs), now, reason, self.avoid, gpus, alternative)
 
         if self.free_refs:

@@ -167,7 +167,7 @@ class _FreedHost:
         """Counts what a task will have as taken."""
         self._asked = None
         self.used += request.slots
-        for name, number in held(request.needs, self.host.choose_gpus(request, self.taken) or ()):
+        for name, number in self.host.claim(request, self.taken):
             self.taken[name] = self.taken.get(name, 0) + number
 
     def save(self) -> tuple[float, Taken, list[AttemptRef]]:
@@ -182,7 +182,7 @@ class _FreedHost:
     def fits(self, request: ResourceRequest, used: float, taken: Taken) -> bool:
         """Returns whether a task may start there beside what is used and taken."""
         # A wide task may have a host that has nothing else of ours, however busy it is.
-        return (not used or used + request.slots <= self.limit) and self.host.has_room(request.needs, taken)
+        return (not used or used + request.slots <= self.limit) and self.host.has_room(request, taken)
 
     def victims(self, request: ResourceRequest, priority: int) -> list[AttemptRef] | None:
         """Returns what has to end for a task of the priority, as little as possible; None when that is not enough."""

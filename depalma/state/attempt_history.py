@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
+from depalma.model.cards import GpuUse
 from depalma.model.output_tail import OutputTail, not_kept
 
 #: Attempts that a history keeps; older ones are only counted.
@@ -27,6 +28,7 @@ class PastAttempt(Struct, frozen=True, gc=False, array_like=True):
     reason: str
     tail: OutputTail | None = None  #: the end of what it wrote
     alternative: int = 0
+    gpu: GpuUse | None = None
 
 
 class AttemptHistory(Struct, gc=False, array_like=True):

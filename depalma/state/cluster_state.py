@@ -116,7 +116,7 @@ class ClusterState:
         self.is_in_use = False  #: a long command or computation has paused, and readers wait; see DESIGN.md
         self.webhooks = Webhooks()
         self.limits = ConcurrencyLimits()
-        self.quotas = Quotas()
+        self.quotas = Quotas(self.hosts)
         self.shares = FairShares()
         self.age_s = AGE_S  #: 0 = a priority that gets nothing waits for ever
         self.ready = ReadyJobs(self.limits, self.shares, self.quotas)  #: derived
@@ -253,6 +253,7 @@ class ClusterState:
         self.events.add("host.removed", at, host=host.name, detail={"reason": host.removing})
         self.changes.hosts.add(host.name)
         self.host_index.note((host.name,), self.hosts)
+        self.quotas.forget_cards()
 
     def check_invariants(self) -> None:
         """Checks every rule that ties the parts together. Errors: BrokenInvariant that names what does not fit."""

@@ -18,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from depalma.model import Payload, TaskState
+from depalma.model.cards import GpuUse
 from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
 from depalma.model.working_directory import DirectoryReport
@@ -40,12 +41,14 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     alternative: int = 0
     folder: DirectoryReport | None = None
     values: LastValues = ()
+    gpu: GpuUse | None = None
 
 
 #: The fields of a SharedOutcome, in order.
 OutcomeKey = tuple[
-    int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None, LastValues
-]
+    int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None, LastValues,
+    GpuUse | None,
+]  # fmt: skip
 
 
 class FinishedTask(Struct, frozen=True, gc=False):
@@ -69,6 +72,7 @@ class FinishedTask(Struct, frozen=True, gc=False):
     alternative: int = 0
     folder: DirectoryReport | None = None
     values: LastValues = ()
+    gpu: GpuUse | None = None
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -215,7 +219,8 @@ class Completions(Sequence[int]):
 
     def add_cancelled(self, indices: Sequence[int], last_attempt: int, reason: str, at: float) -> None:
         """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome."""
-        self.add(indices[0], (last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, ()), None, at, None)
+        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None
+        self.add(indices[0], outcome, None, at, None)
         others = indices[1:]
         if not others:
             return
@@ -279,6 +284,7 @@ class Completions(Sequence[int]):
             outcome.alternative,
             outcome.folder,
             outcome.values,
+            outcome.gpu,
         )
 
     def withdraw(self, index: int) -> None:
@@ -503,7 +509,8 @@ def reason_for(index: int, reason: str) -> str:
 
 def _is_of_many(outcome: SharedOutcome) -> bool:
     """Returns whether it is worth remembering: others are mostly of one task each."""
-    return not outcome.error and outcome.outputs is None and not outcome.values
+    is_measured = outcome.gpu is not None and bool(outcome.gpu.busy_s)
+    return not is_measured and not outcome.error and outcome.outputs is None and not outcome.values
 
 
 def shared(tail: OutputTail | None) -> OutputTail | None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, HostState
+from depalma.model.cards import ANY_CARD, Card
 from depalma.model.features import (
     LEVEL_0_1,
 )
@@ -15,11 +16,10 @@ from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
-from depalma.state.queue.gpus import Taken, choose, may_have, usable
+from depalma.state.queue.gpus import GpuFit, Taken, fit_of, inventory
 from depalma.state.queue.resource_requests import (
     GPUS,
     MEMORY,
-    Needs,
     ResourceRequest,
     described,
     figure_of,
@@ -87,10 +87,10 @@ class Host:
     """
 
     __slots__ = (
-        "acknowledgements", "added_at", "attempts", "by_job", "code_index", "configured_slots", "drain", "environments",
-        "facts", "from_file", "gpus", "groups", "incarnation", "installing", "labels", "lag", "name", "over",
-        "owner_given", "owner_policy", "pause", "person", "presence", "priority", "reason", "removing", "resources",
-        "runs", "since", "state", "taken", "used",
+        "acknowledgements", "added_at", "attempts", "by_job", "cards", "code_index", "configured_slots", "drain",
+        "environments", "facts", "from_file", "gpus", "groups", "incarnation", "installing", "kept_cards", "labels",
+        "lag", "name", "over", "owner_given", "owner_policy", "pause", "person", "presence", "priority", "reason",
+        "removing", "resources", "runs", "since", "state", "taken", "used",
     )  # fmt: skip
 
     def __init__(
@@ -109,6 +109,8 @@ class Host:
         self.priority = priority
         self.configured_slots = slots  #: 0 = what the agent says
         self.gpus = gpus
+        self.cards: tuple[Card, ...] = ()  #: the GPUs that its agent has found, by their numbers
+        self.kept_cards: tuple[str, ...] = ()  #: the UUIDs of those that its owner keeps out
         self.added_at = added_at
         self.state: HostState = "down"
         self.reason = "its agent has not connected yet"
@@ -214,9 +216,33 @@ class Host:
         return self.facts.identity if self.facts is not None else HostIdentity()
 
     @property
+    def offered_gpus(self) -> Sequence[int]:
+        """Returns the numbers of the GPUs that tasks may get."""
+        configured = self.gpus or (self.facts.gpus if self.facts is not None else 0)
+        if not self.cards:
+            return range(configured)
+        usable = [gpu for gpu, card in enumerate(self.cards) if not (card.is_missing or card.uuid in self.kept_cards)]
+        return usable[: configured or None]
+
+    @property
     def gpu_count(self) -> int:
-        """Returns how many GPUs it has."""
-        return self.gpus or (self.facts.gpus if self.facts is not None else 0)
+        """Returns how many GPUs it offers."""
+        return len(self.offered_gpus)
+
+    def cards_of(self, gpus: tuple[int, ...]) -> tuple[Card, ...]:
+        """Returns the cards with these numbers; none if the numbers were given out before any card was known."""
+        return tuple(self.cards[gpu] for gpu in gpus) if max(gpus, default=0) < len(self.cards) else ()
+
+    def gpu_fit(self, request: ResourceRequest) -> GpuFit:
+        """Returns how a request that needs GPUs fits its own."""
+        return fit_of(self.cards, self.offered_gpus, dict(request.needs)[GPUS], request.cards)
+
+    def gpu_parts(self, request: ResourceRequest, gpus: Iterable[int]) -> int:
+        """Returns the hundredths that a request for GPU memory takes of one of these at most; 0 for other requests."""
+        if not request.cards.shares:
+            return 0
+        parts = self.gpu_fit(request).parts
+        return max((parts.get(gpu, 0) for gpu in gpus), default=0)
 
     def capacity(self, name: str) -> int:
         """Returns how many it has of something that is counted; hundredths of GPUs."""
@@ -226,26 +252,32 @@ class Host:
             return self.gpu_count * WHOLE
         return self.resources.get(name, 0)
 
-    def lacks(self, needs: Needs) -> str:
+    def has_in_words(self, request: ResourceRequest, name: str) -> str:
+        """Returns what it has of something that a request needs."""
+        if name == GPUS and request.cards != ANY_CARD:
+            return inventory(self.cards, self.offered_gpus)
+        return described(name, self.capacity(name))
+
+    def lacks(self, request: ResourceRequest) -> str:
         """Returns in words what there is too little of even when nothing runs; empty when there is enough."""
-        for name, number in needs:
-            if self.capacity(name) < number:
-                return f"has {described(name, self.capacity(name))}, a task needs {figure_of(name, number)}"
+        for name, number in request.needs:
+            if self.free(request, name, {}) < number:
+                is_choosy = name == GPUS and request.cards != ANY_CARD
+                needed = request.need_in_words(name) if is_choosy else figure_of(name, number)
+                return f"has {self.has_in_words(request, name)}, a task needs {needed}"
         return ""
 
-    def has_room(self, needs: Needs, taken: Mapping[str | int, int]) -> bool:
-        """Returns whether one more task with these needs may run beside what is `taken`."""
-        for name, number in needs:
-            if taken.get(name, 0) + number > self.capacity(name):
-                return False
-            if name == GPUS and usable(self.gpu_count, taken, number) < number:
-                return False
-        return True
+    def has_room(self, request: ResourceRequest, taken: Mapping[str | int, int]) -> bool:
+        """Returns whether one more task with the request may run beside what is `taken`, slots aside."""
+        return all(self.free(request, name, taken) >= number for name, number in request.needs)
 
-    def free(self, name: str, number: int, taken: Mapping[str | int, int]) -> int:
-        """Returns how much of something is left for tasks that take `number` each, beside what is `taken`."""
-        left = self.capacity(name) - taken.get(name, 0)
-        return min(left, usable(self.gpu_count, taken, number)) if name == GPUS else left
+    def free(self, request: ResourceRequest, name: str, taken: Mapping[str | int, int]) -> int:
+        """Returns how much of one of a request's needs is left for such tasks, beside what is `taken`."""
+        if name != GPUS:
+            return self.capacity(name) - taken.get(name, 0)
+        usable = self.gpu_fit(request).places(taken) * min(WHOLE, dict(request.needs)[GPUS])
+        # Masters before 0.4, which know no cards, also count what is held beyond a number that was lowered.
+        return usable if self.cards else min(usable, self.capacity(name) - taken.get(name, 0))
 
     def choose_gpus(
         self,
@@ -256,13 +288,20 @@ class Host:
     ) -> tuple[int, ...] | None:
         """Returns the GPUs that a task with the request gets beside what is `taken`: those that are `wanted`, if any
         are; None if it cannot have them."""
-        for name, number in request.needs:
-            if name == GPUS and wanted:
-                fits = may_have(self.gpu_count, taken, number, wanted)
-                return wanted if fits and not any(gpu in avoid for gpu in wanted) else None
-            if name == GPUS:
-                return choose(self.gpu_count, taken, number, avoid)
-        return ()
+        if GPUS not in dict(request.needs):
+            return ()
+        fit = self.gpu_fit(request)
+        if not wanted:
+            return fit.choose(taken, avoid)
+        return wanted if fit.allows(taken, wanted) and not any(gpu in avoid for gpu in wanted) else None
+
+    def held_with(self, request: ResourceRequest, gpus: tuple[int, ...]) -> Iterable[tuple[str | int, int]]:
+        """Returns what a task with the request holds if it is given these GPUs."""
+        return held(request.sized(self.gpu_parts(request, gpus)).needs, gpus)
+
+    def claim(self, request: ResourceRequest, taken: Mapping[str | int, int]) -> Iterable[tuple[str | int, int]]:
+        """Returns what one more task with the request would hold beside what is `taken`."""
+        return self.held_with(request, self.choose_gpus(request, taken) or ())
 
     def put(self, ref: AttemptRef, attempt: Attempt, request: ResourceRequest) -> None:
         """Takes an attempt, with what it asks for."""
@@ -271,7 +310,7 @@ class Host:
         self.by_job[job] = self.by_job.get(job, 0) + 1
         self.used += request.slots
         if request.needs:
-            for name, number in held(request.needs, attempt.gpus):
+            for name, number in held(request.sized(attempt.gpu_parts).needs, attempt.gpus):
                 self.taken[name] = self.taken.get(name, 0) + number
 
     def release(self, job: int, attempt: Attempt, request: ResourceRequest) -> None:

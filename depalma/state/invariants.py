@@ -217,7 +217,7 @@ def _check_counts(state: ClusterState) -> None:
             gates.update({("tag", tag): live for tag in tags_of(job)})
             if job.spec.group:
                 gates["group", job.spec.group] += live
-    used = Quotas()
+    used = Quotas(state.hosts)
     used.most = state.quotas.most
     used.recount(state.jobs.values())
     _must(used.used == state.quotas.used, f"quotas count {state.quotas.used}, there is {used.used}")
@@ -244,6 +244,9 @@ def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]
         gpus = set(attempt.gpus)
         _must(len(gpus) == len(attempt.gpus) == -(-parts // WHOLE), f"{name}: {ref} has GPUs {attempt.gpus}")
     _must(dict(taken) == host.taken, f"{name}: {dict(taken)} is taken, it says {host.taken}")
+    uuids = [card.uuid for card in host.cards]
+    _must(len(set(uuids)) == len(uuids), f"{name}: a card has two numbers: {uuids}")
+    _must(not any(each.cards.shares for each in requests.values()), f"{name}: an attempt has no part of its card")
     twice = {gpu: parts for gpu, parts in taken.items() if isinstance(gpu, int) and parts > WHOLE}
     _must(not twice, f"{name}: more than all of a GPU is given: {twice}")
     _must(dict(Counter(ref[0] for ref in live)) == host.by_job, f"{name}: attempts by job are {host.by_job}")

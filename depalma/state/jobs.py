@@ -17,6 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
+from depalma.model.cards import recorded_use
 from depalma.model.environments import environment_key
 from depalma.model.features import LEVEL_0_4
 from depalma.model.job_changes import spec_of_attempt
@@ -69,6 +70,7 @@ class Attempt(Struct, gc=False, array_like=True):
     gpus: tuple[int, ...] = ()  #: those of its host that it has, or has a part of
     alternative: int = 0  #: the number of its request (model/job_changes.py); 0 = the job's first
     lease_s: float = 0.0  #: how long it may go on without a leader, if that is longer than its host's lease
+    gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
 
 
 class Suspension(Struct, frozen=True, gc=False, array_like=True):
@@ -326,9 +328,14 @@ class Job:
 
     def request_of(self, attempt: Attempt) -> ResourceRequest:
         """Returns what an attempt takes."""
+        return self._request(attempt.alternative, attempt.gpu_parts)
+
+    def _request(self, number: int, gpu_parts: int) -> ResourceRequest:
         if self.spec.memory_max_bytes or self.earlier_requests:
-            return request_of(self.spec_of(attempt.alternative), self.code_index)
-        return self.request.alternatives[attempt.alternative - 1] if attempt.alternative else self.request
+            request = request_of(self.spec_of(number), self.code_index)
+        else:
+            request = self.request.alternatives[number - 1] if number else self.request
+        return request.sized(gpu_parts) if gpu_parts else request
 
     def spec_of(self, number: int) -> JobSpec:
         """Returns the specification with the resources of the request that has this number."""
@@ -355,16 +362,15 @@ class Job:
     @property
     def requests_differ(self) -> bool:
         """Returns whether its attempts may take something else than `request`."""
-        return bool(self.request.alternatives or self.spec.memory_max_bytes or self.earlier_requests)
+        request = self.request
+        return bool(request.alternatives or request.cards.shares or self.spec.memory_max_bytes or self.earlier_requests)
 
     def on_hosts(self) -> list[tuple[ResourceRequest, int]]:
         """Returns how many tasks are on hosts, by what they take; this looks at each if their requests differ."""
         if not self.requests_differ:
             return [(self.request, len(self.running))]
-        counts = sorted(Counter(attempt.alternative for attempt in self.running.values()).items())
-        if self.spec.memory_max_bytes or self.earlier_requests:
-            return [(request_of(self.spec_of(number), self.code_index), count) for number, count in counts]
-        return [(self.request.variants[number], count) for number, count in counts]
+        counts = Counter((attempt.alternative, attempt.gpu_parts) for attempt in self.running.values())
+        return [(self._request(*key), count) for key, count in sorted(counts.items())]
 
     def positions_of(self, *codes: int, start: int = 0, stop: int | None = None) -> Iterator[int]:
         """Yields the positions of tasks in these states, state by state, at the cost of a byte search."""
@@ -585,6 +591,7 @@ class Job:
             attempt.alternative,
             report.folder,
             report.values,
+            recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus else None,
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)
@@ -612,7 +619,8 @@ class Job:
         started = attempt.started_at if report.started_at is None else report.started_at
         finished = at if report.finished_at is None else report.finished_at
         error, tail = (report.error or reason)[-MAX_PAST_ERROR:], shared(report.tail)
-        past = PastAttempt(attempt.number, attempt.host, word, started, finished, error, tail, attempt.alternative)
+        gpu = recorded_use(report.gpu, attempt.gpu_parts)
+        past = PastAttempt(attempt.number, attempt.host, word, started, finished, error, tail, attempt.alternative, gpu)
         self._put_back(index - self.first, past, wait=wait)
 
     def reopen_task(self, position: int, *, reason: str = "", wait: bool = False) -> int:
@@ -627,7 +635,7 @@ class Job:
         if record.host:
             error, times = (reason or record.error)[-MAX_PAST_ERROR:], (record.started_at, record.finished_at)
             past = PastAttempt(
-                record.attempt, record.host, record.state, *times, error, record.tail, record.alternative
+                record.attempt, record.host, record.state, *times, error, record.tail, record.alternative, record.gpu
             )  # fmt: skip
         self._put_back(position, past, wait=wait)
         return record.attempt

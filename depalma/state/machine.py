@@ -22,6 +22,7 @@ from depalma.state.commands.origin import Origin, split_origin
 from depalma.state.handlers import (
     assigning,
     attempt_leases,
+    cards,
     checkpoints,
     code,
     data_sets,
@@ -77,6 +78,7 @@ _HANDLERS: Final[dict[type[Command], _Handler]] = {
     commands.HostLost: host_lifecycle.host_lost,
     commands.ExtendLeases: attempt_leases.extend_leases,
     commands.LoseAttempts: attempt_leases.lose_some_attempts,
+    commands.NoteCards: cards.note_cards,
     commands.NoteEnvironments: environments.note_environments,
     commands.FailQueuedTasks: environments.fail_queued_tasks,
     commands.AddCode: code.add_code,
@@ -196,6 +198,8 @@ def _apply_in_steps(state: ClusterState, command: AnyCommand, origin: Origin | N
         state.events.sign(first_event, origin.person, claimed=not origin.proven and bool(state.users.by_name))
     if type(command) not in _OF_TASKS:
         state.host_index.note(state.changes.hosts, state.hosts)
+        if state.changes.hosts:
+            state.quotas.forget_cards()
     if state.events.fresh:
         yield from collect(state)
     state.is_in_use = False

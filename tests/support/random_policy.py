@@ -6,6 +6,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from depalma.model.cards import Card
 from depalma.model.jobs import Alternative
 from depalma.state import commands as c
 
@@ -43,6 +44,8 @@ def some_needs(rng: Random) -> dict[str, Any]:
             "pack": rng.random() < 0.2,
             "timeout_s": rng.choice([0.0, 0.0, 10.0, 100.0]),
         }
+        if not 0 < fields["gpus"] < 1 and rng.random() < 0.4:
+            fields |= {"gpu_memory_bytes": rng.choice([4 << 30, 20 << 30]), "gpu_model": rng.choice(["", "", "a100"])}
         if rng.random() < 0.5:
             fields["alternatives"] = tuple(
                 Alternative(
@@ -54,6 +57,13 @@ def some_needs(rng: Random) -> dict[str, Any]:
                 for _ in range(rng.choice([1, 1, 2]))
             )
     return fields
+
+
+def some_cards(rng: Random) -> tuple[Card, ...]:
+    """Returns random GPUs of a host, in any order."""
+    kinds = [("T400", 8), ("RTX 4090", 24), ("A100", 40), ("A100", 80)]
+    cards = [Card(f"GPU-{gib}", model, gib << 30) for model, gib in kinds]
+    return tuple(rng.sample(cards, rng.randint(0, len(cards))))
 
 
 def some_resources(rng: Random) -> dict[str, int]:

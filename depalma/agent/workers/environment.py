@@ -17,7 +17,9 @@ PER_TASK_VARIABLES = frozenset({
     "DEPALMA_JOB_USER", "DEPALMA_AGENT_SOCKET",
 })  # fmt: skip
 #: These differ only between tasks with GPUs, each of which has a process of its own.
-GPU_VARIABLES = frozenset({"DEPALMA_GPUS", "DEPALMA_GPU_SHARE", "CUDA_VISIBLE_DEVICES"})
+GPU_VARIABLES = frozenset(
+    {"DEPALMA_GPUS", "DEPALMA_GPU_SHARE", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"}
+)
 
 #: See environ(7). Child processes inherit this list, and `os.putenv` changes it without `os.environ` knowing.
 _C_ENVIRON = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")

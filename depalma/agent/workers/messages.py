@@ -21,7 +21,6 @@ class WorkerTask(NamedTuple):
     item: int  #: its place in that file; -1 = all of it
     inputs: str  #: a directory that becomes the scratch directory
     keep_scratch: str  #: where the scratch directory goes at the end; empty = to the trash
-    gpus: str  #: as CUDA_VISIBLE_DEVICES names them
     variables: dict[str, str]
     job_key: int  #: of the `WorkerJob`
     source_results: bytes = b""  #: see `shipping/source_results.py`

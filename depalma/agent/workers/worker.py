@@ -349,8 +349,6 @@ class Worker:
             environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
             environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
             self._attempt_and_fence = (task.attempt, task.fence) if job.is_cleaned_up else None
-        if task.gpus:
-            variables.update(CUDA_VISIBLE_DEVICES=task.gpus, DEPALMA_GPUS=task.gpus, CUDA_DEVICE_ORDER="PCI_BUS_ID")
         if variables != self._task_variables:
             environment.replace(self._task_variables, variables)
             self._task_variables = variables

@@ -12,6 +12,7 @@ from typing import Any
 
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.core.worker_key import WorkerKey, is_isolated
+from depalma.agent.gpus.variables import gpu_variables
 from depalma.agent.monitor.task_limits import TaskLimits
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.output_pipes import SUFFIXES
@@ -78,7 +79,6 @@ class WorkerHandle:
             item,
             inputs,
             keep_scratch,
-            gpus_of(attempt),
             own_variables(attempt),
             attempt.job.key,
             attempt.argument.source_results,
@@ -231,11 +231,6 @@ def job_message(
     return str(path), rest
 
 
-def gpus_of(attempt: LocalAttempt) -> str:
-    """Returns the GPUs that an attempt has, as CUDA_VISIBLE_DEVICES names them."""
-    return ",".join(map(str, attempt.argument.gpus))
-
-
 def task_variables(attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
     """Returns the variables of a command that differ from task to task."""
     variables = {
@@ -247,20 +242,16 @@ def task_variables(attempt: LocalAttempt, scratch: str) -> dict[bytes, bytes]:
     if attempt.job.spec.indices:
         variables[TASK_ID.encode()] = b"%d.%d" % attempt.ref[:2]
         variables[b"DEPALMA_TASK_INDEX"] = b"%d" % attempt.job.spec.indices[attempt.ref[1]]
-    if attempt.argument.gpus:
-        variables[b"CUDA_VISIBLE_DEVICES"] = variables[b"DEPALMA_GPUS"] = gpus_of(attempt).encode()
-        # So that the numbers mean the same GPUs as in nvidia-smi, which measures their load.
-        variables[b"CUDA_DEVICE_ORDER"] = b"PCI_BUS_ID"
     return variables | {name.encode(): value.encode() for name, value in own_variables(attempt).items()}
 
 
 def own_variables(attempt: LocalAttempt) -> dict[str, str]:
-    """Returns the variables for its share of a GPU, its gang, its alternative and its ports, if it has any."""
+    """Returns the variables for its GPUs, its gang, its alternative and its ports, if it has any."""
     variables = gang_variables(attempt)
     if attempt.argument.alternative or attempt.job.spec.alternatives:
         variables["DEPALMA_ALTERNATIVE"] = str(attempt.argument.alternative)
-    if attempt.argument.gpus and attempt.job.spec.gpus < 1:
-        variables["DEPALMA_GPU_SHARE"] = str(attempt.job.spec.gpus)
+    if attempt.argument.gpus:
+        variables |= gpu_variables(attempt.argument, attempt.job.spec, os.environ)
     for name, port in attempt.ports.items():
         variables[variable_of(name)] = str(port)
     return variables

@@ -26,6 +26,7 @@ from depalma.state.commands.hosts import (
     InviteHost,
     JoinHost,
     LoseAttempts,
+    NoteCards,
     NoteOwner,
     RemoveGroup,
     RemoveHost,
@@ -132,6 +133,7 @@ __all__ = [
     "JoinHost",
     "LagCode",
     "LoseAttempts",
+    "NoteCards",
     "NoteEnvironments",
     "NoteOwner",
     "NoteTokenUses",
@@ -213,6 +215,7 @@ AnyCommand = (
     | UndrainHost
     | SetOwner
     | NoteOwner
+    | NoteCards
     | NoteEnvironments
     | FailQueuedTasks
     | RevokeHost

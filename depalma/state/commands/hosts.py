@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from depalma.model import AttemptRef, HostFacts
+from depalma.model.cards import Card
 from depalma.model.features import (
     LEVEL_0_2,
     LEVEL_0_4,
@@ -149,6 +150,10 @@ class SetOwner(Command, frozen=True, tag="host.set_owner"):
     anew: bool = False
     from_file: bool = False
 
+    def needed_level(self) -> int:
+        """See `Command`. Among the changes, `keep_gpus` names the cards that are kept out."""
+        return LEVEL_0_4 if "keep_gpus" in self.changes else self.since
+
 
 class NoteOwner(Command, frozen=True, tag="host.note_owner"):
     """The owner of a host uses it (`reason`), or does not any more (empty); how far its tasks were evicted."""
@@ -158,6 +163,17 @@ class NoteOwner(Command, frozen=True, tag="host.note_owner"):
     reason: str
     step: str
     suspended: bool
+    at: float
+
+
+class NoteCards(Command, frozen=True, tag="host.note_cards"):
+    """All GPUs that the agent of a host has found."""
+
+    since = LEVEL_0_4
+
+    host: str
+    incarnation: str
+    cards: tuple[Card, ...]
     at: float
 
 

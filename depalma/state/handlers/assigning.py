@@ -29,7 +29,7 @@ from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.gangs import GangRun, gang_of, members
 from depalma.state.queue.gpus import without
 from depalma.state.queue.quotas import holders_of
-from depalma.state.queue.resource_requests import ResourceRequest, held
+from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.task_states import ASSIGNED, QUEUED
 
 #: Longest reason that is kept of a placement.
@@ -109,7 +109,7 @@ def _assign_all(
             continue
         attempt = Attempt(number, name, incarnation, at, None, fence, reason, (), alternative or job.request_number)
         if request.needs:
-            if not host.has_room(request.needs, host.taken):
+            if not host.has_room(request, host.taken):
                 refused.append((ref, "no_room"))
                 continue
             own = wanted.get(ref, ()) if wanted is not None else ()
@@ -117,7 +117,7 @@ def _assign_all(
             if gpus is None:
                 refused.append((ref, "no_room"))
                 continue
-            attempt.gpus = gpus
+            attempt.gpus, attempt.gpu_parts = gpus, host.gpu_parts(request, gpus)
         job.assign(index, attempt)
         host.put(ref, attempt, request)
         room -= 1
@@ -152,7 +152,8 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
     if job.spec.limits or state.limits.are_set:
         room = min(room, state.limits.room_of(job, state.shares.usage(job.spec.user)))
     if state.quotas:
-        room = min(room, state.quotas.room(holders_of(job), request))
+        largest = request.sized(host.gpu_parts(request, host.offered_gpus))
+        room = min(room, state.quotas.room(holders_of(job), largest))
     return "", room
 
 
@@ -183,6 +184,7 @@ def assign_gang(state: ClusterState, command: AssignGang) -> Applied | CommandRe
         host = state.hosts[name]
         for ref, gpus in zip(given, _gpus_of_members(job, host, command, len(given)) or (), strict=True):
             attempt = Attempt(ref[2], name, incarnation, at, None, fence, reason, gpus, job.request_number)
+            attempt.gpu_parts = host.gpu_parts(job.request, gpus)
             job.assign(ref[1], attempt)
             host.put(ref, attempt, job.request)
         state.events.add("task.assigned", at, host=name, refs=given, detail={"reason": reason, "fence": fence})
@@ -230,7 +232,7 @@ def _part_refusal(
     if room < size:
         return "job_limit"
     taken = without(host.taken, command.avoid.get(name, ()))
-    fits = all(host.free(need, number, taken) >= number * len(given) for need, number in job.request.needs)
+    fits = all(host.free(job.request, need, taken) >= number * len(given) for need, number in job.request.needs)
     return "" if fits and _gpus_of_members(job, host, command, len(given)) is not None else "no_room"
 
 
@@ -243,7 +245,7 @@ def _gpus_of_members(job: Job, host: Host, command: AssignGang, members: int) ->
         gpus = host.choose_gpus(job.request, taken, wanted=wanted[place] if place < len(wanted) else ())
         if gpus is None:
             return None
-        for name, number in held(job.request.needs, gpus):
+        for name, number in host.held_with(job.request, gpus):
             taken[name] = taken.get(name, 0) + number
         chosen.append(gpus)
     return chosen

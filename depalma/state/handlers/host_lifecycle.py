@@ -6,6 +6,7 @@ or replaced it is over for good, and nothing that it still says counts.
 
 from __future__ import annotations
 
+from depalma.model.features import LEVEL_0_4
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, CommandRejected, HostLost, HostRecovered, HostSuspect, HostUp
 from depalma.state.event_log import Detail
@@ -99,6 +100,8 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | CommandReje
     if host.state != "up":
         host.set_state("up", "", command.at)
     host.facts = command.facts
+    if host.feature_level < LEVEL_0_4:
+        host.cards = ()  # an older agent knows GPUs only by their numbers
     if command.code_index >= 0:
         host.code_index = min(host.code_index, command.code_index)
     detail: Detail = {"incarnation": command.incarnation, "address": command.facts.address, "lost": lost}

@@ -10,6 +10,7 @@ from depalma.model.owner_policy import STEPS, BadOwnerPolicy, OwnerPolicy, chang
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, NoteOwner, SetOwner
 from depalma.state.event_log import Detail
+from depalma.state.handlers.cards import named_cards
 from depalma.state.handlers.host_lifecycle import unknown_host
 from depalma.state.handlers.host_settings import host_that_stays
 from depalma.state.handlers.validation import bad_field
@@ -27,12 +28,18 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | CommandReject
         return host
     if command.from_file and host.owner_given:
         return CommandRejected("owner_given", f"what the owner of host {host.name} allows was said before")
+    # The kept cards are no field of the policy, which older agents and clients could then not read.
+    changes = dict(command.changes)
+    kept = () if command.anew else host.kept_cards
+    named = named_cards(host, changes.pop("keep_gpus")) if "keep_gpus" in changes else kept
+    if isinstance(named, CommandRejected):
+        return named
     try:
-        policy = changed(OwnerPolicy() if command.anew else host.owner_policy, command.changes)
+        policy = changed(OwnerPolicy() if command.anew else host.owner_policy, changes)
     except BadOwnerPolicy as wrong:
         return bad_field(wrong.field, wrong.given, wrong.allowed)
-    if policy != host.owner_policy:
-        host.owner_policy = policy
+    if (policy, named) != (host.owner_policy, host.kept_cards):
+        host.owner_policy, host.kept_cards = policy, named
         state.events.add("host.changed", command.at, host=host.name, detail={"fields": "owner"})
     host.owner_given = True
     state.changes.hosts.add(host.name)

@@ -15,11 +15,11 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from depalma import items
-from depalma.model import MAX_TASKS, JobSpec, Payload
+from depalma.model import MAX_TASKS, JobSpec, Payload, cards
 from depalma.model.arrays import MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.gpu_fractions import parts_of
-from depalma.model.jobs import MAX_ALTERNATIVES
+from depalma.model.jobs import MAX_ALTERNATIVES, Alternative, wants_gpus
 from depalma.model.ports import unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
@@ -51,6 +51,7 @@ _CODE_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 #: What a resource cannot be called: it is counted already.
 _RESERVED = frozenset({MEMORY, GPUS, "memory", "gpu", "slots", "cpus"})
+_MAX_IDLE_GPU_S = 365 * 86_400
 _PYTHON = re.compile(r"3\.[0-9]{1,3}")
 #: The last spec that passed, without its pickles: calls in a row differ in these alone.
 _last_good: list[JobSpec] = []
@@ -158,7 +159,7 @@ def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
         return bad_field("alternatives", f"{count} alternatives", "none in a gang, whose tasks are all alike")
     for place, one in enumerate(spec.alternatives):
         wrong = _cpus_problem(one.cpus) or range_problem("memory_bytes", one.memory_bytes, 0, MAX_MEMORY_BYTES)
-        wrong = wrong or _gpus_problem(one.gpus) or resources_problem(one.resources or {})
+        wrong = wrong or _gpus_problem(one) or resources_problem(one.resources or {})
         if wrong:
             return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
     return None
@@ -391,17 +392,23 @@ def _placement_problem(spec: JobSpec) -> CommandRejected | None:
             return bad_field("limits", tag, "at most 100 tags of 1 to 200 printable characters")
         if wrong := range_problem(f"limits.{tag}", limit, 1, MAX_TASKS):
             return wrong
-    return (
-        (_gpus_problem(spec.gpus) or resources_problem(spec.resources or {})) if spec.gpus or spec.resources else None
-    )
+    if spec.idle_gpu_s and not (wants_gpus(spec) or any(map(wants_gpus, spec.alternatives))):
+        return bad_field("idle_gpu_s", spec.idle_gpu_s, "only in a job that asks for a GPU")
+    wrong = range_problem("idle_gpu_s", spec.idle_gpu_s, 0, _MAX_IDLE_GPU_S) or _gpus_problem(spec)
+    return wrong or resources_problem(spec.resources or {})
 
 
-def _gpus_problem(gpus: float) -> CommandRejected | None:
+def _gpus_problem(asked: JobSpec | Alternative) -> CommandRejected | None:
     try:
-        parts_of(gpus)
+        parts_of(asked.gpus)
     except ValueError as error:
-        return bad_field("gpus", gpus, str(error))
-    return None
+        return bad_field("gpus", asked.gpus, str(error))
+    if asked.gpu_memory_bytes and 0 < asked.gpus < 1:
+        return bad_field("gpus", asked.gpus, "a whole number beside GPU memory, which alone asks for a part of a card")
+    model = asked.gpu_model
+    if model and not (len(model) <= cards.MAX_NAME and is_plain(model) and all(map(cards.words_of, model.split(",")))):
+        return bad_field("gpu_model", model, "words of a card's name, such as a100, or several models: a100,h100")
+    return range_problem("gpu_memory_bytes", asked.gpu_memory_bytes, 0, MAX_MEMORY_BYTES)
 
 
 def _gang_problem(spec: JobSpec) -> CommandRejected | None:

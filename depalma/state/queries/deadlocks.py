@@ -55,7 +55,7 @@ def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> lis
     @cache
     def lacks_room(request: ResourceRequest) -> bool:
         places = [(each, host) for each in request.variants for host in state.hosts.values() if _suits(each, host)]
-        return bool(places) and not any(host.has_room(each.needs, taken[host.name]) for each, host in places)
+        return bool(places) and not any(host.has_room(each, taken[host.name]) for each, host in places)
 
     def is_blocked(job: Job) -> bool:
         running = ((job.id, index, attempt.number) for index, attempt in job.running.items())
@@ -75,5 +75,5 @@ def _suits(request: ResourceRequest, host: Host) -> bool:
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
         and host.slots >= request.slots
-        and not host.lacks(request.needs)
+        and not host.lacks(request)
     )

@@ -14,7 +14,7 @@ from depalma.state.queue.eligibility import tasks_beside
 from depalma.state.queue.host_index import HostIndex
 from depalma.state.queue.label_constraints import broken, rule_of
 from depalma.state.queue.quotas import amount, holders_of, in_units, in_words
-from depalma.state.queue.resource_requests import ResourceRequest, described
+from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.steps import Steps
 
 _MOST_KNOWN = 10_000
@@ -53,7 +53,9 @@ def never_warning(state: ClusterState, job: Job) -> str:
         return f"No host can ever run job {job.id}: {cause}."
     for kind, holder in holders_of(job) if state.quotas else ():
         for name, most in state.quotas.of((kind, holder)).items():
-            needed = min(amount(request, name) for request in job.request.variants) * (job.request.gang or 1)
+            needed = min(amount(state.quotas.at_most(each), name) for each in job.request.variants) * (
+                job.request.gang or 1
+            )
             if needed > in_units(name, most):
                 quota = f"the quota of {kind} {holder} is {in_words(name, in_units(name, most))}"
                 return f"Job {job.id} can never start: it needs {in_words(name, needed)}, and {quota}."
@@ -120,7 +122,9 @@ def _shortfalls(request: ResourceRequest, host: Host) -> list[_Shortfall]:
         distance = 1 - host.slots / request.slots
         found.append(_Shortfall(counted(request.slots, "CPU"), f"offers {counted(host.slots, 'CPU')}", distance))
     for name, needed in request.needs:
-        capacity = host.capacity(name)
+        capacity = host.free(request, name, {})
         if capacity < needed:
-            found.append(_Shortfall(described(name, needed), f"has {described(name, capacity)}", 1 - capacity / needed))
+            # A host with other cards is nearer than one without any.
+            distance = 1 - (capacity + min(needed, host.capacity(name))) / 2 / needed
+            found.append(_Shortfall(request.need_in_words(name), f"has {host.has_in_words(request, name)}", distance))
     return found

@@ -31,7 +31,7 @@ OBSTACLES = {
     "down": "are not connected",
     "slots": "offer too few CPUs",
     "memory": "have too little memory",
-    "gpus": "have too few GPUs",
+    "gpus": "have too few suitable GPUs",
     "resource": "lack a resource",
     "label": "do not have the labels",
     "group": "are not in the group",
@@ -81,7 +81,7 @@ def obstacles(
 
 def _first(request: ResourceRequest, host: Host, slots: float) -> str:
     if not misfit(request, host, host.slots):
-        if not host.has_room(request.needs, host.taken):
+        if not host.has_room(request, host.taken):
             return "taken"
         if host.used and slots - host.used < request.slots:
             return "busy"
@@ -100,5 +100,5 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "code"
     if host.slots < request.slots:
         return "slots"
-    lacking = next((name for name, number in request.needs if host.capacity(name) < number), "")
+    lacking = next((name for name, number in request.needs if host.free(request, name, {}) < number), "")
     return {MEMORY: "memory", GPUS: "gpus", "": "other"}.get(lacking, "resource")

@@ -50,7 +50,7 @@ def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
         which = f"alternative {attempt.alternative}" if attempt.alternative else "its job says first"
         lines.append(f"runs as {which}: {needs_of_host(job.request_of(attempt))}")
     if attempt.gpus:
-        lines.append(f"has {given(attempt.gpus, gpu_share(job.spec_of(attempt.alternative)))}")
+        lines.append(f"has {given(attempt.gpus, gpu_share(job.request_of(attempt)))}")
     if line := gang_line(job, index):
         lines.append(line)
     host = state.hosts[attempt.host]
@@ -207,9 +207,9 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
     weight = request.slots
     for name, number in request.needs:
         taken, has = host.taken.get(name, 0), host.capacity(name)
-        if name == GPUS and host.free(name, number, host.taken) < number:
-            return f"fits, but {shortage(host.gpu_count, host.taken, number)}"
-        if taken + number > has:
+        if name == GPUS and host.free(request, name, host.taken) < number:
+            return f"fits, but {shortage(host.gpu_fit(request), host.taken, host.cards, request.cards)}"
+        if name != GPUS and taken + number > has:
             part = f"{figure_of(name, taken)} of {described(name, has)}"
             return f"fits, but {part} are taken, a task needs {figure_of(name, number)}"
     cpus_are = "1 CPU is" if host.slots == 1 else f"{host.slots} CPUs are"

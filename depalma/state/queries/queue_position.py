@@ -115,7 +115,7 @@ def reached_limits(state: ClusterState, job: Job) -> Iterator[ReachedLimit]:
             yield ReachedLimit((kind, name), limit_text(job, f"{kind} {name}", limits.bound(gate), running))
     for holder in holders_of(job) if state.quotas else ():
         for name, most in state.quotas.of(holder).items():
-            need = min(amount(request, name) for request in job.request.variants) * least
+            need = min(amount(state.quotas.at_most(each), name) for each in job.request.variants) * least
             used = state.quotas.used.get(holder, {}).get(name, 0)
             if need and used + need > in_units(name, most):
                 quota = f"the quota of {' '.join(holder)} is {in_words(name, in_units(name, most))}"

@@ -17,7 +17,7 @@ from depalma.state.queries.queue_position import jobs_ahead, reached_limits
 from depalma.state.queries.views import job_reason
 from depalma.state.queue.eligibility import misfit, suits, tasks_beside
 from depalma.state.queue.quotas import SLOTS, amount, holders_of, in_words
-from depalma.state.queue.resource_requests import ResourceRequest
+from depalma.state.queue.resource_requests import GPUS, ResourceRequest
 from depalma.state.steps import Steps
 
 _MOST_IN_THE_WAY = 10
@@ -100,7 +100,8 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
             room += free
             if free < size and host.attempts:
                 name = _scarcest(request, host, free + 1)
-                scarce[in_words(name, size * amount(request, name))] += 1
+                words = in_words(name, size * amount(request, name))
+                scarce[request.cards.described(words) if name == GPUS else words] += 1
                 for (other, _, _), attempt in host.attempts.items():
                     if amount(state.jobs[other].request_of(attempt), name):
                         tasks[other] += 1
@@ -128,7 +129,7 @@ def _why_unusable(request: ResourceRequest, host: Host) -> str:
 def _scarcest(request: ResourceRequest, host: Host, tasks: int) -> str:
     """Returns what keeps so many tasks from a host. Fewer jobs hold GPUs or memory than CPUs, so those come first."""
     for name, needed in request.needs:
-        if host.free(name, needed, host.taken) < tasks * needed:
+        if host.free(request, name, host.taken) < tasks * needed:
             return name
     return SLOTS
 

@@ -161,7 +161,7 @@ def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
         reason=suspended_reason(job) or attempt.reason,
         attempts=_attempts(history, _live(attempt, word)),
         gpus=attempt.gpus,
-        gpu_share=gpu_share(job.spec_of(attempt.alternative)),
+        gpu_share=gpu_share(job.request_of(attempt)),
         alternative=attempt.alternative,
     )
 

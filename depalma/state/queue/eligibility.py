@@ -42,7 +42,7 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
         return f"has code index {host.code_index}, the job needs {request.code_index}"
     if slots < request.slots:
         return f"offers {counted(slots, 'CPU')}, a task needs {request.slots:g}"
-    return host.lacks(request.needs) if request.needs else ""
+    return host.lacks(request) if request.needs else ""
 
 
 def may_start(request: ResourceRequest, host: Host, slots: float) -> bool:
@@ -70,7 +70,7 @@ def suits(request: ResourceRequest, host: Host) -> bool:
         request.on_host in ("", host.name)
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
-        and any(host.slots >= each.slots and not host.lacks(each.needs) for each in request.variants)
+        and any(host.slots >= each.slots and not host.lacks(each) for each in request.variants)
     )
 
 
@@ -82,7 +82,7 @@ def tasks_beside(
     # A wide task may have a host that has nothing else, whatever its slots are now.
     count = int((slots - used) / request.slots) if used else max(1, int(slots / request.slots))
     for name, number in request.needs:
-        count = min(count, host.free(name, number, taken) // number)
+        count = min(count, host.free(request, name, taken) // number)
     return max(0, count)
 
 

@@ -6,9 +6,12 @@ host has, beside its sums by name, the hundredths that are taken of each GPU, by
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
-from itertools import islice
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
+from depalma.model.amounts import counted, size_text
+from depalma.model.cards import ANY_CARD, Card, CardFilter
 from depalma.model.gpu_fractions import WHOLE, gpus_of
 
 #: What is taken of a host: sums by name, and hundredths of each GPU by its number.
@@ -18,44 +21,47 @@ Taken = dict[str | int, int]
 _NAMED = 8
 
 
-def choose(has: int, taken: Mapping[str | int, int], parts: int, avoid: Container[int] = ()) -> tuple[int, ...] | None:
-    """Returns which of a host's `has` GPUs a task gets that asks for so many hundredths; None if it cannot have them.
+class GpuFit(NamedTuple):
+    """How one request fits the GPUs of one host."""
 
-    Whole ones are those of which nobody has anything, in order; a part is of the fullest one that has room for it, so
-    that others stay whole.
-    """
-    if parts >= WHOLE:
-        free = (gpu for gpu in range(has) if not taken.get(gpu) and gpu not in avoid)
-        given = tuple(islice(free, parts // WHOLE))
-        return given if len(given) * WHOLE == parts else None
-    if not parts:
-        return ()
-    levels = ((taken.get(gpu, 0), -gpu) for gpu in range(has) if gpu not in avoid)
-    best = max((level for level in levels if level[0] + parts <= WHOLE), default=None)
-    return None if best is None else (-best[1],)
+    parts: dict[int, int]  #: the GPUs that it accepts, the best first, with the hundredths that it takes of each
+    needed: int  #: how many of them a task gets
 
+    def choose(self, taken: Mapping[str | int, int], avoid: Container[int] = ()) -> tuple[int, ...] | None:
+        """Returns the GPUs that a task gets; None if it cannot have them.
 
-def may_have(has: int, taken: Mapping[str | int, int], parts: int, gpus: tuple[int, ...]) -> bool:
-    """Returns whether a task that asks for so many hundredths may be given these GPUs."""
-    each = min(parts, WHOLE)
-    right = len(set(gpus)) == len(gpus) and len(gpus) * each == parts
-    return right and all(0 <= gpu < has and taken.get(gpu, 0) + each <= WHOLE for gpu in gpus)
+        A part is of the fullest one that has room for it, so that others stay whole.
+        """
+        free = [gpu for gpu, each in self.parts.items() if taken.get(gpu, 0) + each <= WHOLE and gpu not in avoid]
+        free.sort(key=lambda gpu: -taken.get(gpu, 0))
+        return tuple(sorted(free[: self.needed])) if len(free) >= self.needed else None
 
+    def allows(self, taken: Mapping[str | int, int], gpus: tuple[int, ...]) -> bool:
+        """Returns whether a task may be given these GPUs."""
+        right = len(set(gpus)) == len(gpus) == self.needed
+        return right and all(gpu in self.parts and taken.get(gpu, 0) + self.parts[gpu] <= WHOLE for gpu in gpus)
 
-def usable(has: int, taken: Mapping[str | int, int], parts: int) -> int:
-    """Returns how many hundredths tasks can have together that ask for `parts` each."""
-    touched = _touched(has, taken)
-    free = has - len(touched)
-    if parts >= WHOLE:
-        return free * WHOLE
-    return (free * (WHOLE // parts) + sum((WHOLE - level) // parts for level in touched.values())) * parts
+    def places(self, taken: Mapping[str | int, int]) -> int:
+        """Returns how many more times a GPU, or a part of one, can be given."""
+        return sum([(WHOLE - taken.get(gpu, 0)) // each for gpu, each in self.parts.items()])
+
+    def short(self, taken: Mapping[str | int, int]) -> int:
+        """Returns how many hundredths have to get free at least until a task has room."""
+        lacking = sorted(max(0, taken.get(gpu, 0) + each - WHOLE) for gpu, each in self.parts.items())
+        return sum(lacking[: self.needed])
 
 
-def short(has: int, taken: Mapping[str | int, int], parts: int) -> int:
-    """Returns how many hundredths have to get free at least until a task can have `parts`."""
-    touched = _touched(has, taken)
-    levels = sorted([*touched.values(), *[0] * min(has - len(touched), parts // WHOLE + 1)])
-    return sum(levels[: parts // WHOLE]) if parts >= WHOLE else max(0, levels[0] + parts - WHOLE)
+def fit_of(cards: Sequence[Card], offered: Sequence[int], parts: int, wanted: CardFilter = ANY_CARD) -> GpuFit:
+    """Returns how a request for so many hundredths fits. Without `cards`, the host's GPUs are only a number."""
+    each, needed = min(parts, WHOLE), max(1, parts // WHOLE)
+    if wanted == ANY_CARD:
+        return GpuFit(dict.fromkeys(offered, each), needed)
+    accepted = [gpu for gpu in offered if wanted.accepts(cards[gpu])] if cards else []
+    if wanted.memory_bytes:
+        accepted.sort(key=lambda gpu: cards[gpu].memory_bytes)  # large cards stay free for tasks that need them
+    if wanted.shares:
+        return GpuFit({gpu: -(-wanted.memory_bytes * WHOLE // cards[gpu].memory_bytes) for gpu in accepted}, 1)
+    return GpuFit(dict.fromkeys(accepted, each), needed)
 
 
 def without(taken: Taken, gpus: Iterable[int]) -> Taken:
@@ -63,19 +69,29 @@ def without(taken: Taken, gpus: Iterable[int]) -> Taken:
     return {**taken, **dict.fromkeys(gpus, WHOLE)}
 
 
-def shortage(has: int, taken: Mapping[str | int, int], parts: int) -> str:
-    """Returns in words why a task cannot have so many hundredths of a host's GPUs now."""
-    touched = _touched(has, taken)
-    partly = [f"GPU {gpu} has {gpus_of(WHOLE - level)} free" for gpu, level in sorted(touched.items()) if level < WHOLE]
+def shortage(fit: GpuFit, taken: Mapping[str | int, int], cards: Sequence[Card], wanted: CardFilter) -> str:
+    """Returns in words why a task cannot have its GPUs now."""
+
+    def amount(gpu: int, parts: int) -> str:
+        return size_text(cards[gpu].memory_bytes * parts / WHOLE) if wanted.shares else str(gpus_of(parts))
+
+    left = {gpu: WHOLE - taken[gpu] for gpu in sorted(fit.parts) if taken.get(gpu)}
+    partly = [f"GPU {gpu} has {amount(gpu, parts)} free" for gpu, parts in left.items() if parts]
     named = ", ".join(partly[:_NAMED]) + (", …" if len(partly) > _NAMED else "")
-    if parts < WHOLE:
-        return f"no GPU has {gpus_of(parts)} free: {named or 'all are taken'}"
-    free = has - len(touched)
+    noun = "GPU" if wanted == ANY_CARD else "suitable GPU"
+    each = max(fit.parts.values())
+    if wanted.shares or each < WHOLE:
+        part = size_text(wanted.memory_bytes) if wanted.shares else gpus_of(each)
+        return f"no {noun} has {part} free: {named or 'all are taken'}"
+    has = counted(len(fit.parts), noun)
     if not partly:
-        return f"{has - free} of {has} GPU{'s' * (has != 1)} are taken, a task needs {gpus_of(parts)}"
-    return f"{free} of {has} GPU{'s' * (has != 1)} are wholly free, a task needs {gpus_of(parts)}: {named}"
+        return f"{len(left)} of {has} are taken, a task needs {fit.needed}"
+    return f"{len(fit.parts) - len(left)} of {has} are wholly free, a task needs {fit.needed}: {named}"
 
 
-def _touched(has: int, taken: Mapping[str | int, int]) -> dict[int, int]:
-    """Returns the hundredths that are taken of those GPUs of which somebody has something."""
-    return {gpu: level for gpu, level in taken.items() if isinstance(gpu, int) and level and gpu < has}
+def inventory(cards: Sequence[Card], offered: Sequence[int]) -> str:
+    """Returns in words which GPUs a host offers."""
+    if not cards or not offered:
+        return counted(len(offered), "GPU") + (" of unknown model and memory" if offered else "")
+    kinds = Counter(f"{cards[gpu].model} ({size_text(cards[gpu].memory_bytes)})" for gpu in offered)
+    return " and ".join(f"{count} × {kind}" for kind, count in kinds.most_common(_NAMED))

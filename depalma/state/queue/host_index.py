@@ -104,7 +104,7 @@ class HostIndex:
         if request.environment:
             asked.append(_ANYTHING._replace(environment=request.environment))
         if request.needs:
-            asked.append(_ANYTHING._replace(needs=request.needs))
+            asked.append(_ANYTHING._replace(needs=request.needs, cards=request.cards))
         asked += [_ANYTHING._replace(labels=(text,)) for text in request.labels]
         if request.feature_level > LEVEL_0_1:
             asked.append(_ANYTHING._replace(feature_level=request.feature_level))

@@ -8,16 +8,19 @@ the first one is set.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from depalma.model import MAX_TASKS
 from depalma.model.amounts import counted
+from depalma.model.cards import CardFilter
 from depalma.model.gpu_fractions import WHOLE
+from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.queue.concurrency_limits import EVERYBODY, tags_of
 from depalma.state.queue.resource_requests import GPUS, ResourceRequest, described
 
 SLOTS = "slots"
+_MOST_FILTERS = 1000
 #: Whose quota it is: kind (tag, user or group) and name.
 Holder = tuple[str, str]
 Amounts = dict[str, float]
@@ -26,9 +29,11 @@ Amounts = dict[str, float]
 class Quotas:
     """The quotas that were set, and what is in use under each holder (derived)."""
 
-    __slots__ = ("most", "used")
+    __slots__ = ("_hosts", "_largest_parts", "most", "used")
 
-    def __init__(self) -> None:
+    def __init__(self, hosts: Mapping[str, Host]) -> None:
+        self._hosts = hosts
+        self._largest_parts: dict[CardFilter, int] = {}
         self.most: dict[Holder, Amounts] = {}
         self.used: dict[Holder, Amounts] = {}
 
@@ -41,6 +46,22 @@ class Quotas:
             return self.most.get(("user", EVERYBODY), {})
         return self.most.get(holder, {})
 
+    def at_most(self, request: ResourceRequest) -> ResourceRequest:
+        """Returns what a task that has no host yet may come to take: GPU memory as a part of the smallest card that
+        would do."""
+        if not request.cards.shares:
+            return request
+        if request.cards not in self._largest_parts:
+            if len(self._largest_parts) >= _MOST_FILTERS:
+                self.forget_cards()
+            parts = (host.gpu_parts(request, host.offered_gpus) for host in self._hosts.values())
+            self._largest_parts[request.cards] = max(parts, default=0)
+        return request.sized(self._largest_parts[request.cards])
+
+    def forget_cards(self) -> None:
+        """Call this when hosts may offer other cards than before."""
+        self._largest_parts.clear()
+
     def room(
         self, holders: Iterable[Holder], request: ResourceRequest, placed: dict[Holder, Amounts] | None = None
     ) -> int:
@@ -49,7 +70,7 @@ class Quotas:
         room = MAX_TASKS
         for holder in holders:
             for name, most in self.of(holder).items():
-                need = amount(request, name)
+                need = amount(self.at_most(request), name)
                 if need:
                     used = self.used.get(holder, {}).get(name, 0)
                     used += placed.get(holder, {}).get(name, 0) if placed else 0

@@ -8,11 +8,12 @@ from typing import NamedTuple
 
 from depalma.model import JobSpec, slots_of
 from depalma.model.amounts import counted, size_text
+from depalma.model.cards import ANY_CARD, CardFilter
 from depalma.model.features import (
     LEVEL_0_1,
 )
 from depalma.model.gpu_fractions import WHOLE, gpus_of, in_words, parts_of
-from depalma.model.jobs import spec_as, spec_level
+from depalma.model.jobs import fixed_gpus, spec_as, spec_level, wants_gpus
 
 #: Names of what is counted on every host; other names are of resources that the cluster file or `host set` gives it.
 MEMORY = "memory_bytes"
@@ -41,6 +42,19 @@ class ResourceRequest(NamedTuple):
     python: str = ""  #: the version that its pickles need; empty = any
     feature_level: int = LEVEL_0_1  #: that the host's agent must have
     environment: str = ""  #: the key of the project's environment, which its host must have installed
+    cards: CardFilter = ANY_CARD  #: if it `shares`, `needs` has a whole GPU until the request is `sized`
+
+    def sized(self, gpu_parts: int) -> ResourceRequest:
+        """Returns what a task holds whose GPU memory came to so many hundredths of its card. 0 changes nothing."""
+        if not gpu_parts:
+            return self
+        needs = tuple((name, gpu_parts if name == GPUS else number) for name, number in self.needs)
+        return self._replace(needs=needs, cards=self.cards._replace(shares=False))
+
+    def need_in_words(self, name: str) -> str:
+        """Returns one of its needs in words."""
+        words = described(name, dict(self.needs)[name])
+        return self.cards.described(words) if name == GPUS else words
 
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
@@ -55,7 +69,7 @@ class ResourceRequest(NamedTuple):
 
 def request_of(spec: JobSpec, code_index: int, environment: str = "") -> ResourceRequest:
     """Returns the request of a job that runs `spec` with the code of `code_index`."""
-    needs = needs_of(spec) if spec.memory_bytes or spec.gpus or spec.resources else ()
+    needs = needs_of(spec) if spec.memory_bytes or wants_gpus(spec) or spec.resources else ()
     ends_within_s = within(spec.timeout_s + spec.grace_s) if spec.timeout_s else 0.0
     own_slots = slots_of(spec.cpus)
     alternatives: tuple[ResourceRequest, ...] = ()
@@ -64,8 +78,14 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "") -> Resourc
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "", spec_level(spec),
-        environment,
+        environment, cards=_card_filter(spec),
     )  # fmt: skip
+
+
+def _card_filter(spec: JobSpec) -> CardFilter:
+    if not (spec.gpu_model or spec.gpu_memory_bytes):
+        return ANY_CARD
+    return CardFilter(spec.gpu_model, spec.gpu_memory_bytes, shares=not fixed_gpus(spec))
 
 
 def gang_size(spec: JobSpec) -> int:
@@ -81,7 +101,8 @@ def within(limit_s: float) -> float:
 
 def needs_of(spec: JobSpec) -> Needs:
     """Returns what a task takes besides slots."""
-    needs = {MEMORY: spec.memory_bytes, GPUS: parts_of(spec.gpus), **(spec.resources or {})}
+    gpu_parts = (parts_of(spec.gpus) or WHOLE) if wants_gpus(spec) else 0
+    needs = {MEMORY: spec.memory_bytes, GPUS: gpu_parts, **(spec.resources or {})}
     return tuple(sorted((name, number) for name, number in needs.items() if number))
 
 
@@ -95,7 +116,7 @@ def described(name: str, number: int) -> str:
 def needs_of_host(request: ResourceRequest) -> str:
     """Returns in words what a task takes of its host."""
     words = counted(request.slots, "CPU")
-    return ", ".join([words, *(described(name, number) for name, number in request.needs)])
+    return ", ".join([words, *(request.need_in_words(name) for name, _ in request.needs)])
 
 
 def shown(name: str, number: float) -> float:
@@ -108,9 +129,9 @@ def figure_of(name: str, number: float) -> str:
     return size_text(number) if name == MEMORY else f"{shown(name, number):.10g}"
 
 
-def gpu_share(spec: JobSpec) -> float:
+def gpu_share(request: ResourceRequest) -> float:
     """Returns the part of a GPU that a task shares; 0 if it has GPUs to itself, or none."""
-    return spec.gpus if spec.gpus < 1 else 0.0
+    return dict(request.needs).get(GPUS, 0) % WHOLE / WHOLE
 
 
 def held(needs: Needs, gpus: tuple[int, ...]) -> Iterable[tuple[str | int, int]]:

@@ -43,7 +43,7 @@ def decode(data: bytes) -> tuple[ClusterState, str]:
     state.version, state.term, state.next_job, state.code = stored.version, stored.term, stored.next_job, stored.code
     state.dedup.younger, state.dedup.older, state.dedup.since = stored.younger, stored.older, stored.since
     state.events.next_index, state.events.records = stored.next_event, deque(stored.events)
-    state.hosts = {each.name: host_of(each) for each in stored.hosts}
+    state.hosts.update({each.name: host_of(each) for each in stored.hosts})
     seen: dict[Payload, Payload] = {}
     state.jobs = {each.id: job_of(each, seen) for each in stored.jobs}
     return state, stored.state_hash

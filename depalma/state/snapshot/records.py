@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
+from depalma.model.cards import Card
 from depalma.model.jobs import Alternative
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.attempt_history import AttemptHistory
@@ -91,6 +92,8 @@ class HostRecord(Struct, array_like=True, gc=False):
     pause: HostPause | None = None
     environments: list[str] = []
     installing: list[str] = []
+    cards: tuple[Card, ...] = ()
+    kept_cards: tuple[str, ...] = ()
 
 
 class SchedulingPolicyRecord(Struct, array_like=True, gc=False):
@@ -212,6 +215,8 @@ def host_record(host: Host) -> HostRecord:
         host.pause,
         sorted(host.environments),
         sorted(host.installing),
+        host.cards,
+        host.kept_cards,
     )
 
 
@@ -222,6 +227,7 @@ def host_of(record: HostRecord) -> Host:
     host.incarnation, host.over = record.incarnation, record.over
     host.facts, host.code_index, host.acknowledgements = record.facts, record.code_index, record.acknowledgements
     host.from_file, host.drain, host.removing = record.from_file, record.drain, record.removing
+    host.cards, host.kept_cards = record.cards, record.kept_cards
     host.lag, host.runs = record.lag, record.runs
     host.owner_policy, host.owner_given, host.presence = record.owner_policy, record.owner_given, record.presence
     host.resources, host.person, host.pause = record.resources, record.person, record.pause

@@ -9,6 +9,7 @@ import pytest
 
 from depalma import model
 from depalma.model import FINAL_STATES, JobSpec, JobView, MasterAddress, Payload, Report, TaskCounts, TaskState
+from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint
 from depalma.state import commands
 
@@ -93,6 +94,7 @@ def every_command() -> list[commands.AnyCommand]:
         commands.HostRecovered("h", "i", 1.0),
         commands.HostLost("h", "i", "why", 1.0),
         commands.ExtendLeases("h", "i", (((1, 0, 1), 60.0),), 1.0),
+        commands.NoteCards("h", "i", (Card("GPU-1", "A100", 1),), 1.0),
         commands.NoteEnvironments("h", "i", ("ann@d",), ("bob@d",), 1.0),
         commands.FailQueuedTasks((1,), "why", 1.0),
         commands.LoseAttempts("h", "i", ((1, 0, 1),), "why", 1.0),
@@ -175,7 +177,8 @@ def test_tags_of_commands_never_change():
         "cluster.raise_level",
         "code.ack", "code.add", "code.append", "code.fail", "code.lag", "data.add", "data.remove",
         "group.add", "group.remove", "group.set",
-        "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_environments",
+        "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_cards",
+        "host.note_environments",
         "host.note_owner", "host.pause",
         "host.recovered", "host.remove", "host.revoke",
         "host.set", "host.set_owner", "host.set_person", "host.suspect",

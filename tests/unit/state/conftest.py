@@ -21,7 +21,7 @@ from depalma.state.machine import ClusterStateMachine, digest_of
 from depalma.state.queries.event_kinds import KINDS
 from depalma.state.queries.events import events_after
 from depalma.state.task_states import TRANSITIONS
-from tests.support.random_policy import BAD_SPECS, order_command, some_needs, some_resources
+from tests.support.random_policy import BAD_SPECS, order_command, some_cards, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.job_makers import JobMakers
@@ -275,7 +275,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
-            self.data_set, lambda: recompute(self),
+            self.data_set, self.cards, lambda: recompute(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
         ]  # fmt: skip
         return rng.choice(makers)()
@@ -395,6 +395,12 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         host, code = self.host_name(), self.rng.choice([-1, -1, 0, 1])
         unreported = tuple(self.live_refs(host)) if self.rng.random() < 0.3 else ()
         return c.HostUp(host, self.incarnation(host), facts(2), self.bench.now, code, unreported)
+
+    def cards(self) -> c.AnyCommand:
+        host = self.host_name()
+        if self.rng.random() < 0.2:
+            return c.SetOwner(self.request(), host, {"keep_gpus": self.rng.choice(["0", "none", "9"])}, self.bench.now)
+        return c.NoteCards(host, self.incarnation(host), some_cards(self.rng), self.bench.now)
 
     def host_change(self) -> c.AnyCommand:
         host = self.host_name()

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
+from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.code_tree import command_digest
 from depalma.model.manifests import Manifest
@@ -104,6 +105,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.HostLost: lambda b: c.HostLost("h1", "h1-1", "silent", b.now),
     c.ExtendLeases: lambda b: c.ExtendLeases("h1", "h1-1", (((1, 0, 1), 60.0),), b.now),
     c.LoseAttempts: lambda b: c.LoseAttempts("h1", "h1-1", ((1, 0, 1),), "silent", b.now),
+    c.NoteCards: lambda b: c.NoteCards("h1", "h1-1", (Card("GPU-1", "A100", 1),), b.now),
     c.NoteEnvironments: lambda b: c.NoteEnvironments("h1", "h1-1", (f"@{DIGEST}",), (f"ann@{DIGEST}",), b.now),
     c.FailQueuedTasks: lambda b: c.FailQueuedTasks((2, 4, 5), "no such package", b.now),
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=3),
@@ -187,6 +189,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.HostLost: lambda b: c.HostLost("h1", "h1-9", "silent", b.now),
     c.ExtendLeases: lambda b: c.ExtendLeases("h1", "h1-1", (((1, 0, 1), -1.0),), b.now),
     c.LoseAttempts: lambda b: c.LoseAttempts("h1", "h1-9", (), "silent", b.now),
+    c.NoteCards: lambda b: c.NoteCards("h1", "h1-1", (Card("GPU-1", "A100", 1),) * 2, b.now),
     c.NoteEnvironments: lambda b: c.NoteEnvironments("h1", "h1-9", (), (), b.now),
     c.FailQueuedTasks: lambda b: c.FailQueuedTasks((4,), "", b.now),
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=-1),

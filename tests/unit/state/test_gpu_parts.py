@@ -16,7 +16,7 @@ from depalma.scheduler.backfill import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
-from depalma.state.queue.gpus import choose, may_have, short, usable
+from depalma.state.queue.gpus import fit_of
 from depalma.state.queue.quotas import in_words
 
 LEVELS = st.lists(st.sampled_from([0, 10, 25, 30, 50, 75, 99, 100]), min_size=1, max_size=5)
@@ -88,7 +88,7 @@ class TestChoice:
     def test_the_fullest_with_room_or_wholly_free_ones(self, levels, parts, avoid):
         """Of the fullest ones the first; of free ones the first so many."""
         taken = {"gpus": sum(levels), **{gpu: level for gpu, level in enumerate(levels) if level}, 9: 50}
-        given_gpus = choose(len(levels), taken, parts, avoid)
+        given_gpus = fit_of((), range(len(levels)), parts).choose(taken, avoid)
         if parts < WHOLE:
             free = [gpu for gpu, level in enumerate(levels) if level + parts <= WHOLE and gpu not in avoid]
             fullest = max((levels[gpu] for gpu in free), default=None)
@@ -96,18 +96,18 @@ class TestChoice:
         else:
             free = [gpu for gpu, level in enumerate(levels) if not level and gpu not in avoid]
             assert given_gpus == (tuple(free[: parts // 100]) if len(free) * 100 >= parts else None)
-        assert given_gpus is None or may_have(len(levels), taken, parts, given_gpus)
+        assert given_gpus is None or fit_of((), range(len(levels)), parts).allows(taken, given_gpus)
 
     @given(LEVELS, PARTS)
     def test_what_is_usable_is_what_can_be_given(self, levels, parts):
         """One after the other, until none is left; what is short is nothing just when one is."""
         taken = dict(enumerate(levels))
         count = 0
-        assert (short(len(levels), taken, parts) == 0) == (choose(len(levels), taken, parts) is not None) or (
-            parts > len(levels) * WHOLE
-        )
-        expected = usable(len(levels), taken, parts)
-        while (gpus := choose(len(levels), taken, parts)) is not None:
+        assert (fit_of((), range(len(levels)), parts).short(taken) == 0) == (
+            fit_of((), range(len(levels)), parts).choose(taken) is not None
+        ) or (parts > len(levels) * WHOLE)
+        expected = min(parts, 100) * fit_of((), range(len(levels)), parts).places(taken)
+        while (gpus := fit_of((), range(len(levels)), parts).choose(taken)) is not None:
             for gpu in gpus:
                 taken[gpu] += min(parts, WHOLE)
             count += 1
@@ -117,13 +117,17 @@ class TestChoice:
     def test_how_much_is_short(self, levels, parts):
         """The least that has to get free, found by trying all ways."""
         splits = product(*[range(0, level + 1, 25) for level in levels])
-        least = min(sum(split) for split in splits if choose(len(levels), _less(levels, split), parts) is not None)
-        assert short(len(levels), dict(enumerate(levels)), parts) == least
+        least = min(
+            sum(split)
+            for split in splits
+            if fit_of((), range(len(levels)), parts).choose(_less(levels, split)) is not None
+        )
+        assert fit_of((), range(len(levels)), parts).short(dict(enumerate(levels))) == least
 
     @pytest.mark.parametrize("gpus", [(), (0, 0), (0, 1), (2,), (-1,), (0,)])
     def test_what_nobody_may_have(self, gpus):
         """A wrong number of them, one twice, one that is not there, one without room."""
-        assert not may_have(2, {0: 60}, 50, gpus)
+        assert not fit_of((), range(2), 50).allows({0: 60}, gpus)
 
 
 def _less(levels, way):

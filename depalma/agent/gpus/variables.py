@@ -1,0 +1,54 @@
+"""The variables that tell CUDA and ROCm which GPUs a process may see."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from depalma.model import JobSpec
+from depalma.model.gpu_fractions import WHOLE, parts_of
+from depalma.model.protocol import Assignment
+
+#: ROCm filters twice: its runtime by ROCR, and then HIP by its own variable or else by CUDA's.
+CUDA, ROCR, HIP = "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"
+
+
+def held_parts(assignment: Assignment, spec: JobSpec) -> int:
+    """Returns the hundredths that an attempt with GPUs has of each of them."""
+    return assignment.gpu_parts or parts_of(spec.gpus) % WHOLE or WHOLE
+
+
+def gpu_variables(assignment: Assignment, spec: JobSpec, inherited: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables of an attempt that has GPUs. `inherited` is the agent's environment."""
+    numbers, cards = assignment.gpus, assignment.cards
+    variables = {"DEPALMA_GPUS": ",".join(map(str, numbers)), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
+    if (parts := held_parts(assignment, spec)) < WHOLE:
+        variables["DEPALMA_GPU_SHARE"] = str(parts / WHOLE)
+    if cards and cards[0].vendor == "amd":
+        variables[ROCR] = ",".join(card.uuid for card in cards)
+        variables[CUDA] = variables[HIP] = ",".join(map(str, range(len(cards))))
+    elif cards:
+        variables[CUDA] = ",".join(card.uuid for card in cards)
+    elif CUDA in inherited:
+        listed = inherited[CUDA].split(",")
+        variables[CUDA] = ",".join(listed[number].strip() for number in numbers if number < len(listed))
+    else:
+        variables[CUDA] = variables["DEPALMA_GPUS"]
+    return variables
+
+
+def selected(listed: str | None, names: Sequence[Sequence[str]]) -> list[int]:
+    """Returns the places of the devices that such a variable lets through, in its order; all if it is not set.
+
+    `names` has each device's index and UUIDs. As in CUDA, a UUID may be shortened, and the list ends at the first
+    entry that names no single device.
+    """
+    if listed is None:
+        return list(range(len(names)))
+    places: list[int] = []
+    for entry in (each.strip().lower() for each in listed.split(",")):
+        is_uuid = entry.startswith(("gpu-", "mig-"))
+        meant = {name for own in names for name in own if name == entry or (is_uuid and name.lower().startswith(entry))}
+        if len(meant) != 1:
+            break
+        places += [place for place, own in enumerate(names) if not meant.isdisjoint(own) and place not in places]
+    return places

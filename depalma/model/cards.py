@@ -1,0 +1,81 @@
+"""GPUs as devices: what a card is, which cards a job accepts, and what tasks use of them (docs/gpus.md). [pure]"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+
+from depalma.model.amounts import size_text
+
+#: Most cards of a host; 8 cards with MIG have 56 instances.
+MAX_CARDS = 256
+#: Longest UUID or model.
+MAX_NAME = 200
+_MOST = 1e18
+
+
+class Card(Struct, frozen=True, array_like=True, gc=False):
+    """A GPU, or a MIG instance of one."""
+
+    uuid: str  #: as the vendor's runtime takes it; for an AMD card without a UUID, its index there
+    model: str
+    memory_bytes: int  #: 0 = not known
+    vendor: Literal["nvidia", "amd"] = "nvidia"
+    is_missing: bool = False  #: its agent no longer finds it; it is listed so that the others keep their numbers
+
+
+class CardFilter(NamedTuple):
+    """Which cards a task accepts."""
+
+    model: str = ""
+    memory_bytes: int = 0
+    shares: bool = False  #: the task takes only `memory_bytes` of its card, so its part depends on the card
+
+    def accepts(self, card: Card) -> bool:
+        """Returns whether the card would do if it were free."""
+        return card.memory_bytes >= self.memory_bytes and (not self.model or is_model(card.model, self.model))
+
+    def described(self, gpus: str) -> str:
+        """Returns a request in words. `gpus` is its number in words, such as `2 GPUs`."""
+        model = f" of model {self.model}" if self.model else ""
+        if self.shares:
+            return f"{size_text(self.memory_bytes)} of a GPU{model}"
+        return gpus + model + (f" with {size_text(self.memory_bytes)}" if self.memory_bytes else "")
+
+
+ANY_CARD = CardFilter()
+
+
+class GpuUse(Struct, frozen=True, array_like=True, gc=False):
+    """What an attempt has used of its cards. None = not measured."""
+
+    busy_s: float | None = None  #: time × utilization, summed over its cards
+    peak_memory_bytes: int | None = None  #: on one card
+    parts: int = 0  #: the hundredths that it held, if it asked by memory; the masters fill it in
+
+
+def recorded_use(measured: GpuUse | None, parts: int) -> GpuUse | None:
+    """Returns what is kept of an attempt that has ended. Figures that cannot be true are dropped."""
+    if measured is None or not all(0 <= (each or 0) < _MOST for each in (measured.busy_s, measured.peak_memory_bytes)):
+        return GpuUse(parts=parts) if parts else None
+    return GpuUse(measured.busy_s, measured.peak_memory_bytes, parts)
+
+
+@lru_cache(maxsize=4096)
+def is_model(name: str, wanted: str) -> bool:
+    """Returns whether a card's name matches one of the models in `wanted`, which has commas between them.
+
+    Whole words count, in any case and with any separators: `a100-80gb` matches `NVIDIA A100-SXM4-80GB`, and `rtx4090`
+    matches `GeForce RTX 4090`, but `a10` does not match `A100`.
+    """
+    words = words_of(name)
+    runs = {"".join(words[first:stop]) for stop in range(len(words) + 1) for first in range(stop)}
+    return any(runs.issuperset(each) or "".join(each) in runs for each in map(words_of, wanted.split(",")))
+
+
+def words_of(model: str) -> list[str]:
+    """Returns the words by which models are compared."""
+    return re.findall("[a-z0-9]+", model.lower())

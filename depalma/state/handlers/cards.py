@@ -1,0 +1,49 @@
+"""Which GPUs a host has, and which of them its owner keeps out. [pure]"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from depalma.model.cards import MAX_CARDS, MAX_NAME, Card
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import Applied, CommandRejected, NoteCards
+from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
+from depalma.state.handlers.validation import MAX_MEMORY_BYTES, bad_field
+from depalma.state.hosts import Host
+
+
+def note_cards(state: ClusterState, command: NoteCards) -> Applied | CommandRejected:
+    """Records the cards that an agent has found. Tasks keep theirs."""
+    host = state.hosts.get(command.host)
+    refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
+    if host is None or refusal:
+        return refusal or unknown_host(command.host)
+    found = {card.uuid: card for card in command.cards if _is_valid(card)}
+    if len(found) < len(command.cards) or len(found) > MAX_CARDS:
+        return bad_field("cards", f"{len(command.cards)} cards", f"at most {MAX_CARDS}, each with a UUID of its own")
+    # Attempts name their cards by number, so none may move up to the last one that is held.
+    last_held = max((gpu for gpu in host.taken if isinstance(gpu, int)), default=-1)
+    fixed = [found.pop(card.uuid, None) or replace(card, is_missing=True) for card in host.cards[: last_held + 1]]
+    host.cards = (*fixed, *found.values())[:MAX_CARDS]
+    state.changes.hosts.add(host.name)
+    return Applied(None, state.version)
+
+
+def _is_valid(card: Card) -> bool:
+    has_names = all(0 < len(text) <= MAX_NAME and text.isprintable() for text in (card.uuid, card.model))
+    return has_names and 0 <= card.memory_bytes <= MAX_MEMORY_BYTES
+
+
+def named_cards(host: Host, names: object) -> tuple[str, ...] | CommandRejected:
+    """Returns the UUIDs of the cards that an owner has named: `all`, `none`, or numbers and UUIDs with commas."""
+    if names in ("", "none"):
+        return ()
+    if not host.cards:
+        return bad_field("keep_gpus", names, f"none, since the agent of {host.name} has reported no GPU")
+    if names == "all":
+        return tuple(card.uuid for card in host.cards)
+    known = {card.uuid: card.uuid for card in host.cards} | {str(gpu): card.uuid for gpu, card in enumerate(host.cards)}
+    listed = [name.strip() for name in str(names).split(",")]
+    if not known.keys() >= set(listed):
+        return bad_field("keep_gpus", names, f"all, none, or UUIDs and numbers up to {len(host.cards) - 1} with commas")
+    return tuple(sorted({known[name] for name in listed}))
