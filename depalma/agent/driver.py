@@ -61,6 +61,7 @@ from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.session import LeaderSession
 from depalma.agent.slow_links import RoamingConnector
+from depalma.agent.streams import Streams
 from depalma.agent.task_access import TREES_REQUEST, TaskAccessServer
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
@@ -78,6 +79,7 @@ from depalma.model.protocol import (
     ToAgent,
     ToEnvironments,
     ToExecSession,
+    ToStream,
     Welcome,
 )
 from depalma.monitor import boottime
@@ -265,6 +267,7 @@ class Agent:
         self._progress = ProgressTracker(core, runner, session.send)
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
+        self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
         self._committer = Committer(core, runner, self._staging, self._blobs, session.send)
         self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
@@ -495,6 +498,7 @@ class Agent:
         finally:
             self._handling = False
         self._exec_sessions.look()
+        self._streams.look()
         self._pace.look()
         self._link.flush()
 
@@ -596,6 +600,7 @@ class Agent:
         self._runner.forget_all()
         self._host_commands.forget_all()
         self._exec_sessions.forget_all()
+        self._streams.forget_all()
         for upload in self._uploads.values():
             upload.cancel()
         self._uploads.clear()
@@ -669,6 +674,8 @@ class Agent:
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
             self._exec_sessions.take(frame)
+        elif isinstance(frame, ToStream):
+            self._streams.take(url, frame)
         elif isinstance(frame, ToEnvironments):
             self._spawn(self._environments.take(frame))
         elif isinstance(frame, CheckpointAnswer):

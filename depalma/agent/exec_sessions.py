@@ -15,7 +15,9 @@ import os
 import struct
 import termios
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import LocalAttempt
@@ -30,17 +32,20 @@ from depalma.agent.runner import Runner
 from depalma.model import AttemptRef
 from depalma.model import exec_protocol as talk
 from depalma.model.exec_protocol import (
-    CHUNK_BYTES,
+    LARGE,
     MAX_SIDE,
     PER_HOST,
     SIGNALS,
+    SMALL,
     STDERR,
     STDOUT,
     Exited,
     InFlight,
     ProtocolViolation,
+    Sizes,
 )
 from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromExecSession, OpenExec, ToExecSession
+from depalma.streams.stream import Stream
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +115,14 @@ class ExecSession:
     """One process inside a task, and the messages between it and its user."""
 
     def __init__(
-        self, number: int, key: int, ref: AttemptRef, send: Callable[[FromExecSession], None], *, tty: bool
+        self,
+        number: int,
+        key: int,
+        ref: AttemptRef,
+        send: Callable[[FromExecSession], None],
+        sizes: Sizes,
+        *,
+        tty: bool,
     ) -> None:
         self.number = number
         self.key = key
@@ -121,7 +133,9 @@ class ExecSession:
         self.streams = StandardStreams(tty=tty)
         self._send = send
         self._exited: Exited | None = None  #: once the process and all that it started are dead
-        self._out, self._in = InFlight(), InFlight()
+        self.sizes = sizes
+        # After Ctrl-C a terminal still shows all that was under way.
+        self._out, self._in = InFlight(SMALL if tty else sizes), InFlight(sizes)
         self._input = bytearray()
         self._input_ended = False
         self._signals: tuple[int, int] = (0, 0)  #: second, and how many came in it
@@ -134,7 +148,7 @@ class ExecSession:
             asyncio.get_running_loop().add_reader(fd, self._readable, fd)
 
     def _readable(self, fd: int) -> None:
-        room = min(CHUNK_BYTES, self._out.room_bytes)
+        room = min(self.sizes.chunk_bytes, self._out.room_bytes)
         if not room:
             for each in self.streams.reading:
                 asyncio.get_running_loop().remove_reader(each)
@@ -211,7 +225,7 @@ class ExecSession:
         taken = len(self._input)
         if fd >= 0 and self._input:
             try:
-                taken = os.write(fd, self._input[:CHUNK_BYTES])
+                taken = os.write(fd, self._input[: self.sizes.chunk_bytes])
             except BlockingIOError:
                 taken = 0
             except OSError:
@@ -249,7 +263,9 @@ class ExecSessions:
         self._core = core
         self._send = send
         self._by_key: dict[int, ExecSession] = {}  #: those of which something may live
-        self._by_number: dict[int, ExecSession] = {}  #: those that the leader knows
+        self._by_number: dict[int, ExecSession] = {}  #: those that have a user
+        self._streams: dict[int, Stream] = {}  #: by the number of their session
+        self._stream_numbers = itertools.count(-1, -1)  #: the leader's numbers are positive
         self._keys = itertools.count(_FIRST_KEY)
         self._markers: set[str] = set()
 
@@ -272,17 +288,36 @@ class ExecSessions:
             self._end(session)
         else:
             try:
-                session.take(talk.from_user(frame.message), lambda number: self._signal(session, number))
+                session.take(talk.from_user(frame.message, session.sizes), lambda number: self._signal(session, number))
             except ProtocolViolation as error:
                 log.warning("a session of task %d.%d ends: %s", *session.ref[:2], error)
                 self._refuse(session.number, f"what came from the user was refused: {error}")
                 self._end(session)
         self._link.flush()
 
+    @contextlib.contextmanager
+    def over_stream(self, stream: Stream, wanted: OpenExec) -> Iterator[None]:
+        """Runs a session whose messages a stream carries, and ends it afterwards."""
+        number = next(self._stream_numbers)
+        self._streams[number] = stream
+        stream.on_message = lambda message: self.take(ExecMessage(number, bytes(message)))
+        self.take(replace(wanted, session=number))
+        try:
+            yield
+        finally:
+            self.take(CloseExec(number))
+            del self._streams[number]
+
     def _send_frame(self, frame: FromExecSession) -> None:
         if isinstance(frame, ExecEnded):
             self._by_number.pop(frame.session, None)
-        self._send(frame)
+        stream = self._streams.get(frame.session)
+        if stream is None:
+            self._send(frame)
+        elif isinstance(frame, ExecEnded):
+            stream.finish()
+        else:
+            stream.send(frame.message)
 
     def _refuse(self, number: int, error: str) -> None:
         self._send_frame(ExecMessage(number, talk.encode(Exited(None, error))))
@@ -292,7 +327,8 @@ class ExecSessions:
         """Errors: ProtocolViolation, OSError, ValueError, RuntimeError; their words are for the user."""
         ref = (frame.job, frame.task, frame.attempt)
         name = f"task {frame.job}.{frame.task}"
-        if len(self._by_key) >= PER_HOST:
+        has_stream = frame.session in self._streams
+        if not has_stream and sum(each.number >= 0 for each in self._by_key.values()) >= PER_HOST:
             raise ProtocolViolation(f"there are {PER_HOST} exec sessions on this host already, the most at once")
         attempt = self._core.attempts.get(ref)
         if attempt is None or attempt.state != "sent":
@@ -310,7 +346,8 @@ class ExecSessions:
         cwd = start_directory(attempt.job.spec, directory) or directory
         isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
         self._runner.tell_environment(attempt.job, attempt.job.template.person)
-        session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, tty=frame.tty)
+        sizes = LARGE if has_stream else SMALL
+        session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, sizes, tty=frame.tty)
         session.marker = marker
         session.streams.resize(_side(frame.rows), _side(frame.columns))
         request = ExecRequest(
@@ -367,12 +404,12 @@ class ExecSessions:
         self._link.send(("kill", session.key, _GRACE_S))
 
     def look(self) -> None:
-        """Ends the sessions of attempts that have ended, and all of them when there is no leader to reach users by."""
+        """Ends the sessions of attempts that have ended, and without a leader those that have no stream."""
         if not self._by_number:
             return
         for session in list(self._by_number.values()):
             attempt = self._core.attempts.get(session.ref)
-            if not self._core.connected:
+            if not self._core.connected and session.number not in self._streams:
                 self._end(session)
             elif (attempt is None or attempt.state != "sent") and not session.end_reason:
                 session.end_reason = _task_ended(session.ref)

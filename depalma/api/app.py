@@ -65,6 +65,7 @@ from depalma.api.routes import (
     storage,
     submission_socket,
     task_cancellation,
+    task_streams,
     tasks,
     users,
     webhooks,
@@ -107,6 +108,7 @@ ROUTES: tuple[Route, ...] = (
     *tasks.ROUTES,
     *logs.ROUTES,
     *exec.ROUTES,
+    *task_streams.ROUTES,
     *result_streams.ROUTES,
     *blobs.ROUTES,
     *chunks.ROUTES,
@@ -160,6 +162,7 @@ def make_app(services: Services) -> web.Application:
         },
     )
     app[API] = api
+    app[task_streams.TICKETS] = {}
     page.install(app, api, _problem)
     own_heads = {route.path for route in ROUTES if route.method == "HEAD"}
     for route in ROUTES:

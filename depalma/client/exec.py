@@ -27,3 +27,8 @@ def ask(job: int, task: int | None, argv: Sequence[str], **terminal: object) -> 
     """Asks for an exec session. Errors: Rejected (not_running, which_task, unknown_task, host_away, too_many)."""
     body = {"argv": list(argv), "task": task, "by": login_name(), **terminal}
     return msgspec.convert((yield from send("POST", f"/v1/jobs/{job}/exec", body)), ExecGranted)
+
+
+def ask_tunnel(job: int, task: int | None) -> ApiCall[ExecGranted]:
+    """Asks for a tunnel to the ports of a running task. Errors: Rejected, as `ask`."""
+    return msgspec.convert((yield from send("POST", f"/v1/jobs/{job}/tunnel", {"task": task})), ExecGranted)

@@ -1,13 +1,14 @@
 """The user's end of an exec session: a command, or a shell, inside a running task.
 
-The session is requested like any other write; input and output then pass over one connection to the leader, with a
-bounded window in each direction (`depalma/model/exec_protocol.py`). Nothing is ever run twice: a broken connection ends
-the session. Imported when one begins, as aiohttp is slow to import.
+The session is requested like any other write; input and output then pass over a resumable stream, with a bounded window
+in each direction (`depalma/model/exec_protocol.py`). With an agent or masters before 0.4 they pass over one connection,
+and the session ends with it. Nothing is ever run twice. Imported when one begins, as aiohttp is slow to import.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
@@ -17,10 +18,12 @@ import aiohttp
 from depalma.client.exec import ExecResult
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Response
+from depalma.client.resuming import PROXY_ADVICE, TRIES, ExecNotStarted, Watcher, connected
 from depalma.errors import DepalmaError
 from depalma.model.exec_protocol import (
-    CHUNK_BYTES,
+    LARGE,
     MAX_MESSAGE_BYTES,
+    SMALL,
     STDERR,
     STDIN,
     STDOUT,
@@ -31,33 +34,53 @@ from depalma.model.exec_protocol import (
     FromUser,
     InFlight,
     ProtocolViolation,
+    Sizes,
     encode,
     from_task,
 )
+from depalma.model.stream_protocol import COMMAND_PATIENCE_S
 from depalma.model.views import ExecGranted
 from depalma.security.trust import verifying
+from depalma.streams.stream import Stream
 
 T = TypeVar("T")
 #: A leader that does not answer for about this time is considered lost.
 ALIVE_S = 10.0
 _CONNECT_S = 10.0
 _TLS_CLOSE_CHECKS = 200
-#: Attempts to begin a session; one fails if its leader is deposed before the session has begun.
-TRIES = 3
 
 Source = AsyncIterator[FromUser]
 Sink = Callable[[int, bytes], Awaitable[None]]
 
 
-class ExecNotStarted(DepalmaError):
-    """The master that was to carry the exec session is not the leader: nothing was run."""
-
-
-async def converse(connections: ConnectionPool, granted: ExecGranted, source: Source, sink: Sink) -> Exited:
+async def converse(
+    connections: ConnectionPool,
+    granted: ExecGranted,
+    source: Source,
+    sink: Sink,
+    *,
+    patience_s: int = COMMAND_PATIENCE_S,
+    watcher: Watcher | None = None,
+) -> Exited:
     """Carries an exec session to its end and returns its last message, after all output was given to `sink`.
 
-    Errors: ExecNotStarted; what `source` and `sink` raise, which ends the session.
+    A cut may last `patience_s`. Errors: ExecNotStarted; what `source` and `sink` raise, which ends the session.
     """
+    if not granted.stream:
+        return await _converse_once(connections, granted, source, sink)
+    stream = Stream()
+
+    async def send(message: bytes) -> None:
+        stream.send(message)
+
+    conversation = _Conversation(send, source, sink, LARGE)
+    stream.on_message = conversation.take
+    async with connected(connections, granted, stream, patience_s, watcher):
+        await conversation.run(stream.over.wait())
+    return conversation.last or Exited(None, stream.reason)
+
+
+async def _converse_once(connections: ConnectionPool, granted: ExecGranted, source: Source, sink: Sink) -> Exited:
     endpoints, trust = connections.endpoints, connections.trust
     url = endpoints.leader or endpoints.urls[0]
     headers = {"Authorization": f"Bearer {connections.token}"}
@@ -80,14 +103,15 @@ async def converse(connections: ConnectionPool, granted: ExecGranted, source: So
                 if answer.status == 421:
                     endpoints.follow(answer)  # a follower has forwarded the grant, but cannot carry the session
                 if answer.is_proxied:
-                    advice = "a proxy must pass WebSockets on, and to the leader"
-                    raise ExecNotStarted(f"{url} answered {answer.status}, and nothing was run: {advice}") from error
+                    raise ExecNotStarted(
+                        f"{url} answered {answer.status}, and nothing was run: {PROXY_ADVICE}"
+                    ) from error
             raise ExecNotStarted(f"{url} does not lead any more, and nothing was run: {error}") from error
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             lost = f"the connection to {url} broke before anything was heard: {str(error) or type(error).__name__}"
             return Exited(None, f"{lost}; what may run on {granted.host} is ended, and nothing is run again")
         try:
-            last = await _ExecConnection(socket, source, sink).run()
+            last = await _over_socket(socket, source, sink)
         finally:
             await _close(socket)
     broken = f"the connection to {url} broke; what ran on {granted.host} is ended, and nothing is run again"
@@ -104,20 +128,41 @@ async def _close(socket: aiohttp.ClientWebSocketResponse) -> None:
         await asyncio.sleep(0.005)
 
 
-class _ExecConnection:
-    """One connection. It is always read, so that the master never waits for a slow consumer of the output."""
+async def _over_socket(socket: aiohttp.ClientWebSocketResponse, source: Source, sink: Sink) -> Exited | None:
+    """Returns the last message; None if the connection ended without one."""
 
-    def __init__(self, socket: aiohttp.ClientWebSocketResponse, source: Source, sink: Sink) -> None:
-        self._socket = socket
+    async def send(message: bytes) -> None:
+        with contextlib.suppress(ConnectionError, aiohttp.ClientError):  # `receive` notices it
+            await socket.send_bytes(message)
+
+    async def receive() -> None:
+        try:
+            while conversation.last is None and (frame := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
+                conversation.take(frame.data)
+        except ProtocolViolation as error:
+            conversation.last = Exited(None, f"what came from the cluster is not what was agreed: {error}")
+
+    conversation = _Conversation(send, source, sink, SMALL)
+    await conversation.run(receive())
+    return conversation.last
+
+
+class _Conversation:
+    """The messages of one session. They are always taken, so that no master waits for a slow consumer of the output."""
+
+    def __init__(self, send: Callable[[bytes], Awaitable[None]], source: Source, sink: Sink, sizes: Sizes) -> None:
+        self.last: Exited | None = None
+        self._send_bytes = send
         self._source = source
         self._sink = sink
-        self._output, self._input = InFlight(), InFlight()
+        self._sizes = sizes
+        self._output, self._input = InFlight(sizes), InFlight(sizes)
         self._window_open = asyncio.Event()
         self._received: asyncio.Queue[Data | None] = asyncio.Queue()
 
-    async def run(self) -> Exited | None:
-        """Returns the last message; None if the connection ended without one."""
-        receiver, writer = asyncio.create_task(self._receive()), asyncio.create_task(self._write_output())
+    async def run(self, receiving: Coroutine[Any, Any, object]) -> None:
+        """Returns when `receiving` has, and all output was written."""
+        receiver, writer = asyncio.create_task(receiving), asyncio.create_task(self._write_output())
         tasks: set[asyncio.Task[Any]] = {receiver, writer, asyncio.create_task(self._send_input())}
         waiting = set(tasks)
         try:
@@ -127,29 +172,22 @@ class _ExecConnection:
                     task.result()
             self._received.put_nowait(None)
             await writer
-            return receiver.result()
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _receive(self) -> Exited | None:
-        async for frame in self._socket:
-            if frame.type is not aiohttp.WSMsgType.BINARY:
-                return None
-            try:
-                message = from_task(frame.data)
-                if isinstance(message, Exited):
-                    return message
-                if isinstance(message, Credit):
-                    self._input.consumed(message.size_bytes)
-                    self._window_open.set()
-                else:
-                    self._output.add(len(message.data))
-                    self._received.put_nowait(message)
-            except ProtocolViolation as error:
-                return Exited(None, f"what came from the cluster is not what was agreed: {error}")
-        return None
+    def take(self, data: bytes | memoryview) -> None:
+        """Handles a message from the task. Errors: ProtocolViolation."""
+        message = from_task(data, self._sizes)
+        if isinstance(message, Exited):
+            self.last = message
+        elif isinstance(message, Credit):
+            self._input.consumed(message.size_bytes)
+            self._window_open.set()
+        else:
+            self._output.add(len(message.data))
+            self._received.put_nowait(message)
 
     async def _write_output(self) -> None:
         while (data := await self._received.get()) is not None:
@@ -162,8 +200,8 @@ class _ExecConnection:
             if not isinstance(message, Data):
                 await self._send(message)
                 continue
-            for start in range(0, len(message.data), CHUNK_BYTES):
-                part = message.data[start : start + CHUNK_BYTES]
+            for start in range(0, len(message.data), self._sizes.chunk_bytes):
+                part = message.data[start : start + self._sizes.chunk_bytes]
                 while self._input.room_bytes < len(part):
                     self._window_open.clear()
                     await self._window_open.wait()
@@ -171,10 +209,7 @@ class _ExecConnection:
                 await self._send(Data(STDIN, part))
 
     async def _send(self, message: FromUser) -> None:
-        try:
-            await self._socket.send_bytes(encode(message))
-        except (ConnectionError, aiohttp.ClientError):
-            return  # _receive notices it, and reports it
+        await self._send_bytes(encode(message))
 
 
 # ---------------------------------------------------------------- for programs

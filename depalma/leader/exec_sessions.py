@@ -1,25 +1,36 @@
-"""Relays exec sessions: passes bytes between a user and a process that was started inside a running task.
+"""Keeps the requests to enter a task until their users connect, and relays the exec sessions of releases before 0.4.
 
-Only the event that records who opened a session is replicated (`state/handlers/exec.py`). A session ends when this
-master stops leading, or when the host or the user disconnects.
+Only the event that records who opened a session is replicated (`state/handlers/exec.py`). A session without a stream
+(`api/routes/task_streams.py`) ends when this master stops leading, or when the host or the user disconnects.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
 
 from aiohttp import WSMsgType, web
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
-from depalma.model import AttemptRef, exec_protocol
+from depalma.model import exec_protocol
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, PER_HOST, PER_LEADER, WINDOW_BYTES, Exited
-from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromExecSession, OpenExec
+from depalma.model.protocol import (
+    CloseExec,
+    ConnectStream,
+    ExecEnded,
+    ExecMessage,
+    FromExecSession,
+    OpenExec,
+    OpenTunnel,
+)
 
 log = logging.getLogger(__name__)
 
@@ -33,15 +44,10 @@ _DRAIN_S = 60.0
 
 
 class ExecRequest(Struct, frozen=True):
-    """A requested exec session whose user has not connected yet."""
+    """A requested exec session or tunnel whose user has not connected yet."""
 
-    ref: AttemptRef
+    opens: OpenExec | OpenTunnel
     host: str
-    argv: tuple[str, ...]
-    tty: bool
-    rows: int
-    columns: int
-    terminal: str
     until: float  #: loop time
 
 
@@ -98,6 +104,7 @@ class ExecSessions:
         self._by_host = by_host
         self._requests: dict[str, ExecRequest] = {}
         self._open: dict[int, ExecSession] = {}
+        self._relays: set[asyncio.Task[Any] | None] = set()
         self._numbers = itertools.count(1)
         self.clock: Callable[[], float] = lambda: asyncio.get_running_loop().time()
 
@@ -126,23 +133,37 @@ class ExecSessions:
         self._forget_late()
         return self._requests.pop(key, None)
 
+    def with_request(self, order: ConnectStream, host: str) -> ConnectStream:
+        """Returns the order with what the stream is to carry, if this is its first connection."""
+        request = self.take(order.key)
+        if request is None or (request.opens.job, request.host) != (order.job, host):
+            return order
+        return replace(order, opens=request.opens)
+
+    @contextlib.contextmanager
+    def relaying(self) -> Iterator[None]:
+        """Cancels the current task when this master stops leading, as it might then not learn of a revocation."""
+        task = asyncio.current_task()
+        self._relays.add(task)
+        try:
+            yield
+        finally:
+            self._relays.discard(task)
+
     def _forget_late(self) -> None:
         now = self.clock()
         self._requests = {key: request for key, request in self._requests.items() if request.until > now}
 
-    async def serve(self, websocket: web.WebSocketResponse, request: ExecRequest) -> None:
+    async def serve(self, websocket: web.WebSocketResponse, host: str, wanted: OpenExec) -> None:
         """Relays a session until it ends."""
-        agent = self._by_host.get(request.host)
+        agent = self._by_host.get(host)
         exec_session = ExecSession(next(self._numbers), agent) if agent is not None else None
         if exec_session is None or agent is None:
-            await websocket.send_bytes(
-                exec_protocol.encode(Exited(None, f"host {request.host} is not connected any more"))
-            )
+            await websocket.send_bytes(exec_protocol.encode(Exited(None, f"host {host} is not connected any more")))
             await websocket.close()
             return
         self._open[exec_session.number] = exec_session
-        size = (request.rows, request.columns)
-        agent.send(OpenExec(exec_session.number, *request.ref, request.argv, request.tty, *size, request.terminal))
+        agent.send(replace(wanted, session=exec_session.number))
         writer = asyncio.create_task(exec_session.write(websocket))
         reader = asyncio.create_task(_listen(websocket, exec_session))
         try:
@@ -180,6 +201,8 @@ class ExecSessions:
     def close_all(self, why: str) -> None:
         """Ends all sessions and drops all requests."""
         self._requests.clear()
+        for task in filter(None, self._relays):
+            task.cancel()
         for exec_session in self._open.values():
             exec_session.end(f"{why}; what ran on host {exec_session.agent.host} is ended with it")
 

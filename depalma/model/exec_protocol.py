@@ -1,13 +1,13 @@
 """Messages between the two ends of an exec session: a user, and a process in a running task. [pure]
 
 The session runs a command, or a shell, inside a running task (`depalmactl exec`). Masters forward the messages and
-never read them. In each direction at most `WINDOW_BYTES` are in flight: the receiver reports what it has consumed, and
+never read them. In each direction at most one window is in flight: the receiver reports what it has consumed, and
 only then more may be sent. So a side that does not read holds up the other one, and no buffer grows without bound.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -18,9 +18,10 @@ from depalma.errors import DepalmaError
 WINDOW_BYTES = 256 * 1024
 #: Most bytes in one message, which frames of other sessions may have to wait for.
 CHUNK_BYTES = 32 * 1024
+_ENVELOPE_BYTES = 1024
 #: Longest message of either end.
-MAX_MESSAGE_BYTES = CHUNK_BYTES + 1024
-#: Exec sessions at once on one host, and through one leader.
+MAX_MESSAGE_BYTES = CHUNK_BYTES + _ENVELOPE_BYTES
+#: Exec sessions without a stream at once on one host, and through one leader.
 PER_HOST, PER_LEADER = 8, 64
 #: Longest command: bytes of all words together.
 MAX_COMMAND_BYTES = 64 * 1024
@@ -29,6 +30,17 @@ MAX_SIDE = 10_000
 STDIN, STDOUT, STDERR = 0, 1, 2
 #: Signals that are passed on. A terminal sends its own, as bytes.
 SIGNALS = {"HUP": 1, "INT": 2, "QUIT": 3, "USR1": 10, "USR2": 12, "TERM": 15}
+
+
+class Sizes(NamedTuple):
+    """The window, and the most data in one message."""
+
+    window_bytes: int
+    chunk_bytes: int
+
+
+#: Over the agent's main connection, as before 0.4; and over a stream, which has connections of its own.
+SMALL, LARGE = Sizes(WINDOW_BYTES, CHUNK_BYTES), Sizes(2 * 1024 * 1024, 256 * 1024)
 
 
 class ProtocolViolation(DepalmaError):
@@ -90,9 +102,9 @@ def encode(message: FromUser | FromTask) -> bytes:
     return _encoder.encode(message)
 
 
-def from_user(data: bytes) -> FromUser:
+def from_user(data: bytes | memoryview, sizes: Sizes = SMALL) -> FromUser:
     """Returns a decoded message of the user. Errors: ProtocolViolation, for any invalid bytes."""
-    message: FromUser = _decoded(_from_user, data)
+    message: FromUser = _decoded(_from_user, data, sizes)
     match message:
         case Data(stream=stream) if stream != STDIN:
             raise ProtocolViolation(f"data for stream {stream}; allowed: {STDIN}")
@@ -103,17 +115,18 @@ def from_user(data: bytes) -> FromUser:
     return message
 
 
-def from_task(data: bytes) -> FromTask:
+def from_task(data: bytes | memoryview, sizes: Sizes = SMALL) -> FromTask:
     """Returns a decoded message from the task. Errors: ProtocolViolation, for any invalid bytes."""
-    message: FromTask = _decoded(_from_task, data)
+    message: FromTask = _decoded(_from_task, data, sizes)
     if isinstance(message, Data) and message.stream not in (STDOUT, STDERR):
         raise ProtocolViolation(f"data of stream {message.stream}; allowed: {STDOUT}, {STDERR}")
     return message
 
 
-def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes) -> Any:
-    if len(data) > MAX_MESSAGE_BYTES:
-        raise ProtocolViolation(f"a message of {len(data)} bytes; allowed: up to {MAX_MESSAGE_BYTES}")
+def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, sizes: Sizes) -> Any:
+    most_bytes = sizes.chunk_bytes + _ENVELOPE_BYTES
+    if len(data) > most_bytes:
+        raise ProtocolViolation(f"a message of {len(data)} bytes; allowed: up to {most_bytes}")
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
@@ -123,18 +136,19 @@ def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes) -> Any:
 class InFlight:
     """The bytes in flight in one direction; each end counts them for itself."""
 
-    def __init__(self) -> None:
+    def __init__(self, sizes: Sizes = SMALL) -> None:
         self.size_bytes = 0
+        self._window = sizes.window_bytes
 
     @property
     def room_bytes(self) -> int:
         """Returns how much more may be sent now."""
-        return WINDOW_BYTES - self.size_bytes
+        return self._window - self.size_bytes
 
     def add(self, size_bytes: int) -> None:
         """Counts bytes that are sent, or received. Errors: ProtocolViolation, if they exceed the window."""
         if size_bytes > self.room_bytes:
-            raise ProtocolViolation(f"{self.size_bytes + size_bytes} bytes on the way; allowed: {WINDOW_BYTES}")
+            raise ProtocolViolation(f"{self.size_bytes + size_bytes} bytes on the way; allowed: {self._window}")
         self.size_bytes += size_bytes
 
     def consumed(self, size_bytes: int) -> None:

@@ -475,10 +475,38 @@ class ExecMessage(Frame, frozen=True, tag="visit"):
     message: bytes
 
 
+class OpenTunnel(Frame, frozen=True, tag="tunnel_open"):
+    """Connect the channels of a stream to the ports of a running attempt."""
+
+    job: int
+    task: int
+    attempt: int
+
+
+class ConnectStream(Frame, frozen=True, tag="stream_connect"):
+    """The user of the stream that `job` and `key` name has connected: connect too, with this ticket. Since 0.4."""
+
+    ticket: str
+    job: int
+    key: str  #: one that no other user can name
+    patience_s: int  #: how long to wait for the next connection after this one
+    opens: OpenExec | OpenTunnel | None = None  #: what a new stream carries
+
+
+class StreamClosed(Frame, frozen=True, tag="stream_closed"):
+    """The user's connection with this ticket is over: a direct one, or one whose token has ended."""
+
+    ticket: str
+    job: int
+    key: str
+    is_revoked: bool
+
+
 #: What answers a question, and what is one.
 Answer = Processes | CurvesAnswer | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
 Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput
 ToEnvironments = InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach
+ToStream = ConnectStream | StreamClosed
 FromExecSession = ExecMessage | ExecEnded
 ToExecSession = OpenExec | ExecMessage | CloseExec
 FromAgent = (
@@ -498,7 +526,7 @@ FromAgent = (
     | FromExecSession
 )
 ToAgent = (
-    ToEnvironments |
+    ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
     CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question | ToExecSession )  # fmt: skip
 

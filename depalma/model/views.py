@@ -355,11 +355,12 @@ class EventPage(Struct, frozen=True):
     latest: int = 0
 
 
-class ExecGranted(Struct, frozen=True):
-    """An exec session that may begin: connect to `path` on the leader within 15 seconds, once."""
+class ExecGranted(Struct, frozen=True, omit_defaults=True):
+    """An exec session that may begin: connect to `stream` or to `path` on the leader within 15 seconds."""
 
     visit: str  #: its id
-    path: str
+    path: str  #: of a single connection, with which the session ends
     task: str
     attempt: int
     host: str
+    stream: str = ""  #: path and query of its resumable stream; empty if the agent or a master is older than 0.4

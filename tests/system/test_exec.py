@@ -265,20 +265,18 @@ def test_nothing_of_it_outlives_a_cancelled_task_a_killed_client_or_a_killed_age
     wait_until(lambda: not living(of_ours(3038)))
 
 
-def test_a_leader_that_dies_ends_it_with_a_clear_word(
-    cluster: LocalCluster, client: Client, job: JobHandle, hide: Hide, wait_until: WaitUntil
+def test_no_byte_is_lost_or_repeated_when_the_leader_dies(
+    cluster: LocalCluster, job: JobHandle, environment: dict[str, str], tmp_path: Path
 ) -> None:
-    visitor = hide(job, of_ours(3039))
-    former = cluster.leader()
-    cluster.kill(former)
-    _, error = visitor.communicate(timeout=60)
-    assert visitor.returncode == 125
-    assert error.startswith(b"error: the connection to https://")
-    assert error.endswith(b" broke; what ran on h1 is ended, and nothing is run again\n")
-    wait_until(lambda: not living(of_ours(3039)))
-    seen: ExecResult = wait_until(lambda: entered(client, job, "cat", "file"))
-    assert seen.stdout == b"mine\n"
-    assert job.state == "running"
+    data = os.urandom(16 * 1024 * 1024)  # more than all windows hold
+    (tmp_path / "data").write_bytes(data)
+    words = [sys.executable, "-m", "depalma.ctl", "exec", str(job.id), "cat"]
+    with (tmp_path / "data").open("rb") as file, subprocess.Popen(words, env=environment, stdin=file, stdout=-1) as cat:
+        assert cat.stdout is not None
+        first = cat.stdout.read(3 * 1024 * 1024)
+        cluster.kill(cluster.leader())
+        assert first + cat.stdout.read() == data
+    assert cat.returncode == 0
 
 
 async def test_who_does_not_read_costs_the_leader_nothing(

@@ -1,10 +1,12 @@
-"""/v1/jobs/{id}/exec and /v1/exec/{visit}: run a command or a shell inside a running task.
+"""/v1/jobs/{id}/exec, /tunnel and /v1/exec/{visit}: enter a running task with a command, a shell, or at its ports.
 
 The request comes first: any master takes it, and it is recorded as an event, or refused with a reason. The user then
-opens a WebSocket to the leader with the key of that request; the leader relays its messages to the host unread.
+connects a stream with the key of that request (task_streams.py), or, as before 0.4, one WebSocket to the leader.
 """
 
 from __future__ import annotations
+
+from urllib.parse import quote
 
 from aiohttp import WSCloseCode, web
 from msgspec import Struct
@@ -14,11 +16,16 @@ from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, plain_key
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
+from depalma.api.routes.task_streams import require_upgrade
 from depalma.leader.exec_sessions import COME_WITHIN_S, ExecRequest
+from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
+from depalma.model.features import LEVEL_0_4
+from depalma.model.protocol import OpenExec, OpenTunnel
 from depalma.model.views import ExecGranted
 from depalma.state.commands import CommandRejected, ExecTask
 from depalma.state.handlers.exec import exec_target
+from depalma.state.jobs import Job
 
 #: How often a user's client is pinged; one that does not answer is disconnected.
 ALIVE_S = 10.0
@@ -37,18 +44,19 @@ class ExecToStart(Struct, frozen=True, forbid_unknown_fields=True):
 _EXEC = BodyDecoder(ExecToStart)
 
 
+class TunnelToOpen(Struct, frozen=True, forbid_unknown_fields=True):
+    task: int | None = None  #: its index; None: the only running one
+
+
+_TUNNEL = BodyDecoder(TunnelToOpen)
+
+
 async def start(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records the exec session, and expects one connection with its key."""
+    """Records the exec session, and expects a connection with its key."""
     job = find_job(api, request.match_info["job"])
     wanted = _checked(await api.parsed(request, _EXEC))
-    key = plain_key(request)
-    if not (key.isascii() and key.isalnum()):
-        raise bad_field("Idempotency-Key", key, "letters and digits: it becomes part of a path")
-    ref = exec_target(job, wanted.task)
-    if isinstance(ref, CommandRejected):
-        raise Problem(ref.code, ref.message)
-    exec_sessions = api.services.sessions.exec_sessions
-    exec_sessions.check(job.running[ref[1]].host)
+    key = _key(request)
+    ref, _ = _target(api, job, wanted.task)
     command = ExecTask(api.caller.scoped(key), job.id, wanted.task, wanted.argv, now(), wanted.by, wanted.tty)
     repeated = api.state.dedup.find("visit", command.request) is not None
     applied = await api.execute(command)
@@ -60,11 +68,51 @@ async def start(api: Api, request: web.Request) -> web.StreamResponse:
         raise Problem("not_running", f"task {job.id}.{ref[1]} has just ended")
     if repeated:  # the state records a key once, but each request opens a session
         await api.record("task.exec", f"{job.id}.{ref[1]}")
-    come_by = exec_sessions.clock() + COME_WITHIN_S
-    terminal = wanted.tty, wanted.rows, wanted.columns, wanted.terminal
-    exec_sessions.expect(command.request, ExecRequest(ref, attempt.host, wanted.argv, *terminal, come_by))
-    granted = ExecGranted(key, f"/v1/exec/{key}", f"{job.id}.{ref[1]}", ref[2], attempt.host)
-    return api.reply(request, granted, version=applied.version)
+    opens = OpenExec(0, *ref, wanted.argv, wanted.tty, wanted.rows, wanted.columns, wanted.terminal)
+    return api.reply(request, _grant(api, key, opens, attempt.host), version=applied.version)
+
+
+async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
+    """Records a tunnel to the ports of a task, and expects its stream."""
+    job = find_job(api, request.match_info["job"])
+    wanted = await api.parsed(request, _TUNNEL)
+    key = _key(request)
+    await api.features.require(LEVEL_0_4)
+    ref, host = _target(api, job, wanted.task)
+    if not _has_streams(api, host):
+        raise Problem("rejected", f"the agent of host {host} is older than 0.4, and cannot forward ports; upgrade it")
+    await api.record("task.forward", f"{job.id}.{ref[1]}")
+    return api.reply(request, _grant(api, key, OpenTunnel(*ref), host))
+
+
+def _key(request: web.Request) -> str:
+    key = plain_key(request)
+    if not (key.isascii() and key.isalnum()):
+        raise bad_field("Idempotency-Key", key, "letters and digits: it becomes part of a path")
+    return key
+
+
+def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
+    """Returns the attempt that is meant and its host, if it can be entered now. Errors: Problem, Rejected."""
+    ref = exec_target(job, task)
+    if isinstance(ref, CommandRejected):
+        raise Problem(ref.code, ref.message)
+    host = job.running[ref[1]].host
+    api.services.sessions.exec_sessions.check(host)
+    return ref, host
+
+
+def _has_streams(api: Api, host: str) -> bool:
+    agent = api.services.sessions.by_host.get(host)
+    return agent is not None and min(agent.facts.feature_level, api.state.feature_level) >= LEVEL_0_4
+
+
+def _grant(api: Api, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
+    exec_sessions = api.services.sessions.exec_sessions
+    exec_sessions.expect(api.caller.scoped(key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S))
+    path = f"/v1/exec/{key}" if isinstance(opens, OpenExec) else ""
+    stream = f"/v1/jobs/{opens.job}/streams/{key}?host={quote(host)}" if not path or _has_streams(api, host) else ""
+    return ExecGranted(key, path, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
 
 
 def _checked(wanted: ExecToStart) -> ExecToStart:
@@ -84,17 +132,16 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     websocket = web.WebSocketResponse(
         max_msg_size=MAX_MESSAGE_BYTES + 1, compress=False, timeout=1.0, heartbeat=ALIVE_S
     )
-    if not websocket.can_prepare(request):
-        raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
+    require_upgrade(request)
     exec_sessions = api.services.sessions.exec_sessions
     key = request.match_info["visit"]
     wanted = exec_sessions.take(api.caller.scoped(key)) if key.isalnum() else None
-    if wanted is None:
+    if wanted is None or not isinstance(wanted.opens, OpenExec):
         raise Problem(
             "unknown_visit", "no exec session with this key is waiting: it has expired, or was opened already"
         )
     await websocket.prepare(request)
-    await exec_sessions.serve(websocket, wanted)
+    await exec_sessions.serve(websocket, wanted.host, wanted.opens)
     if not websocket.closed:
         await websocket.close(code=WSCloseCode.OK)
     return websocket
@@ -103,6 +150,8 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
 ROUTES = (
     Route("POST", "/v1/jobs/{job}/exec", Permission.ENTER, start, Mode.WRITE,
           "Request an exec session: a command, or a shell, in a running task", body=_EXEC, returns=ExecGranted),
+    Route("POST", "/v1/jobs/{job}/tunnel", Permission.ENTER, tunnel, Mode.WRITE,
+          "Request a tunnel to the ports of a running task", body=_TUNNEL, returns=ExecGranted),
     Route("GET", "/v1/exec/{visit}", Permission.ENTER, connect, Mode.LEADER, "Connect to an exec session (WebSocket)",
           other_statuses=(101,)),
 )  # fmt: skip

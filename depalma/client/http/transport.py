@@ -191,6 +191,10 @@ class Endpoints:
             self._own_urls = [self._ours(url) for url in masters.split(",")]
             self.urls = tuple(dict.fromkeys([*self._configured, *self._own_urls]))
 
+    def is_direct(self, url: str) -> bool:
+        """Returns whether a base URL is a master's own, and so not that of a proxy or a tunnel."""
+        return url in self._own_urls
+
     def _ours(self, url: str) -> str:
         """Returns a base URL with the scheme given by the user, whatever masters report: after https nothing is sent in
         plain text."""

@@ -81,11 +81,19 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
     sys.exit(run_in_task(session, ids.job_id(session, name), task, words, wants_tty=wants_tty))
 
 
-def run_in_task(session: CliSession, job: int, task: int | None, words: tuple[str, ...], wants_tty: bool | None) -> int:
+def run_in_task(
+    session: CliSession,
+    job: int,
+    task: int | None,
+    words: tuple[str, ...],
+    wants_tty: bool | None,
+    *,
+    patience_s: int = 0,
+) -> int:
     """Returns the exit code of a command that has our input and output. Exits if the user leaves."""
     at_terminal = os.isatty(_STDIN) and find_spec("termios") is not None  # Windows sends whole lines
     on_tty = at_terminal if wants_tty is None else wants_tty
-    exec_terminal = _ExecTerminal(session, on_tty=on_tty, raw=on_tty and at_terminal)
+    exec_terminal = _ExecTerminal(session, patience_s, on_tty=on_tty, raw=on_tty and at_terminal)
     try:
         return exec_terminal.run(job, task, words)
     except BrokenPipeError:
@@ -98,7 +106,10 @@ def run_in_task(session: CliSession, job: int, task: int | None, words: tuple[st
 class _ExecTerminal:
     """The user's end of an exec session: stdin, the terminal, signals, stdout and stderr."""
 
-    def __init__(self, session: CliSession, *, on_tty: bool, raw: bool) -> None:
+    def __init__(self, session: CliSession, patience_s: int, *, on_tty: bool, raw: bool) -> None:
+        from depalma.model.stream_protocol import COMMAND_PATIENCE_S, PERSON_PATIENCE_S
+
+        self._patience_s = patience_s or (PERSON_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
         self._session = session
         self._on_tty = on_tty
         self._raw = raw
@@ -108,7 +119,7 @@ class _ExecTerminal:
     def run(self, job: int, task: int | None, words: tuple[str, ...]) -> int:
         """Returns the exit code. Errors: Failure, Rejected, NoLeader, BrokenPipeError, UserLeft."""
         from depalma.client.exec import ask
-        from depalma.client.exec_session import TRIES, ExecNotStarted
+        from depalma.client.resuming import TRIES, ExecNotStarted
 
         for left in reversed(range(TRIES)):
             granted = self._session.run(ask(job, task, words, **self._terminal()))
@@ -174,7 +185,9 @@ class _ExecTerminal:
                 await loop.run_in_executor(pool, outputs[stream].write, data)
 
         try:
-            return await converse(session.connections, granted, self._source(loop, messages), sink)
+            return await converse(
+                session.connections, granted, self._source(loop, messages), sink, patience_s=self._patience_s
+            )
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
 

@@ -1,0 +1,167 @@
+"""The streams into this host's tasks: connects them when the leader asks, and keeps them while their users are away."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+import aiohttp
+
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.events import LocalAttempt
+from depalma.agent.exec_sessions import ExecSessions
+from depalma.model import AttemptRef
+from depalma.model.protocol import ConnectStream, OpenExec, OpenTunnel, StreamClosed
+from depalma.model.stream_protocol import STREAMS_PER_HOST
+from depalma.security.trust import Trust, verifying
+from depalma.streams.channels import Channel, Channels
+from depalma.streams.dial import dial
+from depalma.streams.stream import Stream
+
+log = logging.getLogger(__name__)
+
+_DIAL_S = 10.0
+#: A network that fails is silent. A direct connection is closed by a client that was killed, or is about to return.
+_PATIENCE_AFTER_CLOSE_S = 8.0
+
+
+class _KeptStream:
+    """A stream, and its latest connection."""
+
+    def __init__(self, wanted: OpenExec | OpenTunnel) -> None:
+        self.wanted = wanted
+        self.ref: AttemptRef = wanted.job, wanted.task, wanted.attempt
+        self.stream = Stream()
+        self.is_started = False
+        self.ticket = ""
+        self.connection: asyncio.Task[None] | None = None
+        self.was_closed = asyncio.Event()  #: the leader says so of the user's side
+
+
+class Streams:
+    """The agent's ends of streams. `spawn` runs a task until the agent ends."""
+
+    def __init__(
+        self,
+        core: AgentCore,
+        exec_sessions: ExecSessions,
+        http: aiohttp.ClientSession,
+        trust: Trust | None,
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+    ) -> None:
+        self.serve_channel: Callable[[LocalAttempt, Channel], Awaitable[None]] | None = None
+        self._core = core
+        self._exec_sessions = exec_sessions
+        self._http = http
+        self._trust = trust
+        self._spawn = spawn
+        self._kept: dict[tuple[int, str], _KeptStream] = {}
+
+    def take(self, leader_url: str, frame: ConnectStream | StreamClosed) -> None:
+        """Handles a frame of the leader."""
+        name, url = (frame.job, frame.key), f"{leader_url}/v1/agent/streams/{frame.ticket}"
+        kept = self._kept.get(name)
+        if isinstance(frame, StreamClosed):
+            if kept is not None and frame.is_revoked:
+                kept.stream.abandon("the token is not valid any more")
+            elif kept is not None and kept.ticket == frame.ticket:
+                kept.was_closed.set()
+            return
+        if kept is None and frame.opens is not None:
+            kept = self._kept[name] = _KeptStream(frame.opens)
+            self._spawn(self._keep(name, kept))
+        if kept is None or kept.stream.over.is_set():
+            self._spawn(self._decline(url))
+            return
+        kept.ticket = frame.ticket
+        kept.was_closed.clear()
+        if kept.connection is not None:
+            kept.connection.cancel()
+        kept.connection = self._spawn(self._connect(kept, url, frame.patience_s))
+
+    def look(self) -> None:
+        """Ends the tunnels into attempts that have ended."""
+        for kept in self._kept.values():
+            if isinstance(kept.wanted, OpenTunnel) and self._running(kept.ref) is None:
+                job, task, attempt = kept.ref
+                kept.stream.finish(f"attempt {attempt} of task {job}.{task} does not run any more, or not yet")
+
+    def forget_all(self) -> None:
+        """Ends all streams: everything was killed, or is about to be."""
+        for kept in self._kept.values():
+            kept.stream.abandon("the host was cut off from the masters, and has ended its tasks")
+
+    def _running(self, ref: AttemptRef) -> LocalAttempt | None:
+        attempt = self._core.attempts.get(ref)
+        return attempt if attempt is not None and attempt.state == "sent" else None
+
+    # ------------------------------------------------------------ connections
+
+    async def _keep(self, name: tuple[int, str], kept: _KeptStream) -> None:
+        with contextlib.ExitStack() as started:
+            kept.stream.on_connected = lambda: self._start(kept, started)
+            await kept.stream.over.wait()
+        del self._kept[name]
+        if kept.connection is not None:
+            kept.connection.cancel()
+
+    async def _connect(self, kept: _KeptStream, url: str, patience_s: float) -> None:
+        """Carries the stream, and then waits to be cancelled by the next connection."""
+        is_closed = False
+        try:
+            async with dial(self._http, url, self._trust, _DIAL_S) as websocket:
+                is_closed = await kept.stream.carry(websocket, speaks_first=True)
+        except (aiohttp.ClientError, OSError) as error:
+            log.info("a stream into task %d.%d cannot be connected: %r", *kept.ref[:2], error)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience_s if kept.is_started else _DIAL_S):
+                await (kept.was_closed if is_closed else kept.stream.over).wait()
+                await asyncio.sleep(_PATIENCE_AFTER_CLOSE_S)
+        kept.stream.abandon("its user has not come back")
+
+    async def _decline(self, url: str) -> None:
+        with contextlib.suppress(aiohttp.ClientError, OSError):  # the user asks again
+            async with asyncio.timeout(_DIAL_S), self._http.delete(url, ssl=verifying(self._trust)):
+                pass
+
+    # ------------------------------------------------------------ what they carry
+
+    def _start(self, kept: _KeptStream, started: contextlib.ExitStack) -> None:
+        if kept.is_started or kept.stream.over.is_set():
+            return
+        if sum(each.is_started for each in self._kept.values()) >= STREAMS_PER_HOST:
+            kept.stream.finish(f"this host has {STREAMS_PER_HOST} sessions and tunnels already, the most at once")
+            return
+        kept.is_started = True
+        if isinstance(kept.wanted, OpenExec):
+            started.enter_context(self._exec_sessions.over_stream(kept.stream, kept.wanted))
+        else:
+            self._start_tunnel(kept, started)
+            self.look()
+
+    def _start_tunnel(self, kept: _KeptStream, started: contextlib.ExitStack) -> None:
+        tasks: set[asyncio.Task[None]] = set()
+
+        def serve(channel: Channel) -> None:
+            task = self._spawn(self._serve(kept.ref, channel))
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
+
+        @started.callback
+        def stop() -> None:
+            for task in tasks:
+                task.cancel()
+
+        Channels(kept.stream, serve)
+
+    async def _serve(self, ref: AttemptRef, channel: Channel) -> None:
+        try:
+            if (attempt := self._running(ref)) is not None and self.serve_channel is not None:
+                await self.serve_channel(attempt, channel)
+        except OSError as error:
+            channel.close(error.strerror or str(error) or type(error).__name__)
+        finally:
+            channel.close()

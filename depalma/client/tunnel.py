@@ -1,0 +1,59 @@
+"""The user's end of a tunnel: one resumable stream into a running task, with a channel for each TCP connection."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+from depalma.client.http.connections import ConnectionPool
+from depalma.client.resuming import TRIES, ExecNotStarted, connected
+from depalma.model.stream_protocol import PERSON_PATIENCE_S
+from depalma.model.views import ExecGranted
+from depalma.streams.channels import Channel, Channels
+from depalma.streams.stream import Stream
+
+
+class Tunnel:
+    """Leads to the ports of one attempt, across cuts and changes of the leader."""
+
+    def __init__(self, granted: ExecGranted, stream: Stream) -> None:
+        self.granted = granted
+        self._stream = stream
+        self._channels = Channels(stream)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it has ended for good, as it does with the attempt and with the token."""
+        return self._stream.over.is_set()
+
+    async def wait_over(self) -> str:
+        """Returns why it has ended, once it has."""
+        await self._stream.over.wait()
+        self._channels.ended()
+        return self._stream.reason
+
+    async def open(self, port: str) -> Channel:
+        """Returns a connection to the port of this name. Errors: ChannelError."""
+        return await self._channels.open(port)
+
+
+@contextlib.asynccontextmanager
+async def open_tunnel(
+    connections: ConnectionPool, grant: Callable[[], Awaitable[ExecGranted]]
+) -> AsyncIterator[Tunnel]:
+    """Yields a connected tunnel. Errors: those of `grant`; ExecNotStarted."""
+    for left in reversed(range(TRIES)):
+        stream = Stream()
+        tunnel = Tunnel(await grant(), stream)
+        ending = asyncio.create_task(tunnel.wait_over())
+        try:
+            async with connected(connections, tunnel.granted, stream, PERSON_PATIENCE_S):
+                yield tunnel
+            return
+        except ExecNotStarted:
+            if stream.has_begun or not left:
+                raise
+        finally:
+            stream.abandon("")
+            await ending

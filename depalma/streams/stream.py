@@ -1,0 +1,120 @@
+"""Carries one end of a resumable stream (`model/stream_protocol.py`) over one WebSocket after the other."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+import aiohttp
+
+from depalma.model.exec_protocol import ProtocolViolation
+from depalma.model.stream_protocol import StreamEnd
+
+HEARTBEAT_S = 2.0
+#: A connection is given up after so many heartbeats of ours without a frame. They are counted, not timed, as this
+#: process may have been stopped itself.
+_SILENT_BEATS = 4
+#: On a slow link one message may take longer than that, and would never arrive if its repetition had no more time.
+_CATCH_UP_BEATS = 30
+
+
+class Stream:
+    """Messages to and from the other end, once each and in order, whatever becomes of the connections."""
+
+    def __init__(self) -> None:
+        #: takes each message at once; ProtocolViolation ends the stream
+        self.on_message: Callable[[memoryview], None] = lambda message: None
+        self.on_connected: Callable[[], None] = lambda: None  #: each time, before the connection's first message
+        self.over = asyncio.Event()
+        self._end = StreamEnd()
+        self._has_frames = asyncio.Event()
+        self._silent_beats = 0
+        self._carrying = asyncio.Lock()
+
+    @property
+    def reason(self) -> str:
+        """Why the stream has ended."""
+        return self._end.reason or ""
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the other end was ever heard."""
+        return self._end.was_greeted
+
+    def send(self, message: bytes) -> None:
+        """Queues a message."""
+        self._end.write(message)
+        self._has_frames.set()
+
+    def finish(self, reason: str = "") -> None:
+        """Takes no more messages. The stream is over once the other end has those that were sent."""
+        self._end.end(reason)
+        self._has_frames.set()
+
+    def abandon(self, reason: str) -> None:
+        """Ends the stream here and now."""
+        self.finish(reason)
+        self.over.set()
+
+    async def carry(self, websocket: aiohttp.ClientWebSocketResponse, *, speaks_first: bool) -> bool:
+        """Returns True when this connection is closed or the stream is over, and False when it has fallen silent.
+
+        The agent `speaks_first`. So a client that has never heard it knows that nothing was started.
+        """
+        async with self._carrying:
+            self._end.connected()
+            self._silent_beats = 0
+            silence = asyncio.create_task(self._beat())
+            reader, writer = self._read(websocket), self._write(websocket, speaks_first)
+            tasks: list[asyncio.Task[Any]] = [silence, asyncio.create_task(self.over.wait())]
+            tasks += asyncio.create_task(reader), asyncio.create_task(writer)
+            try:
+                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks)
+                if self._end.peer_has_ended:
+                    self.over.set()
+        for task in done:
+            task.result()
+        return silence not in done
+
+    async def _read(self, websocket: aiohttp.ClientWebSocketResponse) -> None:
+        end = self._end
+        while (frame := await websocket.receive()).type is aiohttp.WSMsgType.BINARY:
+            self._silent_beats, was_greeted = 0, end.is_greeted
+            try:
+                message = end.receive(frame.data)
+            except ProtocolViolation as error:
+                self.abandon(f"the stream is damaged: {error}")
+                return
+            if not was_greeted:
+                self.on_connected()
+            elif message is not None and end.reason is None:
+                try:
+                    self.on_message(message)
+                except ProtocolViolation as error:
+                    self.finish(f"a message was refused: {error}")
+            self._has_frames.set()
+
+    async def _write(self, websocket: aiohttp.ClientWebSocketResponse, speaks_first: bool) -> None:
+        end = self._end
+        with contextlib.suppress(OSError, aiohttp.ClientError):
+            while True:
+                self._has_frames.clear()
+                while (speaks_first or end.is_greeted) and (frame := end.next_frame()) is not None:
+                    await websocket.send_bytes(frame)
+                if end.peer_has_ended:
+                    return
+                await self._has_frames.wait()
+        await self.over.wait()  # the reader ends the connection, after the frames that have arrived
+
+    async def _beat(self) -> None:
+        while self._silent_beats < (_CATCH_UP_BEATS if self._end.is_catching_up else _SILENT_BEATS):
+            await asyncio.sleep(HEARTBEAT_S)
+            self._silent_beats += 1
+            self._end.heartbeat()
+            self._has_frames.set()
