@@ -429,7 +429,7 @@ class Master:
     def _applied(self, applied_index: int) -> None:
         changes = self.machine.drain_changes()
         self.notifier.publish(_keys(changes))
-        self.blobs.referenced.changed(changes.jobs)
+        self.blobs.referenced.changed(changes.jobs, changes.forgotten)
         self.audit.take(changes.audited, restored=changes.restored)
         self.archive.take(changes.forgotten)
         self.history.changed(changes.jobs)

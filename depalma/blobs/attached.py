@@ -10,7 +10,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO
 
-from depalma.model import Payload
+from depalma.model import JobSpec, Payload
 from depalma.model.attachments import Table, digests_in, table_of
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
@@ -39,10 +39,10 @@ def payloads_of_job(job: Job) -> Iterator[Payload]:
             yield payload
 
 
-def payloads_of_schedules(state: ClusterState) -> list[Payload]:
-    """Returns the same of jobs to come."""
-    specs = [schedule.spec for schedule in state.schedules.values() if schedule.spec.kind == "function"]
-    return [payload for spec in specs for payload in (spec.function_pickle, spec.arguments) if payload is not None]
+def payloads_of_spec(spec: JobSpec) -> list[Payload]:
+    """Returns the same of a job to come."""
+    payloads = (spec.function_pickle, spec.arguments) if spec.kind == "function" else ()
+    return [payload for payload in payloads if payload is not None]
 
 
 def transient_results(job: Job) -> Iterator[str]:
@@ -66,7 +66,8 @@ def durable_blobs_of(state: ClusterState) -> set[str]:
 def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -> set[str]:
     """Returns the digests of all attachments that the state needs."""
     found: set[str] = set()
-    for payload in chain(payloads_of_schedules(state), *map(payloads_of_job, state.jobs.values())):
+    of_schedules = (payloads_of_spec(schedule.spec) for schedule in state.schedules.values())
+    for payload in chain(*of_schedules, *map(payloads_of_job, state.jobs.values())):
         found |= digests_in(table_of_blob(payload.digest) if payload.digest else table_of(payload.inline))
     return found
 

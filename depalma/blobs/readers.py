@@ -1,38 +1,31 @@
-"""Which blobs a user may read or name in a job, where users may not read each other's jobs (`others: list`).
+"""Who may read a blob, or name it in a job. Knowing its digest is not enough.
 
-These are the blobs of the user's own jobs and data sets, those of the code log, and those that the user has just
-uploaded. Knowing a digest is not enough.
+A user may if they have uploaded it, or may read something that refers to it. A host may if its tasks, its copies or the
+code log need it. Administrators, who make backups, may read all blobs.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict, defaultdict
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from depalma.blobs.errors import UnknownBlob
-from depalma.model.attachments import MOST_DIGESTS
+from depalma.blobs.receipts import UNKNOWN_UPLOADER, Receipts
+from depalma.blobs.references import EVERYBODY
+from depalma.model.digests import is_chunked
+from depalma.model.environments import digest_of
+from depalma.model.features import LEVEL_0_4
+from depalma.model.sources import jobs_read_by
+from depalma.state.hosts import Host
 from depalma.state.snapshot.new_cluster import blobs_of_code
 
 if TYPE_CHECKING:
     from depalma.api.caller import Caller
     from depalma.blobs.service import BlobService
 
-UPLOADER_PATH = "/internal/blob-uploaders"
-_UPLOADS_PER_USER = 2 * MOST_DIGESTS
-
-
-class Uploader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What one master tells the others after an upload."""
-
-    user: str
-    digest: str
-
 
 def is_restricted(caller: Caller) -> bool:
-    """Returns whether the caller is a user who may read only some blobs."""
-    return caller.role == "user" and not caller.reads_all
+    """Returns whether the caller is a user, who may read only some blobs."""
+    return caller.role == "user"
 
 
 def not_readable(digest: str) -> UnknownBlob:
@@ -41,21 +34,30 @@ def not_readable(digest: str) -> UnknownBlob:
 
 
 class Readers:
-    """Decides this for one master."""
+    """Decides this for one master. The synchronous methods are cheap, but their "no" may be out of date."""
 
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
-        self._uploaded: defaultdict[str, OrderedDict[str, None]] = defaultdict(OrderedDict)
+        self._referenced = blobs.referenced
+        self.receipts = Receipts(blobs)
+
+    # ------------------------------------------------------------ users
+
+    def is_known_reader(self, caller: Caller, digest: str) -> bool:
+        """Returns whether this master already knows that the caller may read a blob."""
+        if not is_restricted(caller) or self.receipts.has(f"user {caller.name}", digest):
+            return True
+        return any(owner is EVERYBODY or caller.is_reader(*owner) for owner in self._referenced.owners(digest))
 
     async def may_read(self, caller: Caller, digest: str) -> bool:
         """Returns whether the caller may read a blob, if it exists."""
-        if not is_restricted(caller) or digest in self._uploaded[caller.name]:
+        if self.is_known_reader(caller, digest):
             return True
-        referenced = self._blobs.referenced
-        if any(map(caller.may_read, referenced.jobs(digest))) or digest in self._outside_jobs(caller):
-            return True
-        await referenced.refresh()
-        return any(map(caller.may_read, referenced.jobs(digest)))
+        if caller.reads_all and self._blobs.state().feature_level < LEVEL_0_4:
+            return True  # the upload may have gone to an older master, which issues no receipts
+        await self._referenced.refresh_owners()
+        holders = [f"user {caller.name}", UNKNOWN_UPLOADER] if caller.reads_all else [f"user {caller.name}"]
+        return self.is_known_reader(caller, digest) or await self.receipts.find(holders, digest)
 
     async def check(self, caller: Caller, digest: str) -> None:
         """Errors: UnknownBlob unless the caller may read the blob."""
@@ -63,30 +65,54 @@ class Readers:
             raise not_readable(digest)
 
     def readable(self, caller: Caller) -> frozenset[str] | None:
-        """Returns the blobs that the caller may read, perhaps without the newest results; None = all."""
+        """Returns the chunked blobs that the caller is known to be allowed to read; None = all."""
         if not is_restricted(caller):
             return None
-        referenced = self._blobs.referenced
-        of_jobs = [referenced.of_job(job.id) for job in referenced.jobs() if caller.may_read(job)]
-        return frozenset(self._uploaded[caller.name]).union(self._outside_jobs(caller), *of_jobs)
-
-    def _outside_jobs(self, caller: Caller) -> set[str]:
-        state = self._blobs.state()
-        data_sets = (each for each in state.data_sets.values() if not each.user or caller.is_reader(each.user))
-        return blobs_of_code(state) | {each.tree.digest for each in data_sets}
+        stored = {*self._blobs.store.chunked.sizes, *filter(is_chunked, self._blobs.hosts.digests())}
+        return frozenset(digest for digest in stored if self.is_known_reader(caller, digest))
 
     async def note_upload(self, caller: Caller, digest: str) -> None:
-        """Records that the caller has sent a blob's bytes, on all masters: another may lead when the job comes."""
-        if not is_restricted(caller):
-            return
-        uploader = Uploader(caller.name, digest)
-        self.add(uploader)
-        await self._blobs.tell_peers(UPLOADER_PATH, uploader)
+        """Records that the caller has sent a blob's bytes. Another master may lead when the job comes."""
+        if is_restricted(caller):
+            await self.receipts.issue(f"user {caller.name}", digest)
 
-    def add(self, uploader: Uploader) -> None:
-        """Records an upload on this master."""
-        digests = self._uploaded[uploader.user]
-        digests[uploader.digest] = None
-        digests.move_to_end(uploader.digest)
-        if len(digests) > _UPLOADS_PER_USER:
-            digests.popitem(last=False)
+    async def note_spared_upload(self, caller: Caller, digest: str) -> None:
+        """Does the same for a reader who was told not to send them: what refers to the blob now may soon be gone."""
+        if not self.receipts.has(f"user {caller.name}", digest):
+            await self.note_upload(caller, digest)
+
+    # ------------------------------------------------------------ hosts
+
+    def is_known_need(self, name: str, digest: str) -> bool:
+        """Returns whether this master already knows that a host needs a blob."""
+        state = self._blobs.state()
+        host = state.hosts.get(name)
+        if host is None:
+            return False
+        return (
+            self._blobs.hosts.locations.is_allowed(name, digest)
+            or digest in map(digest_of, host.installing)
+            or digest in blobs_of_code(state)
+            or any(digest in self._referenced.of_job(job) for job in self._jobs_read_on(host))
+        )
+
+    async def is_needed_by(self, name: str, digest: str) -> bool:
+        """Returns whether a host needs a blob, also for a task that an earlier leader has sent it."""
+        if self.is_known_need(name, digest):
+            return True
+        await self._referenced.refresh()
+        return self.is_known_need(name, digest) or await self.receipts.find([f"host {name}"], digest)
+
+    async def note_made_for(self, name: str, digest: str) -> None:
+        """Lets a host read a blob that the leader has made for it, and that no job names."""
+        await self.receipts.issue(f"host {name}", digest)
+
+    def _jobs_read_on(self, host: Host) -> set[int]:
+        """Returns the jobs that have tasks on a host, and those whose results these tasks get."""
+        jobs = self._blobs.state().jobs
+        found = set(host.by_job).union(*(jobs_read_by(jobs[job].spec) for job in host.by_job))
+        for job_id, task, _ in host.attempts:
+            job = jobs[job_id]
+            if job.sources is not None:
+                found.update(source.job for source in job.sources.of_task(task - job.first))
+        return found

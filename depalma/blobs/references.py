@@ -1,25 +1,29 @@
-"""Which blobs the replicated state references, and by which jobs."""
+"""Which blobs the replicated state references, by which jobs, and whose these are."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from depalma.blobs.attached import payloads_of_job, payloads_of_schedules, transient_results
+from depalma.blobs.attached import payloads_of_job, payloads_of_spec, transient_results
 from depalma.blobs.errors import BadBlob, UnknownBlob
 from depalma.model import Payload
 from depalma.model.attachments import digests_in
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_data_sets, blobs_of_job, blobs_of_schedules
+from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
+#: The user and the submitter of something that refers to a blob.
+Owner = tuple[str, str] | None
+#: The owner of the code log, and of data sets without a user.
+EVERYBODY: Final = None
 
 
 class ReferencedBlobs:
@@ -37,10 +41,38 @@ class ReferencedBlobs:
         self._transient: dict[int, set[str]] = {}  #: those of them that may be lost
         self._scanning = asyncio.Lock()
         self._unread: dict[int, set[str]] = {}  #: by job, blobs that may name attachments and are not here yet
+        self._forgotten: list[Job] = []  #: since the last scan, which may not have seen their results
+        self._owners: dict[str, tuple[Owner, ...]] = {}
 
-    def changed(self, jobs: Iterable[int]) -> None:
+    def changed(self, jobs: Iterable[int], forgotten: Iterable[Job] = ()) -> None:
         """Notes jobs whose references may have changed; after a snapshot was restored, these are all jobs."""
         self._changed.update(jobs)
+        self._forgotten += forgotten
+
+    def owners(self, digest: str) -> tuple[Owner, ...]:
+        """Returns those whose jobs, schedules or data sets have been seen to refer to a blob.
+
+        They stay as long as the blob, so that a download outlives its job, checkpoint or version of a data set.
+        """
+        return self._owners.get(digest, ())
+
+    def note_owner(self, digests: Iterable[str], owner: Owner) -> None:
+        """Adds to `owners`."""
+        alone = (owner,)  # shared, as a job may have a million results
+        for digest in digests:
+            known = self._owners.setdefault(digest, alone)
+            if owner not in known:
+                self._owners[digest] = known + alone
+
+    async def refresh_owners(self) -> None:
+        """Brings `owners` up to date."""
+        await self.refresh()
+        await self._outside_jobs()
+
+    def forget_owners(self, existing: set[str]) -> None:
+        """Forgets the owners of all other blobs. `existing` must include what `scan` has just returned."""
+        for digest in self._owners.keys() - existing:
+            del self._owners[digest]
 
     async def scan(self) -> set[str]:
         """Returns all referenced blobs. References added during the scan may be missing: those blobs were just used."""
@@ -78,6 +110,12 @@ class ReferencedBlobs:
             except asyncio.CancelledError:  # with the request that has asked for it
                 self._changed |= changed
                 raise
+            while self._forgotten:
+                some = self._forgotten[:_AT_ONCE]
+                for job in some:
+                    self.note_owner(await _collected(blobs_of_job(job)), owner_of(job))
+                del self._forgotten[: len(some)]
+                await asyncio.sleep(0)
 
     async def _scan_jobs(self, changed: set[int]) -> None:
         jobs = self._state().jobs
@@ -123,6 +161,7 @@ class ReferencedBlobs:
         if unread := await self._add_attachments(payloads_of_job(job), found):
             self._unread[job.id] = unread
         if found:
+            self.note_owner(found.difference(self.of_job(job.id)), owner_of(job))
             self._by_job[job.id] = found
         else:
             self._by_job.pop(job.id, None)
@@ -131,10 +170,21 @@ class ReferencedBlobs:
     async def _outside_jobs(self) -> set[str]:
         state = self._state()
         found = blobs_of_code(state)
-        found.update(blobs_of_schedules(state), blobs_of_data_sets(state))
-        await self._add_attachments(payloads_of_schedules(state), found)
-        found.discard("")
+        self.note_owner(found, EVERYBODY)
+        for data_set in state.data_sets.values():
+            self.note_owner([data_set.tree.digest], (data_set.user, "") if data_set.user else EVERYBODY)
+            found.add(data_set.tree.digest)
+        for schedule in list(state.schedules.values()):
+            digests = set(filter(None, blobs_of_spec(schedule.spec)))
+            await self._add_attachments(payloads_of_spec(schedule.spec), digests)
+            self.note_owner(digests, (schedule.spec.user, schedule.submitted_by))
+            found |= digests
         return found
+
+
+def owner_of(job: Job) -> Owner:
+    """Returns whose a job is."""
+    return job.spec.user, job.submitted_by
 
 
 async def _collected(digests: Iterator[str]) -> set[str]:

@@ -74,6 +74,7 @@ class BlobUpkeep:
         scan_begin_s = time.monotonic()
         here = set(await self._blobs.store.digests())
         referenced = await self.referenced.scan()
+        self.referenced.forget_owners(referenced.union(here, self._blobs.hosts.digests()))
         self._scan_s = time.monotonic() - scan_begin_s
         grace_s = self._grace_s + self._longest_outage_s() + self._blobs.uploads.longest_s()
         deleted = await self._collect(here - referenced, begin_s, grace_s)

@@ -9,7 +9,6 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Collection, Iterable
 
 from depalma.model.attachments import MOST_DIGESTS
-from depalma.model.digests import is_chunked
 
 #: The latest blobs of each host are remembered, up to this number.
 _BLOBS_PER_HOST = 2 * MOST_DIGESTS
@@ -42,8 +41,7 @@ class DataLocations:
 
     def allow(self, host: str, digest: str) -> None:
         """Lets a host fetch a blob, even if none of its jobs names it."""
-        if is_chunked(digest):
-            _append(self._allowed[host], digest)
+        _append(self._allowed[host], digest)
 
     def is_allowed(self, host: str, digest: str) -> bool:
         """Returns whether `allow` was called."""

@@ -34,10 +34,11 @@ def with_results(state: ClusterState, assignment: Assignment, sources: Iterable[
     return replace(assignment, attached=(*assignment.attached, *digests), source_results=pickle.dumps(table, _PROTOCOL))
 
 
-async def with_table_as_blob(assignment: Assignment, blobs: BlobService) -> Assignment:
+async def with_table_as_blob(assignment: Assignment, host: str, blobs: BlobService) -> Assignment:
     """Returns the assignment with a digest in the place of its table. Errors: those of `put_bytes`.
 
     No job names that blob, so it is soon collected. A host that comes too late for it gives the task back.
     """
     digest = await blobs.put_bytes(assignment.source_results)
+    await blobs.readers.note_made_for(host, digest)
     return replace(assignment, attached=(*assignment.attached, digest), source_results=pickle.dumps(digest, _PROTOCOL))

@@ -16,6 +16,7 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.data_locations import DataLocations
 from depalma.leader.job_outputs import job_outputs_for
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
+from depalma.leader.task_blobs import blobs_named
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
@@ -156,6 +157,9 @@ class TaskMessages:
         self._send(session, templates, live)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
+        # The state would allow these too, but only after a scan of their jobs.
+        for digest in blobs_named([template.spec for template in templates.values()], tasks):
+            self.data_locations.allow(session.host, digest)
         if len(session.sent_jobs) > MAX_SENT_JOBS:
             session.sent_jobs.clear()
         session.sent_jobs.update((job, template.revision) for job, template in templates.items())
@@ -220,7 +224,7 @@ class TaskMessages:
         problem = "the result of another task, which is its argument, is not there"
         if assignment is not None and len(assignment.source_results) > TABLE_LIMIT_BYTES:
             try:
-                assignment = await with_table_as_blob(assignment, self._context.blobs)
+                assignment = await with_table_as_blob(assignment, session.host, self._context.blobs)
             except (BadBlob, NoMajority, OSError) as error:
                 assignment, problem = None, f"its arguments could not be stored: {error}"
                 await asyncio.sleep(_AFTER_FAILED_STORE_S)

@@ -44,6 +44,7 @@ async def _is_held(api: Api, digest: str) -> bool:
         await blobs.ensure_majority(digest)
     except UnknownBlob:
         return False
+    await blobs.readers.note_spared_upload(api.caller, digest)
     return True
 
 

@@ -64,21 +64,13 @@ async def sources(api: Api, request: web.Request) -> web.StreamResponse:
     digest, blobs = chunked_digest_in(request), api.services.blobs
     wanted: SourcesWanted = await api.parsed(request, _WANTED)
     host = _host_of(api, request)
-    if not await _needs(api, host, digest):
+    if not await blobs.readers.is_needed_by(host.name, digest):
         raise Problem("not_authorised", f"no task of host {host.name} needs blob {digest}")
     if not blobs.has(digest):
         await blobs.sources(digest)  # raises if it is lost
     peers = await blobs.hosts.introduce(host.name, digest, wanted.avoid)
     follower = "" if peers else await blobs.follower_with(digest)
     return api.reply(request, Sources(peers, ticket_for(api, host.name, digest), follower))
-
-
-async def _needs(api: Api, host: Host, digest: str) -> bool:
-    blobs = api.services.blobs
-    if blobs.hosts.locations.is_allowed(host.name, digest) or any(entry.digest == digest for entry in api.state.code):
-        return True
-    await blobs.referenced.refresh()
-    return any(digest in blobs.referenced.of_job(job) for job in host.by_job)
 
 
 ROUTES = (

@@ -63,11 +63,7 @@ async def if_permitted(
 ) -> web.StreamResponse:
     """Responds if the caller may read a blob. A follower leaves to the leader what it cannot allow or find."""
     blobs = api.services.blobs
-    if api.caller.role == "agent" and is_chunked(digest):
-        ticket = ticket_for(api, request.headers.get(HOST_HEADER, ""), digest)
-        may_read = hmac.compare_digest(request.query.get("ticket", "").encode(errors="replace"), ticket.encode())
-    else:
-        may_read = await blobs.readers.may_read(api.caller, digest)
+    may_read = _is_known_to_be_allowed(api, request, digest)
     is_answered_here = may_read and (blobs.has(digest) or not is_chunked(digest))
     if not is_answered_here and not api.leads:
         leader = await api.leader()
@@ -75,9 +71,25 @@ async def if_permitted(
             if FORWARDED in request.headers:
                 raise Problem("no_leader", f"{leader} leads now; ask again")
             return await api.forwarder.forward(request, leader, write=False)
-    if not may_read:
+    if not (may_read or await _is_allowed(api, request, digest)):
         raise not_readable(digest)
     return await respond()
+
+
+def _is_known_to_be_allowed(api: Api, request: web.Request, digest: str) -> bool:
+    readers, host = api.services.blobs.readers, request.headers.get(HOST_HEADER, "")
+    if api.caller.role != "agent":
+        return readers.is_known_reader(api.caller, digest)
+    api.authentication.check_host(request, host)
+    ticket = request.query.get("ticket", "").encode(errors="replace")
+    return hmac.compare_digest(ticket, ticket_for(api, host, digest).encode()) or readers.is_known_need(host, digest)
+
+
+async def _is_allowed(api: Api, request: web.Request, digest: str) -> bool:
+    await api.services.barrier()  # a new leader may not have applied the reference yet
+    if api.caller.role == "agent":
+        return await api.services.blobs.readers.is_needed_by(request.headers.get(HOST_HEADER, ""), digest)
+    return await api.services.blobs.readers.may_read(api.caller, digest)
 
 
 def ticket_for(api: Api, host: str, digest: str) -> str:

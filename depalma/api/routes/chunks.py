@@ -15,7 +15,8 @@ from depalma.api.routes.blobs import digest_in, if_permitted, whole_body
 from depalma.api.schemas import Empty
 from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
 from depalma.blobs.pulling import Source
-from depalma.blobs.readers import UPLOADER_PATH, Uploader, is_restricted
+from depalma.blobs.readers import is_restricted
+from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
 from depalma.blobs.sending import send_bytes
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
@@ -28,7 +29,7 @@ from depalma.model.protocol import HOST_HEADER
 
 _DIGESTS = BodyDecoder(AttachmentsToSend)
 _PLAIN_NAME = BodyDecoder(PlainName)
-_UPLOADER = BodyDecoder(Uploader)
+_RECEIPTS = BodyDecoder(ReceiptRequest)
 
 
 def chunked_digest_in(request: web.Request) -> str:
@@ -126,10 +127,9 @@ async def held(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, list(filter(api.services.blobs.use, asked.digests)))
 
 
-async def uploader(api: Api, request: web.Request) -> web.StreamResponse:
-    """Notes that a user has uploaded a blob to another master."""
-    api.services.blobs.readers.add(await api.parsed(request, _UPLOADER))
-    return api.reply(request, Empty())
+async def receipts(api: Api, request: web.Request) -> web.StreamResponse:
+    """Keeps or looks up receipts of uploads for another master."""
+    return api.reply(request, await api.services.blobs.readers.receipts.answer(await api.parsed(request, _RECEIPTS)))
 
 
 async def plain_name(api: Api, request: web.Request) -> web.StreamResponse:
@@ -157,8 +157,8 @@ ROUTES = (
           query=frozenset({"source"}), returns=UploadState),
     Route("POST", HELD_PATH, Permission.MASTER, held, Mode.LOCAL, "Ask which blobs this master has",
           body=_DIGESTS, returns=list[str]),
-    Route("POST", UPLOADER_PATH, Permission.MASTER, uploader, Mode.LOCAL, "Note who has uploaded a blob",
-          body=_UPLOADER, returns=Empty),
+    Route("POST", RECEIPTS_PATH, Permission.MASTER, receipts, Mode.LOCAL, "Note or ask who has uploaded a blob",
+          body=_RECEIPTS, returns=bool),
     Route("POST", PLAIN_NAME_PATH, Permission.MASTER, plain_name, Mode.LOCAL, "Note the SHA-256 of a chunked blob",
           body=_PLAIN_NAME, returns=Empty),
 )  # fmt: skip

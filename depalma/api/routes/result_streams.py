@@ -23,6 +23,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.services import Services
 from depalma.api.streaming import live_response
 from depalma.blobs.plain_names import is_old_client
+from depalma.blobs.references import owner_of
 from depalma.consensus import NotLeader
 from depalma.event_loop import Slices
 from depalma.leader.change_notifier import LEADER, state_at_rest
@@ -245,6 +246,8 @@ class CompletionStream:
             done = job.outcome(index)
             assert done is not None, f"task {job.id}.{index} is in the order of completion without an outcome"
             result = _task_result(job, index, done)
+            if result.result is not None and result.result.digest:  # or its download would make us scan the whole job
+                self._services.blobs.referenced.note_owner([result.result.digest], owner_of(job))
             if job.sources is not None:
                 result = self._with_cause(result, cause_of(done))
             results.append(result)

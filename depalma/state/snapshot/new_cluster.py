@@ -73,7 +73,7 @@ def blobs_of_code(state: ClusterState) -> set[str]:
 
 def blobs_of_job(job: Job) -> Iterator[str]:
     """Yields the digests of the blobs that a job names; empty ones among them."""
-    yield from _blobs_of_spec(job.spec)
+    yield from blobs_of_spec(job.spec)
     for _, _, payload in job.chunks:
         yield payload.digest
     yield from job.done.blobs()
@@ -86,7 +86,7 @@ def blobs_of_job(job: Job) -> Iterator[str]:
 def blobs_of_schedules(state: ClusterState) -> Iterator[str]:
     """Yields the digests of the blobs that jobs to come will name; empty ones among them."""
     for schedule in state.schedules.values():
-        yield from _blobs_of_spec(schedule.spec)
+        yield from blobs_of_spec(schedule.spec)
 
 
 def blobs_of_data_sets(state: ClusterState) -> list[str]:
@@ -94,7 +94,8 @@ def blobs_of_data_sets(state: ClusterState) -> list[str]:
     return [data_set.tree.digest for data_set in state.data_sets.values()]
 
 
-def _blobs_of_spec(spec: JobSpec) -> Iterator[str]:
+def blobs_of_spec(spec: JobSpec) -> Iterator[str]:
+    """Yields the digests of the blobs that a spec names; empty ones among them."""
     payloads = [spec.arguments, spec.function_pickle, spec.inputs, spec.stdin, *trees_of(spec)]
     if spec.project is not None:
         payloads += [spec.project.environment, spec.project.wheels]

@@ -1,0 +1,124 @@
+"""Remembers who has uploaded which blob, for the time until a job names it.
+
+A receipt is on a majority of masters, like its blob. So a master that lacks one finds it by asking a majority.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+import time
+from collections import OrderedDict
+from collections.abc import Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import msgspec
+
+from depalma.files.durable import replace_file
+from depalma.model.attachments import MOST_DIGESTS
+
+if TYPE_CHECKING:
+    from depalma.blobs.service import BlobService
+
+log = logging.getLogger(__name__)
+
+RECEIPTS_PATH = "/internal/blob-receipts"
+#: The latest ones are kept.
+MOST_RECEIPTS = 5 * MOST_DIGESTS
+#: Stands for the uploader of what was sent to an earlier release, which did not record that.
+UNKNOWN_UPLOADER = "unknown"
+#: An upload that is older at the upgrade is not waiting for its job any more.
+_BEFORE_UPGRADE_S = 86_400.0
+_PEERS_S = 5.0
+
+
+class ReceiptRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Asks another master whether it has any of these receipts, or tells it to keep them."""
+
+    receipts: list[Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]]
+    keep: bool = False
+
+
+def _receipt(holder: str, digest: str) -> str:
+    return hashlib.blake2b(f"{digest} {holder!a}".encode(), digest_size=16).hexdigest()
+
+
+class Receipts:
+    """The receipts of one master. Their file is not synced: a receipt that is lost costs only another upload."""
+
+    def __init__(self, blobs: BlobService) -> None:
+        self._blobs = blobs
+        self._file = blobs.store.directory / "receipts"
+        self._writing = asyncio.Lock()
+        if self._file.exists():
+            lines = self._file.read_text("ascii", errors="ignore").split()
+        else:
+            lines = self._of_earlier_release()
+            self._append(lines)
+        self._lines = len(lines)
+        self._known = OrderedDict.fromkeys(lines[-MOST_RECEIPTS:])
+
+    def _of_earlier_release(self) -> list[str]:
+        files = ((path.stat().st_mtime, path) for path in self._blobs.store.directory.glob("??/*"))
+        recent = sorted((at, path) for at, path in files if at > time.time() - _BEFORE_UPGRADE_S)
+        return [_receipt(UNKNOWN_UPLOADER, path.parent.name + path.name) for _, path in recent]
+
+    def has(self, holder: str, digest: str) -> bool:
+        """Returns whether this master has a receipt."""
+        return _receipt(holder, digest) in self._known
+
+    async def find(self, holders: Iterable[str], digest: str) -> bool:
+        """Returns whether this master or another has a receipt of any of the holders."""
+        request = ReceiptRequest([_receipt(holder, digest) for holder in holders])
+        return await self.answer(request) or any(await self._ask_majority(request))
+
+    async def issue(self, holder: str, digest: str) -> None:
+        """Records a receipt on a majority of masters, or on as many as answer."""
+        request = ReceiptRequest([_receipt(holder, digest)], keep=True)
+        await asyncio.gather(self.answer(request), self._ask_majority(request))
+
+    async def answer(self, request: ReceiptRequest) -> bool:
+        """Carries out a request on this master. Returns whether it has any of the receipts."""
+        if request.keep:
+            await self._keep(request.receipts)
+        return not self._known.keys().isdisjoint(request.receipts)
+
+    async def _ask_majority(self, request: ReceiptRequest) -> list[bool]:
+        """Returns the first answers that make a majority with this master, so that a frozen one delays nobody."""
+        blobs, body = self._blobs, msgspec.msgpack.encode(request)
+        peers = blobs.peers()
+        pending = {
+            blobs.tasks.start((peer, body), partial(blobs.ask_peer, peer, RECEIPTS_PATH, body)) for peer in peers
+        }
+        answers: list[bool] = []
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_PEERS_S):
+                while pending and len(answers) < (len(peers) + 1) // 2:
+                    done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                    answers += [msgspec.msgpack.decode(answer, type=bool) for task in done if (answer := task.result())]
+        return answers
+
+    async def _keep(self, receipts: list[str]) -> None:
+        for receipt in receipts:
+            self._known[receipt] = None
+            self._known.move_to_end(receipt)
+        while len(self._known) > MOST_RECEIPTS:
+            self._known.popitem(last=False)
+        async with self._writing:
+            await asyncio.to_thread(self._append, receipts)
+            self._lines += len(receipts)
+            if self._lines > 2 * MOST_RECEIPTS:
+                self._lines = len(self._known)
+                with contextlib.suppress(OSError):  # the longer file has them all too
+                    await asyncio.to_thread(replace_file, self._file, "\n".join(self._known).encode())
+
+    def _append(self, receipts: list[str]) -> None:
+        try:
+            with self._file.open("a") as file:
+                # The line break comes first, since a crash may have cut the last line short.
+                file.writelines(f"\n{receipt}" for receipt in receipts)
+        except OSError as error:
+            log.warning("this master will forget the latest uploads when it restarts: %s", error)
