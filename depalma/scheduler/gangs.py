@@ -142,5 +142,5 @@ def _cheapest(request: ResourceRequest, candidates: list[HostCandidate]) -> dict
 def _missing(request: ResourceRequest, candidate: HostCandidate, members: int) -> float:
     """Returns what must get free for the last of so many members, as a share of what it needs."""
     parts = [(candidate.slots - candidate.used, request.slots)]
-    parts += [(candidate.host.free(name, number, candidate.taken), number) for name, number in request.needs]
+    parts += [(candidate.host.free(request, name, candidate.taken), number) for name, number in request.needs]
     return sum(min(1.0, max(0.0, members - free / need)) for free, need in parts)
