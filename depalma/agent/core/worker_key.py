@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from depalma.model import JobSpec
 from depalma.model.environments import python_of
+from depalma.model.jobs import wants_gpus
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
@@ -86,4 +87,6 @@ def is_isolated(spec: JobSpec) -> bool:
     because libraries keep those that they saw first, and one that is warned by a signal.
     """
     sizes = spec.memory_bytes, spec.max_output_bytes, spec.scratch_bytes
-    return any((spec.isolate, spec.warn_signal, spec.gpus, spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes))
+    return any(
+        (spec.isolate, spec.warn_signal, wants_gpus(spec), spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes)
+    )
