@@ -36,7 +36,10 @@ HOMES = {
     "uvloop": ("master.py", "consensus/"),
     "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/"),
-    "cryptography": ("security/certificates.py",),
+    "cryptography": (
+        "ctl/slurm/step_identity.py",
+        "security/certificates.py",
+    ),
     "pathspec": ("model/ignore_rules.py",),
     "blake3": ("model/manifests.py",),
     "uv": ("files/package_files.py",),

@@ -31,7 +31,7 @@ from depalma.model import AttemptRef
 from depalma.model.working_directory import LEFT_INDEX, DirectoryReport, LeftoverFile
 
 ENDING = ".files"
-_OURS = ".depalma/exit"  #: the FIFO of ctl/interactive.py
+_OURS = (".depalma/exit", ".depalma/steps/")  #: the FIFO of ctl/interactive.py, and the state of srun
 _MOST_FILES = 100_000
 _DEPTH = 50
 _NAMED, _NAME_CHARACTERS = 5, 100
@@ -81,7 +81,7 @@ def keep(scratch: str, target: Path, is_elsewhere: Callable[[Entry], bool], form
     with contextlib.suppress(OSError):
         for entry in entries(scratch, scratch, unlock=True):
             disk_bytes += entry.status.st_blocks * 512
-            if entry.name == _OURS or is_elsewhere(entry):
+            if entry.name.startswith(_OURS) or is_elsewhere(entry):
                 continue
             count, size_bytes = count + 1, size_bytes + entry.status.st_size
             if count <= _NAMED:

@@ -21,8 +21,13 @@ _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 4
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on all architectures
 _RLIMIT_LOCKS = 10
-#: Helpers that Python's process pools and PyTorch start.
-_END_WITH_THEIR_PARENT = (b".resource_tracker import", b"multiprocessing.forkserver import", b"torch_shm_manager")
+#: Helpers that Python's process pools and PyTorch start, and the step daemon of a Slurm script.
+_END_WITH_THEIR_PARENT = (
+    b".resource_tracker import",
+    b"multiprocessing.forkserver import",
+    b"torch_shm_manager",
+    b"steps.pyz\0stepd",
+)
 #: What was killed is dead by then, or hangs in the kernel.
 PATIENCE_S = 1.0
 #: Every process that the monitor starts carries this variable, and its children inherit it.

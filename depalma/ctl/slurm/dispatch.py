@@ -9,11 +9,8 @@ import click
 
 from depalma import __version__
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import UnknownOption
+from depalma.ctl.slurm.options import SLURM_RELEASE, UnknownOption
 from depalma.errors import DepalmaError
-
-#: The release whose manual the commands follow; tools read it from --version.
-_LIKE = "22.05.8"
 
 
 class SlurmCommand(click.Command):
@@ -31,7 +28,7 @@ class SlurmCommand(click.Command):
                 click.echo(f"Usage: {self.name} [OPTIONS] ...\n\n{module.main.__doc__}\n")
                 click.echo(textwrap.fill(f"Options, as in Slurm: {module.OPTIONS}", 100, break_on_hyphens=False))
             elif "version" in options:
-                click.echo(f"slurm {_LIKE} (depalma {__version__})")
+                click.echo(f"slurm {SLURM_RELEASE} (depalma {__version__})")
             else:
                 return int(module.main(Lab(ctx.obj), options, words))
         except BrokenPipeError:

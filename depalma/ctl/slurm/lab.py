@@ -51,8 +51,14 @@ class Lab:
     def sends_signals(self) -> bool:
         """Whether the masters and all hosts that may get a job can warn it by a signal."""
         versions = [host["version"] for host in self.hosts if host["version"] and host["state"] not in ("lost", "down")]
-        if any(level_of_release(version) < LEVEL_0_4 for version in versions):
-            return False
+        return all(level_of_release(version) >= LEVEL_0_4 for version in versions) and self.has_level_0_4
+
+    def can_be_node(self, host: View) -> bool:
+        """Returns whether a host can take part in a job with several nodes, now or when it is back."""
+        return bool(host["version"]) and level_of_release(host["version"]) >= LEVEL_0_4 and self.has_level_0_4
+
+    @cached_property
+    def has_level_0_4(self) -> bool:
         return bool(self.session.get("/v1/masters").get("feature_level", 0) >= LEVEL_0_4)
 
     def act_on_running(self, action: str, tasks: Sequence[View], **fields: str) -> None:
@@ -98,11 +104,18 @@ class Lab:
         return max((int(view["id"]) for view in self.session.get("/v1/jobs", limit=1, since=1)["jobs"]), default=0)
 
     def _has_index(self, view: View, index: int) -> bool:
-        tagged = notation.tagged_indices(view["tags"], view["tasks"]["total"])
-        if tagged or view["tasks"]["total"] == 1:
+        count = view["tasks"]["total"] // notation.tagged_nodes(view["tags"], view["tasks"]["total"])
+        tagged = notation.tagged_indices(view["tags"], count)
+        if tagged or count == 1:
             return index in tagged
+        if count < view["tasks"]["total"]:
+            return 0 <= index - self.first_index(view["id"]) < count
         tasks = self.session.get(f"/v1/jobs/{view['id']}/tasks", after=index - 1, limit=1)["tasks"]
         return any(task["index"] == index for task in tasks)
+
+    def first_index(self, job: int) -> int:
+        """Returns the index of a job's first task."""
+        return int(self.session.get(f"/v1/jobs/{job}/tasks", limit=1)["tasks"][0]["index"])
 
     def jobs(self, **query: Any) -> Iterator[View]:
         """Yields all jobs that match, newest first."""

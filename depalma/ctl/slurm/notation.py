@@ -1,4 +1,4 @@
-"""Slurm's notation of arrays, job ids, lists of hosts, times and sizes. [pure]"""
+"""Slurm's notation of arrays, job ids, times and sizes. [pure]"""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from depalma.ctl.slurm import task_ids
 from depalma.model import MAX_TASKS
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
 
+NODES_TAG = "slurm-nodes:"
 _ARRAY_TAG = "slurm-array:"
-_MAX_HOSTS = 100_000
 
 
 class Array(NamedTuple):
@@ -72,6 +72,12 @@ def tagged_indices(tags: Iterable[str], count: int) -> Sequence[int]:
     return indices if len(indices) == count else ()
 
 
+def tagged_nodes(tags: Iterable[str], count: int) -> int:
+    """Returns how many of the `count` tasks of a job make one job of Slurm, with one task on each node."""
+    numbers = (int(match[1]) for tag in tags if (match := re.fullmatch(f"{NODES_TAG}([1-9][0-9]{{0,5}})", tag)))
+    return next((nodes for nodes in numbers if count % nodes == 0), 1)
+
+
 def ranges(numbers: Iterable[int]) -> str:
     """Returns ascending numbers as `1-3,7`."""
     spans: list[list[int]] = []
@@ -100,28 +106,6 @@ def parse_job_id(text: str) -> JobId:
     if task is not None:
         return JobId(task.job, [task.array_index], task.period)
     return JobId(int(match[1]), parse_array(match[2]).indices if match[2] else None)
-
-
-def entries(text: str) -> list[str]:
-    """Splits at commas and blanks outside of brackets."""
-    return re.findall(r"(?:\[[^\[\]]*\]|[^,\s])+", text)
-
-
-def parse_hosts(text: str) -> list[str]:
-    """Returns the names of `a,node[01-03,7]`. Errors: ValueError."""
-    found = []
-    for entry in entries(text):
-        names = [""]
-        for place, part in enumerate(re.split(r"\[([0-9,-]+)\]", entry)):
-            endings = [part]
-            if place % 2:
-                spans = [(parse_array(span).indices, len(span.partition("-")[0])) for span in part.split(",")]
-                if len(names) * sum(len(numbers) for numbers, _ in spans) > _MAX_HOSTS:
-                    raise ValueError(f"more than {_MAX_HOSTS} hosts")
-                endings = [f"{number:0{width}}" for numbers, width in spans for number in numbers]
-            names = [name + ending for name in names for ending in endings]
-        found += names
-    return found
 
 
 def parse_time_s(text: str) -> float:

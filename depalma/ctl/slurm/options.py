@@ -6,6 +6,9 @@ from collections import deque
 from collections.abc import Sequence
 from difflib import get_close_matches
 
+#: The release whose manual the commands follow; tools read it from --version.
+SLURM_RELEASE = "22.05.8"
+
 
 class UnknownOption(ValueError):
     """An option that the command does not have."""
@@ -15,9 +18,11 @@ class OptionTable:
     """The options of a command, written as `t:time=` (takes a value), `nice?` (may have one) and `H:hold`.
 
     An option that is given again replaces its value, except that the lists of one like `j:jobs+` add up.
+    An `is_open` table also takes any other `--name=value`, such as the options of a site's plugins.
     """
 
-    def __init__(self, table: str) -> None:
+    def __init__(self, table: str, *, is_open: bool = False) -> None:
+        self._is_open = is_open
         self._kinds: dict[str, str] = {}
         self._letters: dict[str, str] = {}
         for entry in table.split():
@@ -39,6 +44,9 @@ class OptionTable:
         while rest and (word := rest.popleft()) != "--":
             if word.startswith("--"):
                 given, equals, value = word[2:].partition("=")
+                if equals and self._is_open and not any(name.startswith(given) for name in self._kinds):
+                    found[given] = value
+                    continue
                 name = self._long_name(given)
                 if equals and not self._kinds[name]:
                     raise ValueError(f"--{name} takes no value")
@@ -81,8 +89,9 @@ _INSTEAD = {
     "processes are not bound to cores, memory or devices": """S:core-spec= cores-per-socket= m:distribution= hint=
         B:extra-node-info= gpu-bind= gres-flags= mem-bind= ntasks-per-core= ntasks-per-socket= sockets-per-node=
         thread-spec= threads-per-core= tres-bind= cpu-bind= cpu_bind=""",
-    "the job runs on one host, wherever it is in the network": """contiguous network= segment= spread-job switches=
-        consolidate-segments spread-segments k:no-kill? resv-ports? stepmgr batch=""",
+    "hosts are chosen wherever they are in the network": """contiguous network= segment= spread-job switches=
+        consolidate-segments spread-segments resv-ports? stepmgr batch=""",
+    "the loss of a host ends the job on all": "k:no-kill?",
     "the host is used as it is": "cpu-freq= gpu-freq= power= reboot delay-boot=",
     "there are no burst buffers; $DEPALMA_SCRATCH is a local directory": "bb= bbf=",
     "the job goes to the cluster of your context": "M:clusters= cluster-constraint=",
@@ -108,7 +117,14 @@ _OF_JOBS = """A:account= b:begin= D:chdir= workdir= comment= C:constraint= cpus-
     requeue? signal= test-only t:time= tres-per-task= use-min-nodes v:verbose wckey= h:help usage V:version
     """ + " ".join(_INSTEAD.values())
 SBATCH = OptionTable(f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=")
-SRUN = OptionTable(
-    f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env external-launcher
-    X:disable-status quit-on-interrupt"""
+_OF_SRUN = f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env
+    external-launcher X:disable-status quit-on-interrupt"""
+SRUN = OptionTable(_OF_SRUN)
+#: `srun` within a job. It has to know even the options that it ignores, to find where the command begins.
+STEP = OptionTable(
+    f"""{_OF_SRUN} export+ accel-bind= async bcast? bcast-exclude= compress? epilog= het-group= ignore-signals=
+    I:immediate? interactive jobid= mem-update= mem_bind= msg-timeout= multi-prog Z:no-allocate parsable prolog=
+    r:relative= runtime= send-libs? slurmd-debug= task-epilog= task-prolog= T:threads= treewidth= W:wait=
+    wait-for-children whole""",
+    is_open=True,
 )

@@ -7,24 +7,27 @@ import re
 import socket
 from collections.abc import Iterator, Mapping
 from math import ceil
-from pathlib import Path
 from shlex import quote
 from typing import Any
 
 from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
+from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
 from depalma.files import whole_files
 from depalma.model import saved_text
 
-#: The shell programs that are sent with each Slurm script.
-ON_HOST = Path(__file__).with_name("on_host")
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
     r"(DEPALMA_|SLURM_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
     r"|DISPLAY|XAUTHORITY|KRB5CCNAME|CUDA_VISIBLE_DEVICES"
 )
+#: What `--hosts` tells each member. Programs would believe these rather than Slurm's ranks.
+_OF_MEMBERS = (
+    "RANK", "WORLD_SIZE", "NODE_RANK", "LOCAL_RANK", "LOCAL_WORLD_SIZE", "PET_NNODES", "PET_NODE_RANK",
+    "PET_NPROC_PER_NODE", "PET_MASTER_ADDR", "PET_MASTER_PORT",
+)  # fmt: skip
 _OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
 _AS_GIVEN = (
     "gpus", "gpus-per-node", "gpus-per-task", "gpus-per-socket", "cpus-per-gpu", "ntasks-per-gpu", "ntasks-per-core",
@@ -52,14 +55,16 @@ def exported(values: Mapping[str, str], environ: Mapping[str, str]) -> dict[str,
 def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
     """Returns those of Slurm's variables that all tasks of the job share."""
     cpus, values = ceil(spec.get("cpus", 1)), slurm.values
+    tasks_by_node = spread(slurm.tasks, slurm.nodes)
     found = {
         "job-name": spec["name"],
         "job-partition": spec.get("group", DEFAULT_PARTITION),
         "cluster-name": slurm.cluster,
         "submit-dir": os.getcwd(),
         "submit-host": socket.gethostname(),
-        "tasks-per-node": slurm.tasks,
-        **dict.fromkeys(("cpus-on-node", "job-cpus-per-node"), cpus),
+        "tasks-per-node": counts_text(tasks_by_node),
+        "cpus-on-node": cpus,
+        "job-cpus-per-node": counts_text([cpus] * slurm.nodes),
         **{f"job-{name}": values[name] for name in _OF_THE_JOB if name in values},
         **{name: values[name] for name in _AS_GIVEN if name in values},
         **{name: parse_memory(values[name]) >> 20 for name in ("mem-per-cpu", "mem-per-gpu") if name in values},
@@ -69,9 +74,9 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
         found["ntasks"] = found["nprocs"] = slurm.tasks
     has_own_cpus = cpus != ceil(slurm.cpus)  # by our option --cpus
     if has_own_cpus or "cpus-per-task" in values or "cpu" in values.get("tres-per-task", ""):
-        found["cpus-per-task"] = cpus if has_own_cpus and slurm.tasks == 1 else slurm.cpus_per_task
+        found["cpus-per-task"] = cpus if has_own_cpus and tasks_by_node[0] == 1 else slurm.cpus_per_task
     if "ntasks-per-node" in values:
-        found["ntasks-per-node"] = slurm.tasks
+        found["ntasks-per-node"] = tasks_by_node[0]
     if spec.get("memory_bytes") and not found.keys() & {"mem-per-cpu", "mem-per-gpu"}:
         found["mem-per-node"] = spec["memory_bytes"] >> 20
     if spec.get("gpus"):
@@ -80,14 +85,17 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
 
 
 def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
-    """Yields lines for /bin/sh, which use on_host/job.sh."""
+    """Yields lines for /bin/sh, which use on_host/job.sh. `spec` has one task for each index of an array."""
     yield '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
     if "count" in spec:
-        yield from _array_variables(slurm.array, range(spec["first_index"], spec["first_index"] + spec["count"]))
+        first = spec.get("first_index", 0)
+        yield from _array_variables(slurm.array, range(first, first + spec["count"]), slurm.nodes)
     else:
         yield "SLURM_JOB_ID=$DEPALMA_JOB_ID; unset SLURM_ARRAY_JOB_ID SLURM_ARRAY_TASK_ID"
     limit_s = int(spec.get("timeout_s", 0))
-    yield f"begin_job {limit_s}"
+    if slurm.nodes > 1:
+        yield f"unset {' '.join(name for name in _OF_MEMBERS if name not in spec.get('env', ()))}"
+    yield f"begin_job {limit_s} {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
     files = ["" if field in spec else slurm.values.get(name, "") for name, field in streams.items()]
@@ -97,7 +105,7 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     # Tasks that share a file must not erase each other's lines.
     shared = spec.get("count", 1) > 1 and any(_is_shared(file) for file in files[1:])
     mode = "append" if shared or slurm.values.get("open-mode", "").lower().startswith("a") else "truncate"
-    yield f"open_files {directory} {mode} {' '.join(map(quote, files))} tell"
+    yield f"open_files {directory} {mode} {' '.join(map(quote, files))}"
     if slurm.signal and limit_s > slurm.signal.before_s and "warn_signal" not in spec:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"
@@ -108,14 +116,14 @@ def _is_shared(pattern: str) -> bool:
     return pattern not in ("", "none", "/dev/null") and not re.search("%[0-9]*[ajJ]", pattern)
 
 
-def _array_variables(array: Array | None, tasks: range) -> Iterator[str]:
+def _array_variables(array: Array | None, tasks: range, nodes: int) -> Iterator[str]:
     if array is None or not array.has_gaps or tasks != range(len(array.indices)):
         array = Array(tasks)
-    indices = array.indices
+    indices, position = array.indices, f"(DEPALMA_TASK_INDEX - {tasks[0]}) / {nodes}"
     if isinstance(indices, range):
-        yield f"SLURM_ARRAY_TASK_ID=$(({indices[0]} + (DEPALMA_TASK_INDEX - {tasks[0]}) * {array.step}))"
+        yield f"SLURM_ARRAY_TASK_ID=$(({indices[0]} + {position} * {array.step}))"
     else:
-        yield f"pick_index {' '.join(map(str, indices))}"
+        yield f"pick_index $(({position})) {' '.join(map(str, indices))}"
     yield f"SLURM_JOB_ID={task_ids.shell_expression('DEPALMA_JOB_ID', 'SLURM_ARRAY_TASK_ID')}"
     yield f'export SLURM_ARRAY_TASK_ID SLURM_ARRAY_JOB_ID="$DEPALMA_JOB_ID" SLURM_ARRAY_TASK_COUNT={len(indices)}'
     yield f"export SLURM_ARRAY_TASK_MIN={indices[0]} SLURM_ARRAY_TASK_MAX={indices[-1]}"

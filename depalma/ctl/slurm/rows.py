@@ -10,6 +10,7 @@ from typing import Any
 
 from depalma.ctl.render.working_directories import directories_of
 from depalma.ctl.slurm import notation, task_ids
+from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
 from depalma.ctl.slurm.notation import clock_text, size_text
 
@@ -29,6 +30,7 @@ _REASONS = {
     "held": "JobHeldUser", "blocked": "Dependency", "queued": "Resources", "assigned": "Resources",
     "failed": "NonZeroExitCode", "timed_out": "TimeLimit", "lost": "NodeDown",
 }  # fmt: skip
+_FAILURES = ("failed", "timed_out", "lost")
 #: Of a job with more tasks, the unfinished ones are asked for by state.
 _MANY_TASKS = 1000
 
@@ -39,6 +41,7 @@ class Job:
     def __init__(self, lab: Lab, view: View) -> None:
         self.lab, self.view = lab, view
         self.id: int = view["id"]
+        self.nodes = notation.tagged_nodes(view["tags"], view["tasks"]["total"])
 
     @cached_property
     def request(self) -> View:
@@ -58,7 +61,10 @@ class Job:
     def rows(self, *, unfinished: bool) -> Iterator[Row]:
         """Yields its rows; `unfinished`: the others may be left out."""
         total = self.view["tasks"]["total"]
-        indices = notation.tagged_indices(self.view["tags"], total)
+        indices = notation.tagged_indices(self.view["tags"], total // self.nodes)
+        if self.nodes > 1:
+            yield from self._rows_of_gangs(indices)
+            return
         if total == 1:
             yield Row(self, self.view, indices[0] if indices else None)
             return
@@ -67,12 +73,23 @@ class Job:
         for index, task in sorted(tasks.items()):
             yield Row(self, task, indices[index] if index < len(indices) else index)
 
+    def _rows_of_gangs(self, indices: Sequence[int]) -> Iterator[Row]:
+        tasks = list(self.lab.tasks(self.id))
+        for number, start in enumerate(range(0, len(tasks), self.nodes)):
+            members = tasks[start : start + self.nodes]
+            untagged = tasks[0]["index"] + number if len(tasks) > self.nodes else None
+            # The first member runs the script. Only the failure of another one says more about the job.
+            telling = min(members, key=lambda task: task["state"] not in _FAILURES)
+            is_over = _STATES.get(members[0]["state"], "PENDING") not in ACTIVE
+            yield Row(self, telling if is_over else members[0], indices[number] if indices else untagged, members)
+
 
 class Row:
     """A job, or a task of an array. What lists of jobs do not have is asked for when a field needs it."""
 
-    def __init__(self, job: Job, view: View, index: int | None) -> None:
+    def __init__(self, job: Job, view: View, index: int | None, members: Sequence[View] = ()) -> None:
         self.job, self.view, self.index = job, view, index
+        self._members = members
         self.indices = "" if index is None else str(index)  #: `[3-9]` if it stands for several that wait
 
     @cached_property
@@ -86,8 +103,14 @@ class Row:
         return _STATES.get((self.task if self.view["state"] == "failed" else self.view)["state"], "PENDING")
 
     @property
-    def host(self) -> str:
-        return "" if self.state == "PENDING" else self.task["host"]
+    def members(self) -> Sequence[View]:
+        """Its task on each node."""
+        return self._members or [self.task]
+
+    @property
+    def hosts(self) -> str:
+        """Their names, separated by commas."""
+        return "" if self.state == "PENDING" else ",".join(task["host"] for task in self.members if task["host"])
 
     @property
     def is_on_host(self) -> bool:
@@ -137,7 +160,8 @@ FIELDS: dict[str, Field] = {
     "account": lambda row: row.job.tag("account"),
     "qos": lambda row: row.job.tag("qos") or "normal",
     "comment": lambda row: row.job.tag("comment"),
-    "cpus": lambda row: ceil(row.job.request["cpus"]),
+    "cpus": lambda row: ceil(row.job.request["cpus"]) * row.job.nodes,
+    "nodes": lambda row: row.job.nodes,
     "memory": lambda row: size_text(row.job.request["memory_bytes"]),
     "priority": lambda row: row.job.view["priority"],
     "submit": lambda row: moment_text(row.job.view["submitted_at"]),
@@ -161,10 +185,10 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
     wanted = {name: options[name].split(",") for name in FILTERS if name in options}
     if "me" in options:
         wanted["user"] = [lab.user]
-    hosts = notation.parse_hosts(options["nodelist"]) if "nodelist" in options else None
+    hosts = parse_hosts(options["nodelist"]) if "nodelist" in options else None
     unfinished = ACTIVE.issuperset(states)
     named: dict[int, list[Sequence[int] | None]] = {}
-    for number, indices, _ in map(lab.parse_job_id, notation.entries(ids)):
+    for number, indices, _ in map(lab.parse_job_id, entries(ids)):
         named.setdefault(number, []).append(indices)
     query |= {name: wanted[name][0] for name in ("name", "user") if len(wanted.get(name, ())) == 1}
     views = lab.existing(named) if ids else lab.jobs(state=UNFINISHED if unfinished else None, **query)
@@ -178,7 +202,7 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
                 for row in job.rows(unfinished=unfinished)
                 if any(indices is None or row.index in indices for indices in named.get(job.id, [None]))
                 and row.state in states
-                and (hosts is None or row.host in hosts)
+                and (hosts is None or not set(hosts).isdisjoint(row.hosts.split(",")))
             ]
     return rows
 

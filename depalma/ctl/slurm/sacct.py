@@ -27,12 +27,21 @@ _DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
 
 
 def _total_cpu(row: Row) -> str:
-    seconds = row.task.get("cpu_s") or 0
+    seconds = sum(task.get("cpu_s") or 0 for task in row.members)
     return f"{seconds // 60:02.0f}:{seconds % 60:06.3f}" if 0 < seconds < 3600 else clock_text(seconds)
 
 
 def _tres(row: Row) -> str:
-    return f"cpu={FIELDS['cpus'](row)},mem={FIELDS['memory'](row)},node=1"
+    return f"cpu={FIELDS['cpus'](row)},mem={_memory(row)},node={row.job.nodes}"
+
+
+def _memory(row: Row) -> str:
+    return size_text(row.job.request["memory_bytes"] * row.job.nodes)
+
+
+def _max_rss(row: Row) -> str:
+    peak_bytes = max(task.get("peak_memory_bytes") or 0 for task in row.members)
+    return size_text(peak_bytes, "K") if peak_bytes else ""
 
 
 #: Name → its width (below 0: to the left) and value.
@@ -58,26 +67,26 @@ _FIELDS: dict[str, tuple[int, Field]] = {
     "ElapsedRaw": (10, lambda row: row.elapsed_s),
     "Timelimit": (10, lambda row: row.time_left()),
     "TimelimitRaw": (12, lambda row: ceil(row.job.request["timeout_s"] / 60) or "UNLIMITED"),
-    "CPUTime": (10, lambda row: clock_text(row.elapsed_s * row.job.request["cpus"])),
-    "CPUTimeRAW": (10, lambda row: int(row.elapsed_s * row.job.request["cpus"])),
+    "CPUTime": (10, lambda row: clock_text(row.elapsed_s * row.job.request["cpus"] * row.job.nodes)),
+    "CPUTimeRAW": (10, lambda row: int(row.elapsed_s * row.job.request["cpus"] * row.job.nodes)),
     "TotalCPU": (10, _total_cpu),
-    "NodeList": (15, lambda row: row.host or "None assigned"),
-    "NNodes": (8, lambda row: 1),
+    "NodeList": (15, lambda row: row.hosts or "None assigned"),
+    "NNodes": (8, FIELDS["nodes"]),
     "AllocCPUS": (10, FIELDS["cpus"]),
-    "AllocNodes": (10, lambda row: 1),
+    "AllocNodes": (10, FIELDS["nodes"]),
     "NCPUS": (10, FIELDS["cpus"]),
     "ReqCPUS": (8, FIELDS["cpus"]),
-    "ReqMem": (10, FIELDS["memory"]),
+    "ReqMem": (10, _memory),
     "ReqTRES": (10, _tres),
     "AllocTRES": (10, _tres),
-    "MaxRSS": (10, lambda row: size_text(peak, "K") if (peak := row.task.get("peak_memory_bytes")) else ""),
+    "MaxRSS": (10, _max_rss),
     "WorkDir": (20, lambda row: row.job.directory),
     "WCKey": (10, lambda row: row.job.tag("wckey")),
     "Constraints": (19, lambda row: row.job.tag("slurm-constraint")),
     "Licenses": (10, lambda row: row.job.tag("slurm-licenses")),
     "Reservation": (20, lambda row: row.job.tag("slurm-reservation")),
     "Restarts": (8, FIELDS["restarts"]),
-    "ReqNodes": (8, lambda row: 1),
+    "ReqNodes": (8, FIELDS["nodes"]),
 }
 #: The other fields of Slurm's manual. They are empty, as Slurm leaves what it has not measured.
 _EMPTY = (

@@ -5,8 +5,8 @@ from __future__ import annotations
 import click
 
 from depalma.client import calls
+from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.notation import entries
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FILTERS, Row, parse_states, select
 from depalma.model.signals import signal_named
@@ -40,7 +40,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         partly |= {row.job.id for row in rows if row.index is not None}
     found = {row.job.id for row in rows}
     target = next((target for option, target in _TARGETS.items() if option in options), "steps")
-    signalled = [row.task for row in rows if row.is_on_host and not _cancels(row, signal, target)]
+    signalled = [task for row in rows if row.is_on_host and not _cancels(row, signal, target) for task in row.members]
     lab.act_on_running("signal", signalled, signal=f"{target}:{signal}")
     partly |= {task["job"] for task in signalled}
     _cancel(lab, [row for row in rows if _cancels(row, signal, target)], partly)
@@ -64,7 +64,7 @@ def _cancels(row: Row, signal: str, target: str) -> bool:
 def _cancel(lab: Lab, rows: list[Row], partly: set[int]) -> None:
     """Cancels the jobs of the rows; of the jobs in `partly`, only these rows."""
     jobs = sorted({row.job.id for row in rows} - partly)
-    tasks = [row.task["id"] for row in rows if row.job.id in partly]
+    tasks = [task["id"] for row in rows if row.job.id in partly for task in row.members]
     for start in range(0, len(jobs), _AT_ONCE):
         lab.session.run(calls.cancel(jobs[start : start + _AT_ONCE]))
     for start in range(0, len(tasks), _AT_ONCE):

@@ -9,8 +9,9 @@ import click
 
 from depalma.client import calls
 from depalma.ctl.render.text_format import clean
+from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.notation import clock_text, entries, parse_hosts
+from depalma.ctl.slurm.notation import clock_text
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, select
 from depalma.model import MAX_TASKS
@@ -66,8 +67,8 @@ def _requeue(lab: Lab, ids: str) -> None:
         rows = _named_rows(lab, text)
         job = rows[0].job
         if any(row.state in ACTIVE for row in rows):
-            lab.act_on_running("requeue", [row.task for row in rows if row.is_on_host], by=lab.user)
-        elif len(rows) < job.view["tasks"]["total"] or not lab.session.run(calls.change("retry", [job.id])):
+            lab.act_on_running("requeue", [task for row in rows if row.is_on_host for task in row.members], by=lab.user)
+        elif len(rows) * job.nodes < job.view["tasks"]["total"] or not lab.session.run(calls.change("retry", [job.id])):
             raise ValueError(
                 f"{text} has already finished; a finished job can be requeued only as a whole, if it failed"
             )
@@ -100,7 +101,7 @@ def _job_lines(row: Row) -> Iterator[str]:
     yield f"SubmitTime={value['submit']}"
     yield f"StartTime={moment_text(row.view['started_at'])} EndTime={moment_text(row.ends_at)}"
     yield f"Partition={value['partition']}"
-    yield f"NodeList={row.host or '(null)'}"
-    yield f"NumNodes=1 NumCPUs={value['cpus']} MinMemoryNode={value['memory']}"
+    yield f"NodeList={row.hosts or '(null)'}"
+    yield f"NumNodes={value['nodes']} NumCPUs={value['cpus']} MinMemoryNode={value['memory']}"
     yield f"Command={row.job.view['command']}"
     yield f"WorkDir={row.job.directory or '(null)'}"

@@ -13,8 +13,8 @@ import click
 
 from depalma.ctl.slurm import columns
 from depalma.ctl.slurm.columns import Column
+from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, Lab, View
-from depalma.ctl.slurm.notation import parse_hosts
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import moment_text
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import time
+from math import ceil
 
 import click
 
 from depalma.ctl.slurm import columns
 from depalma.ctl.slurm.columns import Column
+from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.notation import clock_text, entries
+from depalma.ctl.slurm.notation import clock_text
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, parse_states, select
 
@@ -42,16 +44,16 @@ _COLUMNS: dict[str, Column[Row]] = {
     "V": Column("submittime", "SUBMIT_TIME", FIELDS["submit"]),
     "S": Column("starttime", "START_TIME", lambda row: moment_text(row.view["started_at"], "N/A")),
     "e": Column("endtime", "END_TIME", lambda row: moment_text(row.ends_at, "N/A")),
-    "D": Column("numnodes", "NODES", lambda row: 1),
+    "D": Column("numnodes", "NODES", FIELDS["nodes"]),
     "C": Column("numcpus", "CPUS", FIELDS["cpus"]),
-    "c": Column("mincpus", "MIN_CPUS", FIELDS["cpus"]),
+    "c": Column("mincpus", "MIN_CPUS", lambda row: ceil(row.job.request["cpus"])),
     "m": Column("minmemory", "MIN_MEMORY", FIELDS["memory"]),
     "b": Column("tres-per-node", "TRES_PER_NODE", lambda row: _gpus(len(row.task["gpus"]))),
-    "N": Column("nodelist", "NODELIST", lambda row: row.host),
-    "B": Column("batchhost", "EXEC_HOST", lambda row: row.host or "n/a"),
+    "N": Column("nodelist", "NODELIST", lambda row: row.hosts),
+    "B": Column("batchhost", "EXEC_HOST", lambda row: row.hosts.partition(",")[0] or "n/a"),
     "Y": Column("schednodes", "SCHEDNODES", lambda row: "(null)"),
     "r": Column("reason", "REASON", lambda row: row.reason),
-    "R": Column("reasonlist", "NODELIST(REASON)", lambda row: row.host if row.reason == "None" else f"({row.reason})"),
+    "R": Column("reasonlist", "NODELIST(REASON)", lambda row: row.hosts if row.reason == "None" else f"({row.reason})"),
     "Q": Column("prioritylong", "PRIORITY", FIELDS["priority"]),
     "p": Column("priority", "PRIORITY", FIELDS["priority"]),
     "o": Column("command", "COMMAND", lambda row: row.job.view["command"]),

@@ -1,4 +1,4 @@
-"""`srun` outside of a job: submits one of a single step, and stays with it. Within a job it is on_host/srun."""
+"""`srun` outside of a job: submits one of a single step, and stays with it. Within a job it is steps/srun.py."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if not words:
         raise ValueError("No command given to execute")
     session = lab.session
-    step = [f"--{name}={options.pop(name)}" for name in _OF_THE_STEP if name in options]
+    step = [f"--{name}={options.pop(name)}".removesuffix("=") for name in _OF_THE_STEP if name in options]
     text = 'exec "$@"' if "pty" in options else f'exec srun {shlex.join(step)} -- "$@"'
     options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
     # The comment names the functions that have to be sent along.

@@ -6,9 +6,11 @@ import re
 import shlex
 import time
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, TypeVar
+from math import ceil
+from typing import Any, NamedTuple, TypeVar
 
 from depalma.ctl.slurm import notation
+from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab, View
 from depalma.ctl.slurm.options import INSTEAD
 from depalma.files import whole_files
@@ -27,6 +29,7 @@ _TAGGED = ("partition", "account", "qos", "wckey", "comment")
 _REMEMBERED = ("dependency", "constraint", "licenses", "reservation", "nodelist", "exclude", "signal")
 _OLD_NAMES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
 _MEMORY = ("mem", "mem-per-cpu", "mem-per-gpu")
+_OF_ALL_NODES = ("gpus", "licenses")
 _RIVALS = (_MEMORY, ("requeue", "no-requeue"), ("nice", "priority"))
 _ENDS = {"afterok": "ok", "afternotok": "fail", "afterany": "any", "aftercorr": "ok", "afterburstbuffer": "any"}
 _MOMENTS = {"elevenses": "11:00", "fika": "15:00", "teatime": "16:00", "tomorrow": "tomorrow 00:00", "today": "now"}
@@ -81,19 +84,34 @@ class Translation:
         self._given, self._lab = given, lab
         self._open = dict(self.values)  #: those that the lab does not translate
         self._group = ""
-        self.cpus = 1.0  #: of the whole job
+        self.cpus = 1.0  #: on each host
+        self.nodes = 1  #: the hosts that it runs on
+        self._needs: dict[str, float] = {}  #: of each host, by the field of its view
         self._by_the_lab()
         self.array = self._read("array", self._array)
         self.signal = self._read("signal", _signal)
         self._plain()
         self._times()
         self._places()
-        self.tasks, self.cpus_per_task = self._resources()
+        self.tasks, self.cpus_per_task = self._choose_nodes()
+        self._named_hosts()
         self._read("dependency", self._dependency)
 
     def remembered_tags(self) -> list[str]:
         """Returns the tags from which Slurm's commands learn what the job asked for."""
         return [f"slurm-{name}:{self.values[name]}"[:200] for name in _REMEMBERED if self.values.get(name)]
+
+    def gang_fields(self, spec: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the fields that make a gang of each task of `spec`, with a member on each node."""
+        if self.nodes == 1:
+            return {}
+        return {
+            "hosts": self.nodes,
+            "gang": self.nodes,
+            "count": spec.get("count", 1) * self.nodes,
+            "max_running": spec.get("max_running", 0) * self.nodes,
+            "tags": [*spec["tags"], f"{notation.NODES_TAG}{self.nodes}"],
+        }
 
     def warning_fields(self, limit_s: float) -> dict[str, str | int]:
         """Returns the fields by which agents send --signal, before evictions too; none if they cannot.
@@ -183,8 +201,14 @@ class Translation:
         self._read("partition", self._partition)
         self._features("constraint", "--label")
         self._features("prefer", "--prefer")
+
+    def _named_hosts(self) -> None:
         if name := self._first("nodelist", "nodefile"):
             names = self._read(name, _host_names if name == "nodelist" else _host_file) or []
+            if self.nodes > 1:
+                if {host["name"] for host in self._hosts()} != set(names):
+                    self._note(name, "the job may get other hosts; choose them by a group (--partition) or a label")
+                return
             if len(names) > 1:
                 known = {host["name"] for host in self._hosts()}
                 names.sort(key=lambda host: host not in known)
@@ -225,12 +249,41 @@ class Translation:
 
     # ------------------------------------------------------------ how much
 
-    def _resources(self) -> tuple[int, int]:
-        """Asks one host for the sum over Slurm's nodes and tasks. Returns the tasks, and the CPUs of each."""
-        nodes = self._read("nodes", lambda text: _count(re.split("[-,]", text)[0])) or 1
-        if nodes > 1:
-            self._note("nodes", f"all tasks run on one host, which must have the resources of all {nodes}")
-        tasks = self._read("ntasks", _count) or nodes * (self._read("ntasks-per-node", _count) or 1)
+    def _choose_nodes(self) -> tuple[int, int]:
+        """Spreads the job over the nodes that it asks for, if so many hosts fit it. Returns as `_resources`."""
+        tasks, per_node = self._read("ntasks", _count), self._read("ntasks-per-node", _count)
+        asked = self._read("nodes", lambda text: _count(re.split("[-,]", text)[0]))
+        if tasks:
+            asked = min(asked, tasks) if asked else per_node and ceil(tasks / per_node)
+        # With only a number of tasks, Slurm takes as many nodes as they need.
+        is_open = not asked and tasks and tasks > 1 and not self._first("nodelist", "nodefile")
+        choices = range(1, min(tasks or 1, len(self._hosts())) + 1) if is_open else [asked or 1]
+        arguments, notes = len(self.arguments), len(self.notes)
+        for nodes in choices:
+            self.nodes = nodes
+            found = self._resources(nodes)
+            if (nodes == 1 and not is_open) or self._fitting_hosts() >= nodes:
+                return found
+            del self.arguments[arguments:], self.notes[notes:]
+        if asked:
+            text = f"fewer than {asked} hosts can take part, so all tasks run on one host"
+            self._note(self._first("nodes", "ntasks"), f"{text}, which must have the resources of all {asked}")
+        self.nodes = 1
+        return self._resources(asked or 1)
+
+    def _fitting_hosts(self) -> int:
+        excluded = self._read("exclude", _host_names) or ()
+        return sum(
+            all(host[field] >= amount for field, amount in self._needs.items())
+            for host in self._hosts()
+            if host["name"] not in excluded and (self.nodes == 1 or self._lab.can_be_node(host))
+        )
+
+    def _resources(self, asked_nodes: int) -> tuple[int, int]:
+        """Asks each host for its part of Slurm's nodes and tasks. Returns the job's tasks, and the CPUs of each."""
+        self._needs.clear()
+        all_tasks = self._read("ntasks", _count) or asked_nodes * (self._read("ntasks-per-node", _count) or 1)
+        nodes, tasks = asked_nodes // self.nodes, ceil(all_tasks / self.nodes)  # on one host
         counted: dict[str, float] = {}
         factors = {"licenses": 1, "gres": nodes, "gpus-per-socket": nodes, "gpus-per-node": nodes}
         for name, factor in (factors | {"tres-per-task": tasks, "gpus-per-task": tasks, "gpus": 1}).items():
@@ -238,6 +291,7 @@ class Translation:
         gpus = counted.get("gpu", 0)
         if "ntasks" not in self._open:
             tasks = int(gpus) * (self._read("ntasks-per-gpu", _count) or 0) or tasks
+            all_tasks = tasks * self.nodes
         each = self._read("cpus-per-task", _cpus) or counted.get("cpu", 0) // tasks
         each = each or -(-gpus * (self._read("cpus-per-gpu", _count) or 0) // tasks) or 1
         cpus = max(each * (1 if "overcommit" in self._open else tasks), self._read("mincpus", _count) or 0)
@@ -250,18 +304,22 @@ class Translation:
             self._add(memory, "--memory", notation.size_text(int(size_bytes)))
             self._check_fit(memory, "memory_bytes", size_bytes, "so much memory")
         if name == "exclusive":
-            cpus = max([cpus, *(host["slots"] for host in self._hosts())])
-            self._note(name, f"the job takes {cpus:g} slots, all that the largest host has")
+            largest = sorted(host["slots"] for host in self._hosts())[-self.nodes :]
+            cpus = max([cpus, *largest[:1]])
+            which = "the largest host" if self.nodes == 1 else f"the smallest of the {self.nodes} largest hosts"
+            self._note(name, f"the job takes {cpus:g} slots, all that {which} has")
         if cpus != 1 or name == "cpus-per-task":
             self._add(name, "--cpus", f"{cpus:g}")
             self._check_fit(name, "slots", cpus, f"{cpus:g} slots")
         self.cpus = cpus
-        return tasks, max(1, int(each))
+        return all_tasks, max(1, int(each))
 
     def _countable(self, name: str, factor: int) -> dict[str, float]:
         counted: dict[str, float] = {}
         prefix = "gpu:" if name.startswith("gpus") else ""
         for kind, model, number in self._read(name, lambda text: _generic_resources(text, prefix)) or ():
+            if name in _OF_ALL_NODES and self.nodes > 1:
+                number = ceil(number / self.nodes)
             total = counted[kind] = counted.get(kind, 0) + number * factor
             if kind == "gpu":
                 self._add(name, "--gpus", str(total))
@@ -277,6 +335,7 @@ class Translation:
         return counted
 
     def _check_fit(self, name: str, field: str, amount: float, what: str) -> None:
+        self._needs[field] = amount
         if amount and all(host[field] < amount for host in self._hosts()):
             self._note(name, f"no host has {what}; the job waits until one has")
 
@@ -312,7 +371,9 @@ class Translation:
         if kind == "aftercorr" and self.array:
             other = self._lab.job(job)
             theirs = notation.tagged_indices(other["tags"], other["tasks"]["total"])
-            if (self.array.has_gaps or len(theirs) > 1) and list(theirs) != list(self.array.indices):
+            if self.nodes > 1 or notation.tagged_nodes(other["tags"], other["tasks"]["total"]) > 1:
+                self._note("dependency", f"an array has several nodes, so each task waits for all of job {job}")
+            elif (self.array.has_gaps or len(theirs) > 1) and list(theirs) != list(self.array.indices):
                 self._note("dependency", f"the arrays have different gaps, so each task waits for all of job {job}")
             else:
                 self._add("dependency", "--after-each", str(job))
@@ -365,8 +426,8 @@ def _generic_resources(text: str, prefix: str) -> list[tuple[str, str, float]]:
 
 
 def _host_names(text: str) -> list[str]:
-    return _host_file(text) if "/" in text else notation.parse_hosts(text)
+    return _host_file(text) if "/" in text else parse_hosts(text)
 
 
 def _host_file(name: str) -> list[str]:
-    return notation.parse_hosts(saved_text.decode(whole_files.read(name), name))
+    return parse_hosts(saved_text.decode(whole_files.read(name), name))

@@ -22,8 +22,9 @@ from typing import Any
 import click
 
 from depalma.ctl.session import CliSession
+from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue, variables
+from depalma.ctl.slurm.prologue import exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.dependency_options import put_after
@@ -54,6 +55,8 @@ def script_spec(
     put_after(session, spec, options)
     lines = []
     if script.slurm:
+        if script.slurm.nodes > 1 and spec.keys() & {"hosts", "gang", "indices", "on_host"}:
+            raise ScriptError("--nodes cannot go with depalmactl's --hosts, --gang, --on-host or an --array with gaps")
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
         taken = exported(script.slurm.values, os.environ)
@@ -66,13 +69,15 @@ def script_spec(
         if not options["stdin"] and os.path.isfile(stdin) and "after" not in spec:  # else the host opens it
             options["stdin"] = script.slurm.values.pop("input")
         lines += prologue(script.slurm, spec)
+        spec |= script.slurm.gang_fields(spec)
     if script.notes:
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
         with tempfile.TemporaryDirectory() as directory:
             write_files(Path(directory), script, lines, project)
+            if script.slurm:
+                write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]
-            inputs += [f"{ON_HOST}=.depalma/slurm"] if script.slurm else []
             stage_files(session, options | {"inputs": inputs}, spec)
     return spec
 

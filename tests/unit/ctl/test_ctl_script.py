@@ -15,9 +15,10 @@ import pytest
 from depalma.ctl.commands.submit import submit
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
+from depalma.ctl.slurm.bundle import ON_HOST
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
-from depalma.ctl.slurm.prologue import ON_HOST, exported, prologue
+from depalma.ctl.slurm.prologue import exported, prologue
 from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_job import interpreter_of, merged, write_files
 from depalma.model.jobs import SCRIPT_START
@@ -28,7 +29,7 @@ def lab() -> Lab:
     """Returns one that has asked its cluster already."""
     made = Lab(CliSession())
     made.settings = {"cluster": "lab", "translations": {"qos=low": "--priority -5", "reservation": "--group {}"}}
-    host = {"slots": 8, "memory_bytes": 1 << 36, "gpus": 2, "resources": {"matlab": 2}}
+    host = {"version": "0.3.0", "slots": 8, "memory_bytes": 1 << 36, "gpus": 2, "resources": {"matlab": 2}}
     made.hosts = [
         host | {"name": "n01", "groups": ["debug"], "labels": {"gpu": "a100", "avx": "yes", "cpu": "amd"}},
         host | {"name": "n02", "groups": [], "labels": {"cpu": "intel"}},

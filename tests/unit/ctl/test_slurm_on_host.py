@@ -1,4 +1,4 @@
-"""The shell programs that are sent with a Slurm script."""
+"""The programs that are sent with a Slurm script."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ import sys
 
 import pytest
 
-from depalma.ctl.slurm.prologue import ON_HOST
+from depalma.ctl.slurm.bundle import write_bundle
 
 
 @pytest.fixture
 def shell(tmp_path):
+    write_bundle(tmp_path / ".depalma/slurm")
     env = {
-        "PATH": f"{ON_HOST}:{os.environ['PATH']}", "DEPALMA_SCRATCH": str(tmp_path), "DEPALMA_HOST": "h1",
+        "PATH": f"{tmp_path}/.depalma/slurm:{os.environ['PATH']}", "DEPALMA_SCRATCH": str(tmp_path),
         "DEPALMA_JOB_ID": "42", "SLURM_JOB_ID": "42", "SLURM_NTASKS": "2", "SLURM_CPUS_ON_NODE": "2",
         "SLURM_JOB_NAME": "$(a) %j", "SLURM_JOB_NODELIST": "h1", "DEPALMA_GPUS": "3,5",
-        "DEPALMA_PYTHON": sys.executable,
+        "DEPALMA_PYTHON": sys.executable, "DEPALMA_HOST": "h1",
     }  # fmt: skip
 
     def run(*words):

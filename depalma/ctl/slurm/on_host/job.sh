@@ -1,27 +1,50 @@
 # Functions for the start of a Slurm script and for its srun. POSIX sh has no local variables: ours begin with _d_.
 
-# pick_index INDEX...: takes the one of this task.
+# pick_index POSITION INDEX...
 pick_index() {
-    shift "$DEPALMA_TASK_INDEX"
+    shift $(($1 + 1))
     SLURM_ARRAY_TASK_ID=$1
 }
 
-# begin_job LIMIT_S: sets the variables that only the host knows.
+# begin_job LIMIT_S NODES: sets the variables that only the host knows.
 begin_job() {
-    _d_bin=$DEPALMA_SCRATCH/.depalma/slurm
+    _d_bin=$DEPALMA_SCRATCH/.depalma/slurm _d_machine=$(uname -n)
     [ -x "$_d_bin/srun" ] || chmod +x "$_d_bin"/* # sent from Windows
     [ -d "$SLURM_SUBMIT_DIR" ] || SLURM_SUBMIT_DIR=$PWD
     export PATH="$_d_bin:$PATH" SLURM_JOB_ID SLURM_JOBID="$SLURM_JOB_ID" SLURM_JOB_USER="${DEPALMA_JOB_USER:-$USER}" \
-        SLURMD_NODENAME="$DEPALMA_HOST" SLURM_NODELIST="$DEPALMA_HOST" SLURM_JOB_NODELIST="$DEPALMA_HOST" \
-        SLURM_NNODES=1 SLURM_JOB_NUM_NODES=1 SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
+        SLURMD_NODENAME="$_d_machine" SLURM_NODELIST="$_d_machine" SLURM_JOB_NODELIST="$_d_machine" \
+        SLURM_NNODES="$2" SLURM_JOB_NUM_NODES="$2" SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
         SLURM_TASK_PID=$$ SLURM_TMPDIR="$DEPALMA_SCRATCH" SLURM_JOB_START_TIME="$(date +%s)"
     [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
-    [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS"
+    [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \
+        _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$ROCR_VISIBLE_DEVICES"
+    # Agents before 0.4 name no Python, but their monitor, which has started us, runs on one.
+    [ -n "$DEPALMA_PYTHON" ] || find_python
     [ "$DEPALMA_ATTEMPT" -le 1 ] || export SLURM_RESTART_COUNT=$((DEPALMA_ATTEMPT - 1))
     # Steps get these back from srun, as in Slurm, after a tool such as Snakemake has removed all SLURM_ variables.
     for _d_name in JOB_ID JOB_NAME JOB_USER JOB_ACCOUNT JOB_PARTITION JOB_NODELIST JOB_NUM_NODES NODEID CPUS_ON_NODE; do
         eval "export _d_kept_$_d_name=\"\$SLURM_$_d_name\""
     done
+    [ "$2" = 1 ] || join_nodes
+}
+
+find_python() {
+    _d_python=$(tr '\0' '\n' 2>/dev/null <"/proc/$PPID/cmdline" | head -n 1)
+    case ${_d_python##*/} in python*) ;; *) _d_python=python3 ;; esac
+    export _d_python
+}
+
+# join_nodes: starts the step daemon. It returns only on the first node, when the daemons of all nodes are ready.
+join_nodes() {
+    _d_state=$DEPALMA_SCRATCH/.depalma/steps _d_interface=$DEPALMA_GANG_INTERFACE
+    mkdir -p "$_d_state/bin" || exit
+    "$DEPALMA_PYTHON" -E -P -m depalma.ctl.slurm.step_identity "$_d_state/identity" || exit
+    export PATH="$_d_state/bin:$PATH" HYDRA_IFACE="${HYDRA_IFACE-$_d_interface}"
+    set -- "$DEPALMA_PYTHON" -I -S "$_d_bin/steps.pyz" stepd
+    [ "$DEPALMA_GANG_RANK" = 0 ] || exec "$@"
+    # The daemon is no child of the script, whose `wait` would wait for it.
+    _d_exports=$("$@" &)
+    eval "${_d_exports:-exit 1}"
 }
 
 # file_name DIRECTORY PATTERN: sets _d_name.
@@ -44,7 +67,7 @@ file_name() {
             j*) _d_value=$SLURM_JOB_ID ;;
             J*) _d_value=$SLURM_JOB_ID${SLURM_STEP_ID:+.$SLURM_STEP_ID} ;;
             N*) _d_value=$DEPALMA_HOST _d_width='' ;;
-            n*) _d_value=0 ;;
+            n*) _d_value=${SLURM_NODEID:-0} ;;
             r*) _d_value=${SLURM_RESTART_COUNT:-0} ;;
             s*) _d_value=${SLURM_STEP_ID:-batch} ;;
             t*) _d_value=$SLURM_PROCID ;;
@@ -68,14 +91,14 @@ make_file() {
     case $2$_d_name in [aA]* | */dev/std???) ;; *) true >"$_d_name" || exit ;; esac
 }
 
-# open_files DIRECTORY append|truncate INPUT OUTPUT ERROR [tell]: an empty pattern leaves its stream alone.
+# open_files DIRECTORY append|truncate INPUT OUTPUT ERROR: an empty pattern leaves its stream alone.
 open_files() {
     file_name "$1" "$3"
     [ -z "$3" ] || exec <"$_d_name" || exit
     make_file "$1" "$2" "$4"
     [ -z "$4" ] || exec >>"$_d_name" || exit
     make_file "$1" "$2" "$5"
-    [ -z "$5" ] || [ -z "${6-}" ] || printf 'stderr goes to %s\n' "$_d_name" >&2
+    [ -z "$5" ] || printf 'stderr goes to %s\n' "$_d_name" >&2
     [ -z "$5" ] || exec 2>>"$_d_name" || exit
 }
 

@@ -1,0 +1,27 @@
+"""The programs that are sent with each Slurm script."""
+
+from __future__ import annotations
+
+import zipfile
+from pathlib import Path
+
+_HERE = Path(__file__).parent
+ON_HOST = _HERE / "on_host"
+_PACKAGES = ("depalma", "depalma/ctl", "depalma/ctl/slurm")
+#: What steps/ imports from here.
+_SHARED = ("options.py", "host_lists.py")
+
+
+def write_bundle(directory: Path) -> None:
+    """Makes the directory, with the shell programs and with steps/ as an archive that Python runs."""
+    directory.mkdir(parents=True)
+    for program in ON_HOST.iterdir():
+        (directory / program.name).write_bytes(program.read_bytes())
+        (directory / program.name).chmod(0o755)
+    files = {f"{package}/__init__.py": b"" for package in _PACKAGES}
+    for path in [*(_HERE / name for name in _SHARED), *sorted(_HERE.glob("steps/*.py"))]:
+        name = path.name if path.name == "__main__.py" else f"{_PACKAGES[-1]}/{path.relative_to(_HERE).as_posix()}"
+        files[name] = path.read_bytes()
+    with zipfile.ZipFile(directory / "steps.pyz", "w") as archive:
+        for name, content in files.items():
+            archive.writestr(zipfile.ZipInfo(name), content)  # without a date, so equal scripts are stored once

@@ -1,0 +1,105 @@
+"""Starts the processes of tasks, and learns how they end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import os
+import resource
+import signal
+from collections.abc import Mapping, Sequence
+from errno import ENOEXEC
+from typing import NoReturn
+
+_PR_SET_PDEATHSIG = 1
+_NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as in a shell
+_FILE_LIMITS = resource.getrlimit(resource.RLIMIT_NOFILE)
+#: All signals that a process can handle.
+SIGNALS = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
+
+
+def raise_file_limit() -> None:
+    """Makes room for several descriptors for each task. The tasks themselves get the former limit."""
+    with contextlib.suppress(ValueError):  # a hard limit above what the kernel allows
+        resource.setrlimit(resource.RLIMIT_NOFILE, (_FILE_LIMITS[1], _FILE_LIMITS[1]))
+
+
+class Children:
+    """The tasks that this process has started. They do not outlive it."""
+
+    def __init__(self) -> None:
+        self._running: dict[int, asyncio.Future[int]] = {}
+        self._prctl = ctypes.CDLL(None).prctl
+        asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._reap)
+
+    def start(
+        self, argv: Sequence[str], environ: Mapping[str, str], directory: str, streams: Sequence[int]
+    ) -> tuple[int, asyncio.Future[int]]:
+        """Returns the process and its future exit code. `streams` are stdin, stdout, stderr, and others to inherit."""
+        # Until its exec, a signal to the child would run our handlers. `subprocess` could not set SLURM_TASK_PID.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
+        try:
+            pid = os.fork()
+            if pid == 0:
+                self._become(argv, environ, directory, streams)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        self._running[pid] = asyncio.get_running_loop().create_future()
+        return pid, self._running[pid]
+
+    def signal(self, pid: int, number: int) -> None:
+        """Signals a task and its children, unless it has ended."""
+        if pid in self._running:
+            with contextlib.suppress(PermissionError):  # `sudo` has made it another user's
+                os.kill(-pid if os.getpgid(pid) == pid else pid, number)
+
+    def _reap(self) -> None:
+        for pid in list(self._running):
+            ended, status = os.waitpid(pid, os.WNOHANG)
+            if ended and not (future := self._running.pop(pid)).cancelled():
+                future.set_result(os.waitstatus_to_exitcode(status))
+
+    def _become(
+        self, argv: Sequence[str], environ: Mapping[str, str], directory: str, streams: Sequence[int]
+    ) -> NoReturn:
+        exit_code = _NOT_EXECUTABLE
+        try:
+            self._prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+            if not os.isatty(0):  # at a terminal it has to stay in the foreground
+                os.setpgid(0, 0)
+            for target, descriptor in enumerate(streams[:3]):
+                os.dup2(descriptor, target)
+            for descriptor in streams[3:]:
+                os.set_inheritable(descriptor, True)
+            with contextlib.suppress(ValueError):  # as above
+                resource.setrlimit(resource.RLIMIT_NOFILE, _FILE_LIMITS)
+            for number in SIGNALS:
+                signal.signal(number, signal.SIG_DFL)
+            signal.pthread_sigmask(signal.SIG_SETMASK, ())
+            try:
+                os.chdir(directory)
+            except OSError as error:
+                _complain(environ, f"{directory}: {error.strerror}; the task runs in {os.getcwd()}")
+            _execute(argv, {**environ, "SLURM_TASK_PID": str(os.getpid())})
+        except OSError as error:
+            exit_code = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
+            _complain(environ, f"{argv[0]}: {error.strerror}")
+        finally:
+            os._exit(exit_code)
+
+
+def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
+    """Looks for the program in PATH, and then in the working directory."""
+    paths = [] if "/" in argv[0] else [os.path.join(entry, argv[0]) for entry in os.get_exec_path(environ)]
+    program = next((path for path in paths if os.path.isfile(path) and os.access(path, os.X_OK)), argv[0])
+    try:
+        os.execve(program, list(argv), environ)
+    except OSError as error:
+        if error.errno != ENOEXEC:
+            raise
+    os.execvpe("bash", ["bash", program, *argv[1:]], environ)  # a script without #!
+
+
+def _complain(environ: Mapping[str, str], message: str) -> None:
+    os.write(2, os.fsencode(f"srun: error: {environ.get('DEPALMA_HOST')}: {message}\n"))

@@ -1,0 +1,129 @@
+"""The step daemon: on each node of a job with several, it starts the tasks that an srun of another node asks for."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from depalma.ctl.slurm.steps import channel, naming, nodes, variables
+from depalma.ctl.slurm.steps.channel import Channel
+from depalma.ctl.slurm.steps.children import SIGNALS, Children, raise_file_limit
+from depalma.ctl.slurm.steps.node_tasks import Launch, NodeTasks
+from depalma.ctl.slurm.steps.nodes import Node
+
+_RETRY_S = 0.05
+
+
+def main(environ: Mapping[str, str]) -> int:
+    """Runs until the script has ended. On the first node, it prints the script's variables when all are ready."""
+    raise_file_limit()
+    asyncio.run(Daemon(environ).run())
+    return 0
+
+
+class Daemon:
+    """The first node's daemon connects to all others, and tells them about each other."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        self._environ = dict(environ)
+        self._own = int(environ["DEPALMA_GANG_RANK"])
+        ports = map(int, environ["DEPALMA_GANG_PORTS"].split(","))
+        self._endpoints = list(zip(environ["DEPALMA_GANG_ADDRESSES"].split(","), ports, strict=True))
+        self._identity = nodes.state_path(environ, "identity")
+        self._nodes: list[Node] = []  #: empty until the daemons have met
+        self._script_is_over = asyncio.Event()
+
+    async def run(self) -> None:
+        """Errors: OSError."""
+        self._children = Children()
+        tls = channel.tls_context(self._identity, is_server=True)
+        server = await asyncio.start_server(self._accept, *self._endpoints[self._own], ssl=tls)
+        with contextlib.ExitStack() as stack:
+            stack.callback(server.close)
+            if self._own == 0:
+                others = await asyncio.gather(*map(self._reach, range(1, len(self._endpoints))))
+                for other in others:
+                    stack.callback(other.close)
+                await self._lead(others)
+            # The first daemon is killed with the rest of its task, and that closes its connections.
+            await self._script_is_over.wait()
+
+    async def _reach(self, number: int) -> Channel:
+        address, port = self._endpoints[number]
+        while True:
+            try:
+                return await channel.connect(address, port, self._identity)
+            except ConnectionRefusedError:  # Not started yet. If it never does, its failure ends the gang.
+                await asyncio.sleep(_RETRY_S)
+            except OSError as error:
+                host = self._environ["DEPALMA_GANG_HOSTS"].split(",")[number]
+                raise channel.unreachable(host, address, port, error) from error
+
+    async def _lead(self, others: Sequence[Channel]) -> None:
+        async def ask_all(question: object) -> list[Any]:
+            for other in others:
+                other.send_value(question)
+            return [await other.receive_value() for other in others]
+
+        found = [self._describe(), *[Node(*await other.receive_value()) for other in others]]
+        if not (all(await ask_all(found)) and naming.all_resolve(found)):
+            found = naming.named_by_address(found)
+        await ask_all(found)
+        for name, value in self._settle(found).items():
+            sys.stdout.write(f"export {name}={shlex.quote(value)}\n")
+        sys.stdout.flush()
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # job.sh reads to the end
+
+    async def _follow(self, first: Channel) -> None:
+        try:
+            first.send_value(self._describe())
+            first.send_value(naming.all_resolve([Node(*fields) for fields in await first.receive_value()]))
+            self._settle([Node(*fields) for fields in await first.receive_value()])
+            first.send_value("ready")
+            await first.receive()
+        finally:
+            self._script_is_over.set()
+
+    def _describe(self) -> Node:
+        return nodes.describe(self._environ, *self._endpoints[self._own])
+
+    def _settle(self, found: Sequence[Node]) -> dict[str, str]:
+        """Takes the job's nodes. Returns the variables that follow from them."""
+        added = [variables.of_job(found, number) for number in range(len(found))]
+        self._nodes = [node.with_variables(own) for node, own in zip(found, added, strict=True)]
+        self._environ |= added[self._own]
+        nodes.save(self._environ, self._nodes, self._own)
+        if found[self._own].name != found[self._own].machine:
+            os.symlink("../../slurm/hostname.sh", nodes.state_path(self._environ, "bin/hostname"))
+        # Signals to the job are for its script and steps. Even after TERM, the script may run a step to clean up.
+        for number in SIGNALS - {signal.SIGCHLD}:
+            signal.signal(number, signal.SIG_IGN)
+        return added[self._own]
+
+    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # The other end reports a lost connection. The end of the script cancels the steps that are left.
+        with (
+            contextlib.closing(Channel(reader, writer)) as connection,
+            contextlib.suppress(ConnectionError, asyncio.CancelledError),
+        ):
+            if not self._nodes:
+                await self._follow(connection)
+                return
+            tasks = NodeTasks(self._moved(Launch(*await connection.receive_value())), connection, self._children)
+            tasks.start({})
+            await tasks.serve()
+
+    def _moved(self, launch: Launch) -> Launch:
+        origin, here = self._nodes[launch.origin], self._nodes[self._own]
+        return launch._replace(
+            argv=[nodes.moved_text(word, origin, here) for word in launch.argv],
+            directory=nodes.moved_text(launch.directory, origin, here),
+            environ=nodes.moved_environment(launch.environ, origin, here, self._environ),
+            variables={name: nodes.moved_text(value, origin, here) for name, value in launch.variables.items()},
+        )

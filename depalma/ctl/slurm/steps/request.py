@@ -1,0 +1,119 @@
+"""Reads the command line of `srun` within a job. [pure]"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from depalma.ctl.slurm.host_lists import parse_hosts
+from depalma.ctl.slurm.steps.layout import total_of
+from depalma.ctl.slurm.steps.nodes import Node
+
+_UNSUPPORTED = re.compile(r"async|multi-prog|het-group|(task-)?(pro|epi)log|container.*")
+#: What `mpirun` starts on each host through srun. These take no CPUs, as their ranks stand in for them.
+_MPI_DAEMONS = ("orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy")
+_MPI_LAUNCHERS = ("mpirun", "mpiexec")
+
+
+class Request:
+    """What a step asks for. Errors: ValueError."""
+
+    def __init__(
+        self, options: Mapping[str, str], argv: Sequence[str], environ: Mapping[str, str], nodes: Sequence[Node]
+    ) -> None:
+        for name in filter(_UNSUPPORTED.fullmatch, options):
+            raise ValueError(f"--{name} is not supported")
+        if not argv:
+            raise ValueError("no command given")
+        self.options, self.argv = options, list(argv)
+        self._environ, self._nodes = environ, nodes
+        #: The numbers of the job's nodes that it must use, and that it may use.
+        self.required, self.allowed = self._places()
+        self.tasks_per_node = self._number("ntasks-per-node") or self._number("tasks-per-node")
+        self.node_count, self.tasks = self._size()
+        self.cpus_per_task = self._number("cpus-per-task", "SLURM_CPUS_PER_TASK") or 1
+        self.gpus_per_task = _gpus(options.get("gpus-per-task", environ.get("SLURM_GPUS_PER_TASK", "")))
+        self.gpus_per_node = self._gpus_per_node()
+        self.is_cyclic = options.get("distribution", environ.get("SLURM_DISTRIBUTION", "")).startswith("cyclic")
+        self.kills_on_bad_exit = options.get("kill-on-bad-exit", environ.get("SLURM_KILL_BAD_EXIT", "0")) != "0"
+        program = argv[0].rpartition("/")[2]
+        self.is_for_mpirun = "external-launcher" in options or program in _MPI_DAEMONS
+        self.overlaps = bool(
+            self.is_for_mpirun
+            or options.keys() & {"overlap", "overcommit", "oversubscribe"}
+            or environ.keys() & {"SLURM_STEP_ID", "SLURM_OVERLAP"}
+        )
+        is_launcher = self.is_for_mpirun or program.startswith(_MPI_LAUNCHERS)
+        self.serves_pmi = self.tasks > 1 and not is_launcher and self._wants_mpi()
+
+    def exports(self) -> dict[str, str]:
+        """Returns the variables that --export sets."""
+        entries = (entry.partition("=") for entry in self.options.get("export", "").split(","))
+        return {name: value for name, equals, value in entries if name and equals}
+
+    def _number(self, option: str, variable: str = "") -> int:
+        """Returns 0 if neither is set."""
+        text = self.options.get(option, self._environ.get(variable) or None)
+        return 0 if text is None else _count(text, f"--{option}" if option in self.options else variable)
+
+    def _places(self) -> tuple[list[int], list[int]]:
+        if len(self._nodes) == 1:  # it stands in for all that the script may ask for
+            return [], [0]
+        required: list[int] = []
+        for name in parse_hosts(self.options.get("nodelist", "")):
+            found = [number for number, node in enumerate(self._nodes) if node.is_called(name)]
+            if not found:
+                known = ",".join(node.name for node in self._nodes)
+                raise ValueError(f"--nodelist: {name} is not a node of this job, which has {known}")
+            required += [number for number in found if number not in required][:1]
+        first = self.options.get("relative", "0")
+        if not first.isdecimal():
+            raise ValueError(f"--relative takes the number of a node, not {first!r}")
+        excluded = parse_hosts(self.options.get("exclude", ""))
+        return required, [
+            number
+            for number, node in enumerate(self._nodes)
+            if number in required or (number >= int(first) and not any(map(node.is_called, excluded)))
+        ]
+
+    def _size(self) -> tuple[int, int]:
+        """Returns the numbers of nodes and of tasks."""
+        tasks, per_node = self._number("ntasks"), self.tasks_per_node
+        # Within a step, the variables describe that step.
+        usual_nodes = min(self._number("", "SLURM_NNODES") or len(self._nodes), len(self._nodes))
+        usual_tasks = self._number("", "SLURM_NTASKS") or total_of(self._environ.get("SLURM_TASKS_PER_NODE", "")) or 1
+        least, most = 1, len(self.required) or (-(-tasks // per_node) if tasks and per_node else usual_nodes)
+        if "nodes" in self.options:
+            counts = [_count(part, "--nodes") for part in self.options["nodes"].split("-", 1)]
+            least, most = min(counts), max(counts)
+        if least > len(self.allowed) and len(self._nodes) > 1:
+            raise ValueError(f"the step asks for {least} nodes, but the job has {len(self.allowed)} for it")
+        nodes = min(most, len(self.allowed))
+        tasks = tasks or per_node * nodes or -(-usual_tasks * nodes // usual_nodes)
+        return min(nodes, tasks), tasks
+
+    def _gpus_per_node(self) -> int:
+        if gres := re.search(r"gpu(?::[^,]*)?:([0-9]+)(,|$)", self.options.get("gres", "")):
+            return int(gres[1])
+        in_all = _gpus(self.options.get("gpus", ""))
+        return _gpus(self.options.get("gpus-per-node", "")) or -(-in_all // self.node_count)
+
+    def _wants_mpi(self) -> bool:
+        kind = self.options.get("mpi", self._environ.get("SLURM_MPI_TYPE", "pmi2"))
+        if kind not in ("none", "pmi2"):  # Slurm's plugin of that name serves PMI-1 too
+            raise ValueError(f"--mpi={kind} is not supported: leave it out for MPICH, and start Open MPI with mpirun")
+        return kind != "none"
+
+
+def _count(text: str, name: str) -> int:
+    if not re.fullmatch(r"0*[1-9][0-9]{0,4}", text):
+        raise ValueError(f"{name} takes a whole number from 1 to 99999, not {text!r}")
+    return int(text)
+
+
+def _gpus(text: str) -> int:
+    """Returns the number in `2` or `a100:2`."""
+    number = text.rpartition(":")[2] or "0"
+    if not number.isdecimal():
+        raise ValueError("a step takes a whole number of GPUs")
+    return int(number)

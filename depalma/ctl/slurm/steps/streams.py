@@ -1,0 +1,98 @@
+"""Where the tasks of a step read and write. srun opens all files, so hosts need no common directory."""
+
+from __future__ import annotations
+
+import os
+import select
+import subprocess
+from collections.abc import Mapping, Sequence
+
+from depalma.ctl.slurm.steps.allocation import Share
+from depalma.ctl.slurm.steps.channel import Kind
+from depalma.ctl.slurm.steps.nodes import Node
+
+_MAX_LINE_BYTES = 64 * 1024
+#: job.sh knows the patterns, for the files of the script itself.
+_EXPAND = r"""
+. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"
+while read -r SLURM_PROCID SLURM_NODEID DEPALMA_HOST; do
+    for _d_pattern; do file_name . "$_d_pattern"; printf '%s\0' "$_d_name"; done
+done
+"""
+_OWN_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
+
+
+class Streams:
+    """The descriptors of each task, and the lines that it has begun. Errors: OSError."""
+
+    def __init__(
+        self, options: Mapping[str, str], environ: Mapping[str, str], shares: Sequence[Share], nodes: Sequence[Node]
+    ) -> None:
+        self._has_labels = "label" in options
+        self._is_unbuffered = "unbuffered" in options and not self._has_labels
+        #: Whether tasks on srun's own node can write to the descriptors themselves.
+        self.are_direct = len(shares) == 1 and not self._has_labels
+        self.descriptors: dict[tuple[int, Kind], int] = {}
+        self.nothing = os.open(os.devnull, os.O_RDONLY)  #: the input of tasks that have none
+        self._begun: dict[tuple[int, Kind], bytes] = {}
+        self._files = dict(_OWN_STREAMS)
+        self._appends = options.get("open-mode", environ.get("SLURM_OPEN_MODE", "")).lower().startswith("a")
+        patterns = [options.get("input", ""), options.get("output", ""), options.get("error", "")]
+        patterns[2] = patterns[2] or patterns[1]
+        patterns = ["" if pattern == "all" else pattern for pattern in patterns]
+        for rank, (source, output, error) in _file_names(patterns, environ, shares, nodes).items():
+            usual_input = self.nothing if rank else 0
+            self.descriptors[rank, Kind.STDIN] = os.open(source, os.O_RDONLY) if source else usual_input
+            self.descriptors[rank, Kind.STDOUT] = self._open(output or "/dev/stdout")
+            self.descriptors[rank, Kind.STDERR] = self._open(error or "/dev/stderr")
+
+    def write(self, rank: int, kind: Kind, data: bytes) -> None:
+        """Writes whole lines, so that those of different tasks do not mix. Blocks while the reader is slow."""
+        data = self._begun.pop((rank, kind), b"") + data
+        end = data.rfind(b"\n") + 1
+        if not self._has_labels:  # progress bars end their lines like this
+            end = max(end, data.rfind(b"\r") + 1)
+        if self._is_unbuffered or self.are_direct or len(data) - end > _MAX_LINE_BYTES:
+            end = len(data)
+        self._begun[rank, kind] = data[end:]
+        self._write(rank, kind, data[:end])
+
+    def finish(self, rank: int) -> None:
+        """Writes what a task has left without the end of a line."""
+        for kind in (Kind.STDOUT, Kind.STDERR):
+            self._write(rank, kind, self._begun.pop((rank, kind), b""))
+
+    def _write(self, rank: int, kind: Kind, data: bytes) -> None:
+        if data and self._has_labels:
+            label = b"%d: " % rank
+            data = label + data.removesuffix(b"\n").replace(b"\n", b"\n" + label) + b"\n"
+        descriptor = self.descriptors[rank, kind]
+        while data:
+            try:
+                data = data[os.write(descriptor, data) :]
+            except BlockingIOError:  # another process has made our stream non-blocking
+                select.select([], [descriptor], [])
+
+    def _open(self, name: str) -> int:
+        if name not in self._files:
+            os.makedirs(os.path.dirname(name), exist_ok=True)
+            flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if self._appends else os.O_TRUNC)
+            self._files[name] = os.open(name, flags, 0o666)
+        return self._files[name]
+
+
+def _file_names(
+    patterns: Sequence[str], environ: Mapping[str, str], shares: Sequence[Share], nodes: Sequence[Node]
+) -> dict[int, Sequence[str]]:
+    """Returns what the patterns mean for each rank; an empty one stays empty."""
+    lines = {
+        rank: f"{rank} {position} {nodes[share.node].host}\n"
+        for position, share in enumerate(shares)
+        for rank in share.ranks
+    }
+    if not any(patterns):
+        return dict.fromkeys(lines, patterns)
+    command = ["/bin/sh", "-c", _EXPAND, "srun", *patterns]
+    printed = subprocess.check_output(command, input="".join(lines.values()).encode(), env=environ)
+    names = iter(os.fsdecode(printed).split("\0"))
+    return {rank: [next(names) for _ in patterns] for rank in lines}

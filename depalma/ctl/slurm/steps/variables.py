@@ -1,0 +1,82 @@
+"""The variables that the tasks of a step get. [pure]"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from depalma.ctl.slurm.steps.allocation import Share
+from depalma.ctl.slurm.steps.layout import counts_text
+from depalma.ctl.slurm.steps.nodes import Node
+from depalma.ctl.slurm.steps.request import Request
+
+_KEPT = "_d_kept_"  # see on_host/job.sh
+#: Without a PMIx server, Open MPI 5 makes each task a world of its own, and succeeds. A PMIx plugin that does not
+#: exist makes MPI_Init fail instead, with a message that quotes this name.
+_NO_PMIX = "srun-has-no-PMIx--start-this-program-with-mpirun"
+
+
+def inherited(environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns srun's variables, with those of the job that a tool has removed, and without an outer step's PMI."""
+    kept = {f"SLURM_{name.removeprefix(_KEPT)}": value for name, value in environ.items() if name.startswith(_KEPT)}
+    found = {**environ, **{name: value for name, value in kept.items() if value and not environ.get(name)}}
+    if found.get("PMIX_SECURITY_MODE") == _NO_PMIX:
+        for name in ("PMIX_SECURITY_MODE", "PMI_FD", "PMI_RANK", "PMI_SIZE"):
+            found.pop(name, None)
+    return found
+
+
+def of_job(nodes: Sequence[Node], own: int) -> dict[str, str]:
+    """Returns those that a job with several nodes has on one of them."""
+    node = nodes[own]
+    names = ",".join(each.name for each in nodes)
+    found = dict.fromkeys(("SLURM_NODELIST", "SLURM_JOB_NODELIST", f"{_KEPT}JOB_NODELIST"), names)
+    if node.name != node.machine:
+        # torchrun goes by the machine's name, and would never find that it is the one to host the rendezvous.
+        # All connect to the script's endpoint, so the servers on the other nodes stay unused.
+        is_first_on_machine = all(other.address != node.address for other in nodes[:own])
+        found["PET_RDZV_CONF"] = "is_host=1" if is_first_on_machine else ""
+    return found | {"SLURMD_NODENAME": node.name, "_d_address": node.address}
+
+
+def of_step(request: Request, step_id: int, shares: Sequence[Share], nodes: Sequence[Node], own: int) -> dict[str, str]:
+    """Returns those that all tasks share."""
+    tasks_per_node = counts_text([len(share.ranks) for share in shares])
+    found = {
+        **dict.fromkeys(("SLURM_STEP_ID", "SLURM_STEPID"), str(step_id)),
+        **dict.fromkeys(("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_STEP_NUM_TASKS"), str(request.tasks)),
+        **dict.fromkeys(("SLURM_NNODES", "SLURM_STEP_NUM_NODES"), str(len(shares))),
+        "SLURM_STEP_TASKS_PER_NODE": tasks_per_node,
+        "SLURM_STEP_NODELIST": ",".join(nodes[share.node].name for share in shares),
+        "SLURM_LAUNCH_NODE_IPADDR": nodes[own].address,
+        "DEPALMA_STEP": "1",  # the agent finds the steps by it, for signals
+    }
+    if len(shares) == len(nodes) > 1:  # mpirun within a step needs it to match SLURM_NODELIST
+        found["SLURM_TASKS_PER_NODE"] = tasks_per_node
+    if "cpus-per-task" in request.options:
+        found["SLURM_CPUS_PER_TASK"] = str(request.cpus_per_task)
+    if request.tasks_per_node:
+        found["SLURM_NTASKS_PER_NODE"] = str(request.tasks_per_node)
+    if request.serves_pmi:
+        found |= {"PMI_SIZE": str(request.tasks), "PMIX_SECURITY_MODE": _NO_PMIX}
+    return found
+
+
+def of_node(node: Node, position: int, share: Share) -> dict[str, str]:
+    """Returns those of the tasks on the step's node number `position`."""
+    return {"SLURMD_NODENAME": node.name, "SLURM_NODEID": str(position), "SLURM_GTIDS": ",".join(map(str, share.ranks))}
+
+
+def of_gpus(positions: Sequence[int], environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns those that limit a task to some of the GPUs that the job has on its host."""
+    if not positions:
+        return {}
+
+    def picked(listed: str) -> str:
+        return ",".join(entry for position, entry in enumerate(listed.split(",")) if position in positions)
+
+    found = {"SLURM_STEP_GPUS": picked(environ["DEPALMA_GPUS"])}
+    if rocm_devices := environ.get("_d_rocm_devices"):  # HIP counts among those that ROCm's runtime lets through
+        numbers = ",".join(map(str, range(len(positions))))
+        found |= dict.fromkeys(("CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"), numbers)
+        return found | {"ROCR_VISIBLE_DEVICES": picked(rocm_devices)}
+    return found | {"CUDA_VISIBLE_DEVICES": picked(environ.get("_d_cuda_devices") or environ["DEPALMA_GPUS"])}
