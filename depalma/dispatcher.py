@@ -379,6 +379,8 @@ class _Round:
             index = job.first + cursor.position
             refs.append((job.id, index, job.last_attempt(index) + 1))
             chosen.append(candidate)
+            if request.one_per_host:
+                choices, near = _without(choices, candidate), _without(near, candidate)
             self.pool.give(candidate, request, refs[-1])
             cursor.position = next(cursor.positions, -1)
         self.pool.gangs.append((refs, chosen))
@@ -566,3 +568,10 @@ class _Round:
         held += [(ref[0], 1) for ref in candidate.placed() if means.get(ref[0], AHEAD_S + 1) > AHEAD_S]
         long_slots = sum(count * jobs[job].request.most_slots for job, count in held)
         return max(0, candidate.slots - long_slots + self.pool.lent.get(candidate.host.name, 0))
+
+
+def _without(choices: list[Choice], candidate: HostCandidate) -> list[Choice]:
+    """Returns a new heap, since the host of one gang's member stays open to the next gang."""
+    others = [entry for entry in choices if entry[5] is not candidate]
+    heapify(others)
+    return others

@@ -55,6 +55,7 @@ from depalma.agent.monitor.messages import ProcessExit
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
 from depalma.agent.progress.tracker import PROGRESS_TREES, ProgressTracker
 from depalma.agent.projects.environments import ProjectEnvironments
+from depalma.agent.rendezvous import Rendezvous
 from depalma.agent.runner import Runner
 from depalma.agent.sandboxes.account_risks import keys_in_reach
 from depalma.agent.sandboxes.layout import Sandboxes
@@ -71,10 +72,12 @@ from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
     AskCurves,
     AskLeases,
+    AskMember,
     CheckpointAnswer,
     MastersChanged,
     Question,
     Refused,
+    RendezvousStep,
     Started,
     ToAgent,
     ToEnvironments,
@@ -82,6 +85,7 @@ from depalma.model.protocol import (
     ToStream,
     Welcome,
 )
+from depalma.model.rendezvous import RENDEZVOUS_NEED
 from depalma.monitor import boottime
 from depalma.security.trust import Trust
 
@@ -270,6 +274,7 @@ class Agent:
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
         self._committer = Committer(core, runner, self._staging, self._blobs, session.send)
+        self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
         self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
 
@@ -553,6 +558,8 @@ class Agent:
     def _prepare(self, action: ev.Prepare) -> None:
         if action.need.startswith(ENVIRONMENT_NEED):
             self._spawn(self._environments.prepare(action.need))
+        elif action.need.startswith(RENDEZVOUS_NEED):
+            self._spawn(self._rendezvous.prepare(action.need))
         elif action.need.startswith(AttemptInputs.NEEDS):
             self._spawn(self._inputs.prepare(action.need))
         else:
@@ -678,6 +685,8 @@ class Agent:
             self._streams.take(url, frame)
         elif isinstance(frame, ToEnvironments):
             self._spawn(self._environments.take(frame))
+        elif isinstance(frame, RendezvousStep | AskMember):
+            self._rendezvous.take(frame)
         elif isinstance(frame, CheckpointAnswer):
             self._committer.take_answer(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these

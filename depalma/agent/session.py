@@ -107,6 +107,7 @@ class LeaderSession:
         self.allowed.set()
         self._core = core
         self.facts = facts
+        self.address = ""  #: from which this host has last reached a leader
         self._host = host
         self._deliver = deliver
         self._on_frame = on_frame
@@ -213,7 +214,9 @@ class LeaderSession:
         sent_s = boottime()
         tasks: list[asyncio.Task[Any]] = []
         try:
-            hello = self._core.hello(self._host, _facts_here(self.facts, socket))
+            self.address = str((socket.get_extra_info("sockname") or ("",))[0])  # that of a laptop changes
+            facts = msgspec.structs.replace(self.facts, address=self.facts.address or self.address)
+            hello = self._core.hello(self._host, facts)
             await socket.send_bytes(
                 encode(msgspec.structs.replace(hello, health=self.health(), over=self._incarnations.over))
             )
@@ -330,11 +333,3 @@ class LeaderSession:
             Heartbeat(self._heartbeat, now, self._load(), self._core.free_slots, self._core.stopping, self.health())
         )
         return self._heartbeat
-
-
-def _facts_here(facts: HostFacts, socket: Socket) -> HostFacts:
-    """Returns the facts with the address of this connection: that of a laptop changes."""
-    if facts.address:
-        return facts
-    own = socket.get_extra_info("sockname") or ("",)
-    return msgspec.structs.replace(facts, address=str(own[0]))

@@ -61,6 +61,8 @@ def submit_like(job: int, options: Mapping[str, Any]) -> ApiCall[int]:
         raise TypeError("a copy keeps the project of its job; for another project, submit a new job")
     spec = yield from calls.stored(prepared)
     changes = {name: getattr(spec, name) for name in _fields(options) if name in JobSpec.__struct_fields__}
+    if spec.hosts:
+        changes |= {"gang": spec.gang, "count": spec.count}
     answer = yield Request("POST", f"/v1/jobs/{job}/like", msgspec.msgpack.encode({"changes": changes}), MSGPACK)
     log_warnings(answer.json())
     return int(answer.json()["id"])

@@ -32,6 +32,8 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
             raise bad_option("max_tasks_per_child", most, "a whole number from 1 on")
         given["isolate"] = True
     values = specs.function_fields(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
+    if "hosts" in values:
+        raise ValueError("hosts: given for an executor; use client.map(function, [item], hosts=N), with N results")
     if "cwd" in values:
         given["cwd"] = values["cwd"]  # The program may change its directory before the first call.
     request_of(**specs.take_project_options(values))

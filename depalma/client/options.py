@@ -75,6 +75,9 @@ class JobOptions(TypedDict, total=False):
     """Rules as for `labels`. Hosts that meet more of them come first. Default: none."""
     pack: bool
     """Whether to fill one host after the other, instead of spreading the tasks. Default: False."""
+    hosts: int
+    """Run the command, or each item of a map, on this many hosts at once, with one task on each. The tasks get each
+    other's addresses, and the variables of `torch.distributed`. Default: one task."""
     gang: int | str
     """This many tasks start together, or none of them does. `"all"` means the whole job. Default: each task starts
     alone."""

@@ -10,7 +10,7 @@ from datetime import datetime
 from enum import Enum
 from functools import lru_cache
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, TypeVar
 
 from msgspec import Struct
 
@@ -23,15 +23,17 @@ from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
 from depalma.model import MAX_TASKS, Dependency, JobSpec
 from depalma.model.arrays import Array as Array
-from depalma.model.arrays import parse_array
+from depalma.model.arrays import on_hosts, parse_array
 from depalma.model.function_names import name_of
 from depalma.model.jobs import DataVersion
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
+from depalma.model.rendezvous import MAX_HOSTS
 from depalma.model.signals import parse_signal_option
 from depalma.shipping import log_levels
 from depalma.shipping.pickling import Packed
 
+T = TypeVar("T")
 #: What replaces `{}` in the command of one task.
 CommandArgument = str | float | os.PathLike[str]
 _AFTER = re.compile(r"^([1-9][0-9]{0,17})(?::(ok|fail|any))?$")
@@ -97,6 +99,8 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
             values[name] = dict(values[name])
     if "alternatives" in values:
         values["alternatives"] = alternatives_of(values["alternatives"], size_bytes)
+    if "hosts" in values and (type(values["hosts"]) is not int or not 1 <= values["hosts"] <= MAX_HOSTS):
+        raise bad_option("hosts", values["hosts"], f"a number of hosts, 1 to {MAX_HOSTS}")
     if isinstance(values.get("gang"), str):
         if values["gang"] != "all":
             raise ValueError(f"gang: {values['gang']!r} given; allowed: a number of tasks, or 'all'")
@@ -324,7 +328,7 @@ def command_job(
     project = take_project_options(values)
     values.update(argv=tuple(_path_text("argv", part) for part in argv), cwd=_path_text("cwd", cwd))
     if arguments is not None:
-        items = _encoded("arguments", arguments)
+        items = _for_each_host(_encoded("arguments", arguments), values)
         return PreparedJob(
             JobSpec(kind="command", count=len(items), **values),
             arguments=items,
@@ -332,11 +336,16 @@ def command_job(
             stdin=stdin,
             project_options=project,
         )
-    chosen = array(indices)
+    chosen = on_hosts(array(indices), values.get("hosts", 0))
     if chosen.max_running:
         values["max_running"] = chosen.max_running
     spec = JobSpec(kind="command", count=chosen.tasks, first_index=chosen.first, indices=chosen.indices, **values)
     return PreparedJob(spec, inputs=inputs, stdin=stdin, project_options=project)
+
+
+def _for_each_host(items: list[T], values: Mapping[str, Any]) -> list[T]:
+    """Returns the arguments of all tasks: in a job over several hosts, the members of a gang get the same one."""
+    return [item for item in items for _ in range(values["hosts"])] if "hosts" in values else items
 
 
 def packed_items(kind: str, items: Iterable[Any]) -> list[bytes]:
@@ -390,6 +399,7 @@ def function_job(
     # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     pickled = b"" if by_reference else functions.dumps(function)
     arguments = [functions.pack_call(None, args, kwargs, pickled) for args, kwargs in calls]
+    arguments = _for_each_host(arguments, values)
     values.update(count=len(arguments), open=is_open)
     if by_reference:
         # Calls that are added to an open job may carry pickled functions whatever the first one was.

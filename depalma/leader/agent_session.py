@@ -14,7 +14,7 @@ from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import TaskSample
-from depalma.model.protocol import Answer, Refused, ReportsCommitted, ToAgent
+from depalma.model.protocol import Answer, Refused, RendezvousOffer, ReportsCommitted, ToAgent
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +46,7 @@ class AgentSession:
         self.load = Load()
         self.samples: tuple[TaskSample, ...] = ()  #: the agent's latest
         self.free_slots = facts.slots
+        self.offers: dict[AttemptRef, RendezvousOffer] = {}  #: those that have not been answered
         self.sent_jobs: dict[int, int] = {}  #: by job, the revision of the template that this connection has had
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree

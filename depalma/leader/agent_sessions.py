@@ -24,6 +24,7 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.environments import EnvironmentService
 from depalma.leader.exec_sessions import ExecSessions
 from depalma.leader.failure_review import FailureReview
+from depalma.leader.gang_members import GangMembers
 from depalma.leader.host_health import HostHealth
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
@@ -105,6 +106,7 @@ class AgentSessions:
         self.suspensions = Suspensions(context, self.orders, self.by_host)
         self.exec_sessions = ExecSessions(self.by_host)
         self.review = FailureReview(context, self.orders, self.by_host)
+        self._gang_members = GangMembers(context, self.orders, self.by_host)
         self.health = HostHealth(context, self.review, self.by_host, self._capacity_changed)
         self.environments = EnvironmentService(
             context, self.by_host, self.orders.data_locations, self._spawn, self._propose
@@ -353,7 +355,7 @@ class AgentSessions:
         # Tasks start in the order of their creation, so a report cannot overtake the `Started` that came before it.
         match frame:
             case Reports():
-                self._spawn(self._record(session, frame))
+                self._spawn(self._record(session, self._without_consequences(session, frame)))
             case Heartbeat():
                 self._heartbeat(session, frame)
             case Started():
@@ -363,6 +365,8 @@ class AgentSessions:
                 self._spawn(self._extend_leases(session, frame))
             case CheckpointStored():
                 self._spawn(commit_checkpoint(self._context, session, frame))
+            case protocol.RendezvousOffer():
+                self._spawn(self._gang_members.take_offer(session, frame))
             case CodeAcknowledged():
                 self._code_acknowledged(session, frame)
             case CodeProblem():
@@ -374,7 +378,7 @@ class AgentSessions:
                 replace_samples(self._context.state, session, frame.tasks)
             case Processes() | CurvesAnswer() | LoadHistoryAnswer() | Installed() | Output():
                 session.answered(frame)
-            case protocol.PackageFiles() | protocol.Reach():
+            case protocol.PackageFiles() | protocol.Reach() | protocol.MemberState():
                 session.answered(frame)
             case protocol.EnvironmentList() | protocol.InstallationFailed():
                 self.environments.take(session, frame)
@@ -384,6 +388,23 @@ class AgentSessions:
                 log.warning("host %s sent a second hello; closing", session.host)
                 session.close()
 
+    def _without_consequences(self, session: AgentSession, frame: Reports) -> Reports:
+        """Takes out the failures of gang members that have to wait for their cause, and records each after that."""
+        if _all_succeeded(frame.reports):
+            return frame
+        others = []
+        for report in frame.reports:
+            if self._gang_members.may_be_consequence(report):
+                self._spawn(self._record_after_cause(session, report))
+            else:
+                others.append(report)
+        return Reports(tuple(others))
+
+    async def _record_after_cause(self, session: AgentSession, report: Report) -> None:
+        await self._gang_members.await_cause(session, report)
+        if self.by_host.get(session.host) is session:  # or its next connection brings the report again
+            await self._record(session, Reports((report,)))
+
     async def _record(self, session: AgentSession, frame: Reports) -> None:
         context, reports = self._context, frame.reports
         if has_failures := not _all_succeeded(reports):
@@ -392,7 +413,7 @@ class AgentSessions:
         live = host.attempts if host is not None else {}  # rates of a finished job would never be dropped
         fresh = [each for each in reports if (each.job, each.task, each.attempt) in live]
         context.rates.note_reports(fresh)
-        if not has_failures:
+        if reports and not has_failures:
             self.review.note_successes(session.host, fresh)
         elif any(report.outcome == "returned" for report in frame.reports):
             session.no_ahead_until = context.clock() + NO_AHEAD_S

@@ -26,7 +26,7 @@ from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.gangs import gang_of
+from depalma.state.queue.gangs import checkpoint_owner, gang_of
 from depalma.state.steps import at_once
 
 log = logging.getLogger(__name__)
@@ -265,7 +265,7 @@ def warns_gangs(job: Job) -> bool:
 
 def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
-    checkpoint = job.resumption.digest_for(ref[1]) if job.resumption else ""
+    checkpoint = job.resumption.digest_for(checkpoint_owner(job, ref[1])) if job.resumption else ""
     cards = state.hosts[attempt.host].cards_of(attempt.gpus) if attempt.gpus else ()
     return Assignment(
         *ref,

@@ -26,6 +26,17 @@ class Array(NamedTuple):
     indices: tuple[int, ...] = ()
 
 
+def on_hosts(array: Array, hosts: int) -> Array:
+    """Returns the tasks of an array of which each index runs on so many hosts. Errors: ValueError."""
+    if not hosts or array == Array():
+        return Array(tasks=hosts) if hosts else array
+    if array.tasks * hosts > MAX_LISTED_INDICES:
+        raise ValueError(f"{array.tasks} indices on {hosts} hosts each are more than {MAX_LISTED_INDICES} tasks")
+    given = array.indices or range(array.first, array.first + array.tasks)
+    indices = tuple(index for index in given for _ in range(hosts))
+    return Array(tasks=len(indices), max_running=array.max_running * hosts, indices=indices)
+
+
 def indices_of(spec: JobSpec) -> Sequence[int]:
     """Returns the index of each task that a job is submitted with."""
     return spec.indices or range(spec.first_index, spec.first_index + spec.count)

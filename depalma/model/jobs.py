@@ -183,7 +183,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     durable: bool = True  #: False: large results stay on their hosts, and are computed again if they are lost
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
     indices: tuple[int, ...] = ()
-    hosts: int = 0  #: equal to `gang` if each member is to have another host, and the addresses of the rest
+    hosts: int = 0  #: makes gangs of so many, with each member on another host; `count` counts all members
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
     data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
     ports: tuple[str, ...] = ()  #: names; each attempt gets a free TCP port of its host for each (model/ports.py)
@@ -194,6 +194,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
             force_setattr(self, "gpus", normal(self.gpus))
+        if self.hosts and not self.gang:
+            force_setattr(self, "gang", self.hosts)
 
 
 FIELDS_OF_0_4 = JobSpec.__struct_fields__[JobSpec.__struct_fields__.index("survive_s") :]
@@ -310,8 +312,8 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     gpu: GpuUse | None = None  #: since 0.4
 
 
-#: `error_code` of a task: which of its limits ended it, or what of its files could not be had.
+#: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.
 ERROR_CODES = (
     "memory_limit", "cpu_time_limit", "process_limit", "output_limit", "scratch_limit", "time_limit",
-    "bad_inputs", "bad_outputs", "gpu_memory_limit", "gpu_idle",
+    "bad_inputs", "bad_outputs", "unreachable", "gpu_memory_limit", "gpu_idle",
 )  # fmt: skip

@@ -23,6 +23,7 @@ from depalma.model.jobs import Alternative
 from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import AttemptCurves, TaskSample
+from depalma.model.rendezvous import Offer, Roster, Step
 
 PROTOCOL_VERSION = 1
 MAX_FRAME_BYTES = 16 * 1024 * 1024
@@ -172,6 +173,22 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
     checkpoint: Checkpoint
 
 
+class RendezvousOffer(Frame, frozen=True, tag="rendezvous_offer"):
+    """A member of a job over several hosts is ready to start. Sent again until it has started or ended."""
+
+    attempt: AttemptRef
+    fence: int
+    offer: Offer
+
+
+class MemberState(Frame, frozen=True, tag="member"):
+    """Answers AskMember."""
+
+    request: int
+    roster: Roster | None
+    is_leaving: bool  #: it is being ended, or was, for a reason outside its program
+
+
 class EnvironmentList(Frame, frozen=True, tag="environments"):
     """The keys of all projects' environments here. Sent after each change and each welcome, to leaders since 0.4."""
 
@@ -275,6 +292,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     source_results: bytes = b""  #: the results of its sources, for the worker (shipping/source_results.py)
     cards: tuple[Card, ...] = ()  #: what `gpus` stand for; empty = the host has only a number of GPUs
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
+    roster: Roster | None = None  #: of a job over several hosts; the agent adds it when the members have met
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):
@@ -328,6 +346,21 @@ class CheckpointAnswer(Frame, frozen=True, tag="checkpoint_answer"):
     taken_ns: int
     problem: str = ""
     upload_again: bool = False  #: the masters have deleted the archive meanwhile, since nothing referred to it
+
+
+class RendezvousStep(Frame, frozen=True, tag="rendezvous_step"):
+    """Answers the offers of all members."""
+
+    attempt: AttemptRef
+    fence: int
+    step: Step
+
+
+class AskMember(Frame, frozen=True, tag="ask_member"):
+    """How a member of a job over several hosts fares."""
+
+    request: int
+    attempt: AttemptRef
 
 
 class SendSignal(Frame, frozen=True, tag="signal"):
@@ -503,7 +536,7 @@ class StreamClosed(Frame, frozen=True, tag="stream_closed"):
 
 
 #: What answers a question, and what is one.
-Answer = Processes | CurvesAnswer | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
+Answer = Processes | MemberState | CurvesAnswer | PackageFiles | Reach | LoadHistoryAnswer | Installed | Output
 Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput
 ToEnvironments = InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach
 ToStream = ConnectStream | StreamClosed
@@ -518,6 +551,7 @@ FromAgent = (
     | CodeAcknowledged
     | CodeProblem
     | CheckpointStored
+    | RendezvousOffer
     | OwnerReport
     | Samples
     | EnvironmentList
@@ -526,6 +560,7 @@ FromAgent = (
     | FromExecSession
 )
 ToAgent = (
+    RendezvousStep | AskMember |
     ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
     CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question | ToExecSession )  # fmt: skip

@@ -61,6 +61,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     retries: int
     max_running: int
     gang: int
+    hosts: int = 0
     first_index: int
     ports: tuple[str, ...] = ()
     # The rest is only for those who may read the job's output.

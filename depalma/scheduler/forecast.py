@@ -138,6 +138,9 @@ class Forecaster:
             return inf
         fitting = self._fitting(job)
         at = max([at, *(level(timeline, self._now) for timeline in self._timelines(job, fitting))])
+        if job.spec.hosts:
+            rooms_at = sorted(self._room_on(job, candidate) for candidate in fitting)
+            return max(at, rooms_at[job.spec.hosts - 1]) if len(rooms_at) >= job.spec.hosts else inf
         if job.request.gang:
             return at
         room_at = inf

@@ -32,6 +32,8 @@ _NAMED = 8
 
 def room_at(request: ResourceRequest, candidate: HostCandidate, now: float, most: int) -> int:
     """Returns how many tasks with the request may be put there in this round, up to `most`."""
+    if request.one_per_host:
+        most = min(most, 1)
     if candidate.reserved is None:
         return min(most, tasks_beside(request, candidate.host, candidate.limit, candidate.used, candidate.taken))
     used, taken, gpus, count = candidate.used, candidate.taken, candidate.gpus, 0

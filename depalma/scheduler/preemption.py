@@ -270,13 +270,16 @@ def _make_room_for_all(
     the alternatives of the job class, each with the hosts that it fits."""
     before = [freed.save() for _, freed in fitting] if job_class.request.gang else []
     found: list[Preemption] = []
+    open_to = fitting
     for _ in range(job_class.request.gang or 1):
-        made = _make_room(fitting, job_class, reason)
+        made = _make_room(open_to, job_class, reason)
         if made is None and job_class.request.gang:
             for (_, freed), saved in zip(fitting, before, strict=True):
                 freed.restore(saved)
             return []
         found += [made] if made is not None and made.refs else []
+        if made is not None and job_class.request.one_per_host:
+            open_to = [(request, freed) for request, freed in open_to if freed.host.name != made.host]
     return found
 
 

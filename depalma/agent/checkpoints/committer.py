@@ -43,6 +43,7 @@ class _Commits:
 
     def __init__(self) -> None:
         self.one_at_a_time = asyncio.Lock()
+        self.was_warned = False  #: that its files are not kept
         self.is_timed = False  #: the loop for its job's interval runs
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
 
@@ -69,6 +70,9 @@ class Committer:
         """Commits the directory of a running attempt. Returns the problem; empty if the commit is durable."""
         try:
             attempt = self._attempt(ref)
+            if not attempt.keeps_checkpoints:
+                await self._warn_of_unkept_files(attempt)
+                return ""
             # The task's own time, so that a repeat is recognised; but a wrong one must not make later commits look old.
             await self._commit(attempt, self._live_directory(attempt), min(asked_ns, _now_ns()))
         except CheckpointFailed as error:
@@ -86,6 +90,12 @@ class Committer:
         except CheckpointFailed as error:
             return printable(str(error))
         return ""
+
+    async def _warn_of_unkept_files(self, attempt: LocalAttempt) -> None:
+        """It is no error, since in many programs all ranks save the same."""
+        if not self._of(attempt).was_warned and await self._has_news(attempt.ref, self._live_directory(attempt)):
+            self._of(attempt).was_warned = True
+            self._tell_task(attempt, "only that of rank 0 is kept, and all ranks resume from it")
 
     async def _has_news(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
         """Returns whether there are uncommitted files. A program that has finished may well have deleted all."""
@@ -105,7 +115,8 @@ class Committer:
         for ref in self._commits.keys() - self._core.attempts.keys():
             del self._commits[ref]
         for attempt in self._core.attempts.values():
-            if attempt.job.spec.checkpoint_every_s and self._runs(attempt) and not self._of(attempt).is_timed:
+            has_intervals = attempt.job.spec.checkpoint_every_s and attempt.keeps_checkpoints
+            if has_intervals and self._runs(attempt) and not self._of(attempt).is_timed:
                 self._of(attempt).is_timed = True
                 spawn(self._at_intervals(attempt))
 
@@ -182,7 +193,8 @@ class Committer:
             files = await asyncio.to_thread(directory.listing)
             if expected is not None and files != expected:
                 raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
-            if not files and not attempt.argument.gang:  # in a gang, often one member writes for all
+            all_commit = attempt.argument.gang and not attempt.job.spec.hosts  # though often one writes for all
+            if not files and not all_commit:
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
                 await asyncio.to_thread(directory.pack, files, archive)

@@ -470,12 +470,14 @@ class AgentCore:
             self._trees[int(event.need[5:])] = event.digest
         waiting = self.needs.get(event.need) or []
         self.needs[event.need] = None
-        if event.need.startswith("stage:"):
+        if event.need.startswith("stage:") or event.roster:
             del self.needs[event.need]  # no other attempt will ever need it
         elif is_digest(event.need) and is_chunked(event.need):
             del self.needs[event.need]  # later attempts have the cache check again that its file is unchanged
         for attempt in waiting:
             attempt.missing_needs -= 1
+            if event.roster:
+                attempt.argument = msgspec.structs.replace(attempt.argument, roster=event.roster)
         for attempt in waiting:
             if not attempt.missing_needs and attempt.state == "preparing":
                 self._ready(attempt)
@@ -486,7 +488,7 @@ class AgentCore:
         for attempt in self.needs.pop(event.need, None) or []:
             if attempt.state == "preparing":
                 attempt.state = "dropped"
-                outcome, code = ("failed", "bad_inputs") if event.for_good else ("returned", "")
+                outcome, code = ("failed", event.error_code) if event.for_good else ("returned", "")
                 self._report_unstarted(attempt, outcome, event.error, code)
         self._finish_event(now)
 
@@ -501,6 +503,9 @@ class AgentCore:
             text = f"the code at index {job.code_index} is that of another log ({self._trees[job.code_index][:12]})"
             self._report_unstarted(attempt, "returned", f"{text}, expected {expected[:12]}")
             self._reset_code(text)
+            return
+        if job.spec.hosts and attempt.argument.roster is None:  # last, so that no program waits for another's files
+            self._await_need(attempt.rendezvous_need, attempt)
             return
         attempt.state = "waiting"
         self.executors.waiting.append(attempt)

@@ -33,6 +33,7 @@ from depalma.model.protocol import (
     Waiting,
     Welcome,
 )
+from depalma.model.rendezvous import RENDEZVOUS_NEED, Roster
 from depalma.model.working_directory import DirectoryReport
 
 
@@ -109,10 +110,11 @@ class WorkerEnded(Event, frozen=True):
 
 class Prepared(Event, frozen=True):
     """A blob (its digest), a code tree (`tree:N`), a project's snapshot (`source:USER:DIGEST`) or the inputs of an
-    attempt (`stage:JOB.TASK.ATTEMPT`) are on this disk; `digest` is the tree's."""
+    attempt (`stage:JOB.TASK.ATTEMPT`) are on this disk; `digest` is the tree's. Or a gang has met (`roster`)."""
 
     need: str
     digest: str = ""
+    roster: Roster | None = None
 
 
 class Unprepared(Event, frozen=True):
@@ -121,6 +123,7 @@ class Unprepared(Event, frozen=True):
     need: str
     error: str
     for_good: bool = False
+    error_code: str = "bad_inputs"  #: of that failure
 
 
 class Evicted(Event, frozen=True):
@@ -371,6 +374,21 @@ class LocalAttempt:
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
         self.commits_at_exit = False  #: it has exited, and left a checkpoint
+
+    @property
+    def rank(self) -> int:
+        """Its place in its gang; 0 if it is in none."""
+        return (self.ref[1] - self.job.spec.first_index) % (len(self.argument.gang) or 1)
+
+    @property
+    def keeps_checkpoints(self) -> bool:
+        """Whether its checkpoint directory is committed. In a job over several hosts, rank 0 saves for all."""
+        return bool(self.job.spec.checkpoint) and not (self.job.spec.hosts and self.rank)
+
+    @property
+    def rendezvous_need(self) -> str:
+        """An attempt that was given back may come again with other members, but not with the same fence."""
+        return f"{RENDEZVOUS_NEED}{self.ref[0]}.{self.ref[1]}.{self.argument.fence}"
 
     @property
     def is_being_ended(self) -> bool:

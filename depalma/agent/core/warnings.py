@@ -58,7 +58,7 @@ def commits_at_exit(attempt: LocalAttempt, report: Report) -> bool:
     Any other exit may have come in the middle of saving: a wrapper exits with 143 when its program was killed.
     """
     spec = attempt.job.spec
-    if not spec.checkpoint or report.error_code:
+    if not attempt.keeps_checkpoints or report.error_code:
         return False
     if spec.checkpoint_exit_code and report.exit_code == spec.checkpoint_exit_code:
         return True
@@ -66,12 +66,12 @@ def commits_at_exit(attempt: LocalAttempt, report: Report) -> bool:
         return report.outcome == "succeeded" or report.exit_code == 0
     # Whoever fetches the checkpoint of a finished task expects its final state. Members of a gang finish at different
     # times, though, and the state of one that has finished does not go with that of one that was then evicted.
-    return report.outcome == "succeeded" and not attempt.is_being_ended and not spec.gang
+    return report.outcome == "succeeded" and not attempt.is_being_ended and (not spec.gang or spec.hosts > 0)
 
 
 def with_exit_note(attempt: LocalAttempt, report: Report) -> Report:
     """Returns the report of an attempt that was told to end; it says so if its exit code has prevented a commit."""
-    if attempt.job.spec.checkpoint and not attempt.commits_at_exit and report.exit_code:
+    if attempt.keeps_checkpoints and not attempt.commits_at_exit and report.exit_code:
         return replace(report, error=f"{report.error}; {_CLEAN_EXIT_NEEDED}")
     return report
 

@@ -20,6 +20,11 @@ PER_TASK_VARIABLES = frozenset({
 GPU_VARIABLES = frozenset(
     {"DEPALMA_GPUS", "DEPALMA_GPU_SHARE", "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"}
 )
+#: These differ only between the tasks of jobs over several hosts, each of which has a process of its own.
+RANK_VARIABLES = frozenset({
+    "RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT",
+    "DEPALMA_GANG_ADDRESSES", "DEPALMA_GANG_PORTS", "DEPALMA_GANG_INTERFACE",
+})  # fmt: skip
 
 #: See environ(7). Child processes inherit this list, and `os.putenv` changes it without `os.environ` knowing.
 _C_ENVIRON = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from types import ModuleType
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers.environment import GPU_VARIABLES, PER_TASK_VARIABLES, variables_used
+from depalma.agent.workers.environment import GPU_VARIABLES, PER_TASK_VARIABLES, RANK_VARIABLES, variables_used
 from depalma.agent.workers.forks import open_files, would_lose_threads
 from depalma.agent.workers.library_globals import is_user_module
 from depalma.agent.workers.random_state import note_numpy_generators, randomness_used
@@ -72,6 +72,8 @@ class Preloader:
             # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)
         if variables & (PER_TASK_VARIABLES | GPU_VARIABLES):
+            return False
+        if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
             return False
         if not randomness:
             return True

@@ -12,6 +12,7 @@ from typing import Any
 
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.core.worker_key import WorkerKey, is_isolated
+from depalma.agent.gang_variables import gang_variables
 from depalma.agent.gpus.variables import gpu_variables
 from depalma.agent.monitor.task_limits import TaskLimits
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
@@ -255,19 +256,6 @@ def own_variables(attempt: LocalAttempt) -> dict[str, str]:
     for name, port in attempt.ports.items():
         variables[variable_of(name)] = str(port)
     return variables
-
-
-def gang_variables(attempt: LocalAttempt) -> dict[str, str]:
-    """Returns the variables that describe its gang; none if it is in none."""
-    hosts = attempt.argument.gang
-    if not hosts:
-        return {}
-    rank = (attempt.ref[1] - attempt.job.spec.first_index) % len(hosts)
-    return {
-        "DEPALMA_GANG_RANK": str(rank),
-        "DEPALMA_GANG_SIZE": str(len(hosts)),
-        "DEPALMA_GANG_HOSTS": ",".join(hosts),
-    }
 
 
 def limits_of(spec: JobSpec) -> TaskLimits:

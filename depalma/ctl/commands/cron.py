@@ -51,7 +51,7 @@ def cron() -> None:
         "depalmactl cron add poll '*/5 * * * mon-fri' --overlap skip -- ./poll",
     ),
 )
-@spec_options(files=True, array=True)
+@spec_options(files=True, array=True, hosts=True)
 @click.option("--zone", default="UTC", show_default=True, metavar="ZONE", help="The time zone, like Europe/Berlin.")
 @click.option(
     "--catch-up",

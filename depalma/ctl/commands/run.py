@@ -36,7 +36,7 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
         "zcat words.gz | depalmactl run -i -- sort",
     ),
 )
-@spec_options()
+@spec_options(hosts=True)
 @click.option(
     "-t/-T",
     "--tty/--no-tty",
@@ -64,6 +64,8 @@ def run(ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, passes_
     if passes_stdin and not tty:
         ctx.params["stdin"] = "-"
     spec = job_spec(ctx, read_command(ctx, words))
+    if tty and spec.get("hosts", 0) > 1:
+        raise click.UsageError("a terminal is on one host: leave out --hosts, or submit the job and use `exec`")
     if tty:
         sys.exit(run_interactive(session, spec))
     job = post_job(session, spec)

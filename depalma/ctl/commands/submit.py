@@ -31,12 +31,13 @@ from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
         "depalmactl submit --project . --gpus 1 --timeout 2d -- python train.py",
         "depalmactl submit train.sh --epochs 3    # reads its #SBATCH lines",
         "depalmactl submit --array 0-99%10 --cpus 2 -- ./simulate",
+        "depalmactl submit --project . --hosts 2 --gpus 2 -- torchrun train.py",
         "depalmactl submit --like 42 --memory 8G  # job 42 again, with more memory",
         "depalmactl submit --after 42 --wait -- ./report",
         "id=$(depalmactl submit -q -- sleep 60)",
     ),
 )
-@spec_options(files=True, hold=True, array=True)
+@spec_options(files=True, hold=True, array=True, hosts=True)
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
 @click.option("--like", metavar="JOB", help="Submit this job again. Other options, or a command, change the copy.")
 @click.option("--dry-run", is_flag=True, help="Print where and when it would run, but submit nothing.")

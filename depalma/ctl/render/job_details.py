@@ -62,7 +62,7 @@ def asked_lines(job: Row) -> Lines:
         ("Time limit", _time_limit(asked.get("timeout_s"), job.get("time_left_s"))),
         ("Only on", listed(filter(None, [asked.get("on_host"), *asked.get("labels", ())]))),
         ("At once", f"at most {count(asked['max_running'], 'task')}" if asked.get("max_running") else None),
-        ("Gang", _gang(asked.get("gang", 0))),
+        ("Gang", _gang(asked.get("gang", 0), asked.get("hosts", 0))),
         ("Retries", asked.get("retries") or None),
         ("Inputs", inputs),
         ("Data", listed(f"{data['name']} (version {data['version']})" for data in asked.get("data", ()))),
@@ -91,7 +91,9 @@ def _time_limit(limit_s: float | None, left_s: float | None) -> str:
     return duration(limit_s) if left_s is None else f"{duration(limit_s)} ({duration(left_s)} left)"
 
 
-def _gang(tasks: int) -> str | None:
+def _gang(tasks: int, hosts: int) -> str | None:
+    if hosts:
+        return f"{count(hosts, 'host')} at once, one task on each"
     if not tasks:
         return None
     return f"{'all' if tasks < 0 else tasks} tasks start together"

@@ -30,7 +30,7 @@ from depalma.ctl.spec import dependency_options, long_job_options, mail_options,
 from depalma.ctl.spec.alternative_options import parse_alternatives
 from depalma.ctl.time_options import MOMENT
 from depalma.files import whole_files
-from depalma.model.arrays import Array, parse_array
+from depalma.model.arrays import Array, on_hosts, parse_array
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import parse_size_range
@@ -235,6 +235,12 @@ _GANG = click.option(
     callback=parse_gang,
     help="Start N tasks together or none of them (default: all tasks of the job).",
 )
+_HOSTS = click.option(
+    "--hosts",
+    type=Whole(1),
+    metavar="N",
+    help="Run it on N hosts at once, with one task on each. They get each other's addresses, also for torchrun.",
+)
 _MAX_RUNNING = click.option(
     "-j", "--max-running", "--jobs", type=Whole(0), metavar="N", help="Run at most N tasks at once (default: no limit)."
 )
@@ -247,7 +253,9 @@ OPTION_GROUPS = {
     ),
     "Packages and variables": ("--with", "--python", "--no-project", "--env", "--code-index"),
     "Files": ("--input", "--output", "--data", "--cwd", "--in-scratch", "--stdin", "--stdout", "--stderr"),
-    "Where it runs": ("--group", "--on-host", "--label", "--prefer", "--resource", "--or", "--gang", "--pack"),
+    "Where it runs": (
+        "--hosts", "--group", "--on-host", "--label", "--prefer", "--resource", "--or", "--gang", "--pack",
+    ),
     "When it starts": (
         "--after", "--after-each", "--file", "--at", "--hold", "--priority", "--preempt", "--limit", "--start-within",
         "--task-start-within",
@@ -264,11 +272,11 @@ OPTION_GROUPS = {
 
 
 def spec_options(
-    *, files: bool = False, hold: bool = False, array: bool = False, max_running: bool = False
+    *, files: bool = False, hold: bool = False, array: bool = False, max_running: bool = False, hosts: bool = False
 ) -> Callable[[F], F]:
     """Returns the decorator that adds the options that describe a job."""
     wanted = [*_COMMON, *dependency_options.OPTIONS, *_FILES] if files else [*_COMMON, *dependency_options.OPTIONS]
-    wanted += [_HOLD] * hold + [_ARRAY, _GANG] * array + [_MAX_RUNNING, _GANG] * max_running
+    wanted += [_HOLD] * hold + [_ARRAY, _GANG] * array + [_MAX_RUNNING, _GANG] * max_running + [_HOSTS] * hosts
 
     def decorate(function: F) -> F:
         for option in reversed(wanted):
@@ -295,6 +303,8 @@ def build_spec(
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="'--env'") from error
     array: Array | None = options.get("array")
+    if options.get("hosts"):
+        array = _on_hosts(array, options["hosts"])
     cwd = options.get("cwd")
     if cwd and options.get("in_scratch"):
         raise click.UsageError("give --cwd or --in-scratch, not both")
@@ -348,7 +358,8 @@ def build_spec(
         "limits": options.get("limits") or None,
         "preempt": options.get("preempt") or None,
         "pack": options.get("pack") or None,
-        "gang": options.get("gang"),
+        "gang": options.get("gang") or options.get("hosts"),
+        "hosts": options.get("hosts"),
         "stdout": _file(options.get("stdout"), cwd),
         "stderr": _file(options.get("stderr"), cwd),
         **long_job_options.spec_fields(options),
@@ -358,6 +369,13 @@ def build_spec(
         spec["indices"] = list(array.indices)
     spec |= project_options.spec_fields(project, spec)
     return {name: value for name, value in spec.items() if value not in (None, [], {})}
+
+
+def _on_hosts(array: Array | None, hosts: int) -> Array:
+    try:
+        return on_hosts(array or Array(), hosts)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="'--array'") from error
 
 
 def checked_output(text: str) -> str:

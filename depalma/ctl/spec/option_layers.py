@@ -18,7 +18,7 @@ from depalma.errors import ConfigError
 @cache
 def _parser() -> click.Command:
     @command("submit", context_settings=PASS_THROUGH, examples=())
-    @spec_options(files=True, hold=True, array=True)
+    @spec_options(files=True, hold=True, array=True, hosts=True)
     @click.option("--wait", "--dry-run", "--like", "-f", "--file", "of_submit", is_flag=True)
     @click.argument("words", nargs=-1)
     def parser(**_: Any) -> None:

@@ -210,6 +210,8 @@ def _gang_refusal(state: ClusterState, command: AssignGang, refs: list[AttemptRe
         return "not_a_gang"
     if len({name for name, _, _ in command.parts}) < len(command.parts):
         return "host_twice"
+    if job.spec.hosts and any(len(given) > 1 for _, _, given in command.parts):
+        return "host_twice"
     return next(filter(None, (_part_refusal(state, job, command, *part, len(refs)) for part in command.parts)), "")
 
 

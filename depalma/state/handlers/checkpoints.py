@@ -7,7 +7,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommandRejected, CommitCheckpoint
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Attempt, Job
-from depalma.state.queue.gangs import gang_of, members
+from depalma.state.queue.gangs import checkpoint_owner, gang_of, members
 from depalma.state.resumption import TaskCheckpoints
 
 #: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
@@ -24,6 +24,8 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     if wrong:
         return wrong
     job = state.jobs[job_id]
+    if checkpoint_owner(job, index) != index:
+        return CommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
     of_job = job.ensure_resumption().checkpoints
     own = of_job.setdefault(index, TaskCheckpoints())
     if own.fence != command.fence:
@@ -75,7 +77,7 @@ def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None
 
 
 def _gang_of(job: Job, index: int) -> list[int]:
-    """Returns the indices of the task's gang; a task that is in none is a gang of one."""
-    if not job.request.gang:
-        return [index]
+    """Returns the indices of the task's gang that commit; a task that is in none is a gang of one."""
+    if not job.request.gang or job.spec.hosts:
+        return [checkpoint_owner(job, index)]
     return [job.first + position for position in members(job, gang_of(job, index))]

@@ -21,6 +21,7 @@ from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.jobs import MAX_ALTERNATIVES, Alternative, wants_gpus
 from depalma.model.ports import unmet_rule
+from depalma.model.rendezvous import MAX_HOSTS
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import CommandRejected
 from depalma.state.printable_text import is_plain, shown
@@ -178,7 +179,7 @@ def _resumption_problem(spec: JobSpec) -> CommandRejected | None:
     for field in ("checkpoint_exit_code", "checkpoint_every_s"):
         if getattr(spec, field) and not spec.checkpoint:
             return bad_field(field, getattr(spec, field), "only together with a checkpoint directory")
-        if getattr(spec, field) and spec.gang:
+        if getattr(spec, field) and spec.gang and not (spec.hosts and field == "checkpoint_every_s"):
             return bad_field(
                 field, getattr(spec, field), "not in a gang, whose members have to commit at the same step"
             )
@@ -411,8 +412,22 @@ def _gpus_problem(asked: JobSpec | Alternative) -> CommandRejected | None:
     return range_problem("gpu_memory_bytes", asked.gpu_memory_bytes, 0, MAX_MEMORY_BYTES)
 
 
+def _hosts_problem(spec: JobSpec) -> CommandRejected | None:
+    if not 1 <= spec.hosts <= MAX_HOSTS:
+        return bad_field("hosts", spec.hosts, f"1 to {MAX_HOSTS}")
+    if spec.gang != spec.hosts:
+        return bad_field("gang", spec.gang, f"none beside hosts, which makes gangs of {spec.hosts}")
+    if spec.on_host and spec.hosts > 1:
+        return bad_field("on_host", spec.on_host, f"none in a job over {spec.hosts} hosts; use a group or labels")
+    if spec.count % spec.hosts:
+        return bad_field("count", spec.count, f"a multiple of hosts, {spec.hosts}: each member is a task")
+    return None
+
+
 def _gang_problem(spec: JobSpec) -> CommandRejected | None:
     """Refuses gangs that could never start, or of which a member could start without the others."""
+    if spec.hosts and (wrong := _hosts_problem(spec)):
+        return wrong
     size = gang_size(spec)
     if spec.gang < -1 or size > MAX_GANG:
         return bad_field("gang", spec.gang if spec.gang < -1 else size, f"1 to {MAX_GANG}, or -1 (all tasks)")

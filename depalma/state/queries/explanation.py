@@ -48,6 +48,8 @@ def needs_line(job: Job) -> str:
     parts += [f"version {request.code_index} of the code log"] * bool(request.code_index)
     preferred = f"; prefers {', '.join(request.prefer)}" if request.prefer else ""
     gang = f"; {request.gang} tasks at once" if request.gang else ""
+    if request.one_per_host:
+        gang = f"; on each of {request.gang} hosts"
     return f"needs: {', '.join(parts)}{preferred}{gang}"
 
 

@@ -101,6 +101,8 @@ def _find_cause(hosts: list[Host], request: ResourceRequest) -> str:
                 room += tasks_beside(variant, host, host.slots, 0, {})
     if room:
         together = f"{request.gang} tasks must start together, and all hosts have room for {room}"
+        if request.one_per_host:
+            together = f"it needs {request.gang} hosts, and only {room} can run it"
         return together if room < request.gang else ""
     name, shortfalls = min(misses, key=lambda miss: sum(each.distance for each in miss[1]))
     needs, has = " and ".join(each.needs for each in shortfalls), " and ".join(each.has for each in shortfalls)

@@ -181,6 +181,8 @@ def _gang_room(state: ClusterState, job: Job) -> str:
     request = job.request
     size, weight = request.gang, request.slots
     now, empty = room_of_gang(request, state.hosts.values())
+    if request.one_per_host:
+        return f"it needs {size} hosts at once; hosts that fit: {empty}, with room now: {now}"
     needs = f"a gang of {size} needs {size * weight:g} CPUs at once"
     if empty < size:
         return f"{needs}: never, as it is now; the hosts that fit have room for {empty} of its tasks when all are free"

@@ -98,9 +98,10 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
                 unusable = f"{host.name}: {withheld[host.name]}"
                 continue
             room += free
-            if free < size and host.attempts:
+            wanted_here = 1 if request.one_per_host else size
+            if free < wanted_here and host.attempts:
                 name = _scarcest(request, host, free + 1)
-                words = in_words(name, size * amount(request, name))
+                words = in_words(name, wanted_here * amount(request, name))
                 scarce[request.cards.described(words) if name == GPUS else words] += 1
                 for (other, _, _), attempt in host.attempts.items():
                     if amount(state.jobs[other].request_of(attempt), name):
@@ -113,6 +114,8 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
     if tasks:
         in_the_way = _largest(tasks)
         needed = max(scarce, key=scarce.__getitem__)
+        if job.spec.hosts > 1:
+            needed += f" on each of {size} hosts"
         return Verdict(
             f"Job {job.id} waits for {needed}, now held by {_jobs_text(state, job, in_the_way)}.", in_the_way
         )

@@ -78,12 +78,12 @@ def tasks_beside(
     request: ResourceRequest, host: Host, slots: float, used: float, taken: Mapping[str | int, int]
 ) -> int:
     """Returns how many tasks with the request have room on a host that it fits, beside so many slots in use and what is
-    taken."""
+    taken. Of a job over several hosts, only the members of one gang are counted."""
     # A wide task may have a host that has nothing else, whatever its slots are now.
     count = int((slots - used) / request.slots) if used else max(1, int(slots / request.slots))
     for name, number in request.needs:
         count = min(count, host.free(request, name, taken) // number)
-    return max(0, count)
+    return max(0, min(count, 1) if request.one_per_host else count)
 
 
 def room_of_gang(request: ResourceRequest, hosts: Iterable[Host]) -> tuple[int, int]:

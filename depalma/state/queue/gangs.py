@@ -41,6 +41,11 @@ def members(job: Job, number: int) -> range:
     return range(number * size, (number + 1) * size)
 
 
+def checkpoint_owner(job: Job, index: int) -> int:
+    """Returns the task from whose checkpoint a task resumes: in a job over several hosts, rank 0 saves for all."""
+    return index - (index - job.first) % job.spec.hosts if job.spec.hosts else index
+
+
 def failed_members(job: Job) -> Iterator[int]:
     """Yields the positions of all members of gangs of which one failed and none is on a host any more."""
     has_failed = job.states.translate(_IS_FAILURE)
@@ -70,6 +75,8 @@ def gang_line(job: Job, index: int) -> str:
     if run is None:
         return ""
     rank = (index - job.first) % job.request.gang
+    if job.spec.hosts:
+        return f"rank {rank} of {job.spec.hosts}, one on each host: {', '.join(run.hosts)}"
     hosts = [f"{host} {run.hosts.count(host)}" for host in dict.fromkeys(run.hosts)]
     return f"rank {rank} of a gang of {job.request.gang}: {', '.join(hosts)}"
 
@@ -94,6 +101,7 @@ def check_gangs(job: Job, must: Callable[[bool, str], None]) -> None:
         must(len(live) == (run.live if run else 0), f"{name}: {len(live)} live, {run}")
         must(len({attempt.fence for attempt in live}) < 2, f"{name}: its members were not assigned together")
         must(run is None or len(run.hosts) == size, f"{name}: {run}")
+        must(run is None or len(set(run.hosts)) >= job.spec.hosts, f"{name}: members share a host: {run}")
         waiting = states.count(BLOCKED)
         if run is not None:
             must(not waiting or run.again, f"{name}: {waiting} members wait for the end of it")

@@ -56,6 +56,8 @@ class ResourceRequest(NamedTuple):
         words = described(name, dict(self.needs)[name])
         return self.cards.described(words) if name == GPUS else words
 
+    one_per_host: bool = False  #: no two members of a gang share a host
+
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
         """Returns all that a task may take, the best first."""
@@ -78,7 +80,7 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "") -> Resourc
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "", spec_level(spec),
-        environment, cards=_card_filter(spec),
+        environment, cards=_card_filter(spec), one_per_host=spec.hosts > 0,
     )  # fmt: skip
 
 

@@ -1,0 +1,98 @@
+"""The leader's part in jobs over several hosts: it leads the members' rendezvous, and finds the cause of a failure."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Mapping
+
+from depalma.leader.agent_session import AgentSession
+from depalma.leader.context import LeaderContext
+from depalma.leader.task_messages import TaskMessages
+from depalma.model import AttemptRef, Report
+from depalma.model.protocol import AskMember, MemberState, RendezvousOffer, RendezvousStep
+from depalma.model.rendezvous import Offer, next_step
+from depalma.state.jobs import Attempt
+from depalma.state.queue.gangs import gang_of, members
+
+_ANSWER_S = 5.0
+_AGAIN_S = 0.25
+
+
+class GangMembers:
+    """Nothing of this has to outlive the leader: agents repeat their offers and their reports."""
+
+    def __init__(self, context: LeaderContext, orders: TaskMessages, sessions: Mapping[str, AgentSession]) -> None:
+        self._context = context
+        self._orders = orders
+        self._sessions = sessions
+
+    async def take_offer(self, session: AgentSession, frame: RendezvousOffer) -> None:
+        """Sends all members the next step, as soon as each has made an offer since the last one."""
+        ref, live = frame.attempt, self._live_members(frame.attempt)
+        if ref not in live or (live[ref].host, live[ref].fence) != (session.host, frame.fence):
+            return
+        is_repeat = self._offer_of(ref, live[ref]) is not None
+        session.offers = {other: each for other, each in session.offers.items() if self._live_members(other)}
+        session.offers[ref] = frame
+        offers = {other: offer for other, attempt in live.items() if (offer := self._offer_of(other, attempt))}
+        if len(live) < self._context.state.jobs[ref[0]].spec.hosts:
+            # The roster was lost on its way to this member, and another one has come and gone since.
+            self._orders.kill(session, [ref], outcome="returned", reason="it missed the start of its gang")
+        elif len(offers) == len(live):
+            step = next_step([attempt.host for attempt in live.values()], list(offers.values()))
+            for other, attempt in live.items():
+                del self._sessions[attempt.host].offers[other]
+                self._sessions[attempt.host].send(RendezvousStep(other, frame.fence, step))
+        elif is_repeat:
+            # A member without an offer is not ready yet, or has got a roster that never came here.
+            silent = next(other for other in live if other not in offers)
+            state = await self._ask(silent, live[silent])
+            if state is not None and state.roster is not None:
+                session.send(RendezvousStep(ref, frame.fence, state.roster))
+
+    def _offer_of(self, ref: AttemptRef, attempt: Attempt) -> Offer | None:
+        frame = self._sessions[attempt.host].offers.get(ref) if attempt.host in self._sessions else None
+        return frame.offer if frame is not None and frame.fence == attempt.fence else None
+
+    def may_be_consequence(self, report: Report) -> bool:
+        """Returns whether a report is of a failure that the end of another member may have caused."""
+        is_crash = report.outcome == "failed" and report.error_code in ("", "unreachable")
+        return is_crash and len(self._live_members((report.job, report.task, report.attempt))) > 1
+
+    async def await_cause(self, session: AgentSession, report: Report) -> None:
+        """Returns when the hosts of all other members have said that all is well, or one of these has ended the gang.
+
+        A program crashes as soon as its peer is gone, long before that peer's host counts as lost. Were the crash
+        recorded first, the job would fail instead of running again.
+        """
+        ref = report.job, report.task, report.attempt
+        well = {ref}
+        while self._sessions.get(session.host) is session:
+            doubtful = {other: attempt for other, attempt in self._live_members(ref).items() if other not in well}
+            states = await asyncio.gather(*(self._ask(*member) for member in doubtful.items()))
+            well.update(other for other, state in zip(doubtful, states, strict=True) if state and not state.is_leaving)
+            if well.issuperset(doubtful):
+                return
+            await asyncio.sleep(_AGAIN_S)
+
+    async def _ask(self, ref: AttemptRef, attempt: Attempt) -> MemberState | None:
+        """Returns None if the member's agent does not answer."""
+        session = self._sessions.get(attempt.host)
+        if session is not None:
+            with contextlib.suppress(ConnectionError, TimeoutError):
+                async with asyncio.timeout(_ANSWER_S):
+                    answer = await session.ask(lambda request: AskMember(request, ref))
+                    return answer if isinstance(answer, MemberState) else None
+        return None
+
+    def _live_members(self, ref: AttemptRef) -> dict[AttemptRef, Attempt]:
+        """Returns the attempts of its gang by rank; none if it is over, not over several hosts, or the gang ends."""
+        job_id, task, number = ref
+        job = self._context.state.jobs.get(job_id)
+        if job is None or not job.spec.hosts or task not in job.running or job.running[task].number != number:
+            return {}
+        if job.cancelled or job.gangs[gang_of(job, task)].ending:
+            return {}
+        indices = (job.first + position for position in members(job, gang_of(job, task)))
+        return {(job_id, index, each.number): each for index in indices if (each := job.running.get(index))}
