@@ -58,6 +58,8 @@ class WorkerKey(NamedTuple):
 def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
     environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
+    if spec.hosts:  # Their fork server leaves out the modules that read a rank when they are imported.
+        environment += (("DEPALMA_GANG_SIZE", str(spec.hosts)),)
     python = python_of(spec, authenticated=bool(user))
     project = spec.project
     source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()
@@ -86,6 +88,8 @@ def is_isolated(spec: JobSpec) -> bool:
     A task with limits does, because a worker cannot change its limits from task to task. So does a task with GPUs,
     because libraries keep those that they saw first, and one that is warned by a signal.
     """
+    if spec.hosts:  # A process can join only one group of `torch.distributed` or MPI.
+        return True
     sizes = spec.memory_bytes, spec.max_output_bytes, spec.scratch_bytes
     return any(
         (spec.isolate, spec.warn_signal, wants_gpus(spec), spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes)
