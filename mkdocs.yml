@@ -127,6 +127,7 @@ nav:
       - architecture.md
       - outages.md
       - python/workers.md
+      - Load a model once: python/models.md
       - operations/isolation.md
       - chaos.md
       - adr/README.md

@@ -16,6 +16,7 @@ behind it. The rules of a planning round:
 7. The slots of tasks that wait for their own tasks are free, first of all for these (`scheduler/lent_slots.py`).
 8. What has just failed is passed over for a while, everywhere or on a host (`scheduler/pauses.py`).
 9. A short task may be queued ahead where its large arguments are, despite rule 3 (`scheduler/near_results.py`).
+10. Calls go to the kept workers of their pool first; idle ones yield to other jobs (`scheduler/kept_workers.py`).
 
 A round costs time in proportion to the tasks placed, plus a fraction of a microsecond for each connected host and for
 each job class (`state/queue/ready_jobs.py`) and user that comes first and may not start; of these, a class of gangs
@@ -32,6 +33,7 @@ from itertools import chain, filterfalse
 from math import inf
 
 from depalma.model import AttemptRef
+from depalma.scheduler import kept_workers
 from depalma.scheduler.backfill import reserve
 from depalma.scheduler.call_series import series_of
 from depalma.scheduler.data_locality import data_of
@@ -43,7 +45,7 @@ from depalma.scheduler.pauses import JobPauses
 from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AssignGang, AssignTasks
+from depalma.state.commands import AssignGang, AssignTasks, RetireWorkers
 from depalma.state.jobs import Job
 from depalma.state.queue.concurrency_limits import tags_of
 from depalma.state.queue.nested_jobs import WaitingTask, lineage
@@ -74,11 +76,13 @@ def plan_in_steps(
     *,
     nested: bool = False,
     pauses: Mapping[int, JobPauses] | None = None,
+    retirements: list[RetireWorkers] | None = None,
 ) -> Steps[list[Assignment]]:
     """Returns the assignments of one round, at most `limit` tasks; changes nothing.
 
     `hosts`: those that are connected now. `mean_s`: how long tasks of a job take, for jobs where that is known.
     `nested`: the assignments will be proposed as `AssignNested`. The state must not change between the steps.
+    `retirements` gets the commands by which kept workers yield.
     """
     if not state.ready or limit <= 0:
         return []
@@ -99,6 +103,8 @@ def plan_in_steps(
     if waiting:
         yield from planning.serve_waiting(waiting, uncounted=nested)
     yield from planning.run(last_short)
+    if retirements is not None and pool.with_workers:
+        retirements += kept_workers.retirements(pool, now)
     return [*(gang_command(*gang, now, term) for gang in pool.gangs), *pool.commands(now, term)]
 
 
@@ -143,6 +149,7 @@ class _Round:
         self.shut: set[JobClass] = set()  #: of which nothing more can be placed, for that or for another reason
         #: heaps of candidates that hold certain data
         self.near: dict[tuple[ResourceRequest, tuple[str, ...]], list[Choice]] = {}
+        self.waiting_pools: set[str] = set()  #: whose calls have found no room: their workers do not yield
         self.ahead = False
         self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
         self.pauses: Mapping[int, JobPauses] = {}
@@ -308,14 +315,34 @@ class _Round:
         mean_s = UNKNOWN_S if known_s is None else known_s
         if rival < inf:
             most = min(most, self.fair_share.tasks_before(rival, job_class.request, usage, mean_s))
-        placed = self._place(cursor, most, known_s if self.ahead else None, job_class)
+        placed = self._place_in_workers(cursor, most, mean_s) if job_class.request.pool else 0
+        if not (self.ahead and job_class.request.pool):  # A new worker needs a free slot.
+            placed += self._place(cursor, most - placed, known_s if self.ahead else None, job_class)
         if placed:
             self.left -= placed
             self.fair_share.charge(job_class.request, job, usage, placed, mean_s)
         if placed < most and cursor.position >= 0:
-            self._close(job_class)
+            self._close(job_class, tasks=min(most - placed, max(1, cursor.left - job.blocked), job.queued))
         elif cursor.position < 0 or cursor.left <= 0:
             cursor.next_job(self.state)
+        return placed
+
+    def _place_in_workers(self, cursor: QueueCursor, most: int, mean_s: float) -> int:
+        """Gives up to `most` calls of the cursor's job to kept workers; returns how many."""
+        job, request = cursor.job, cursor.job_class.request
+        bits = self.state.host_index.of(cursor.job_class, self.state.hosts)
+        if self.ahead:
+            depth = int(AHEAD_S / mean_s) if mean_s else most
+            places = kept_workers.busy_workers(self.pool, request, bits, self.mean_s, depth, AHEAD_S)
+        else:
+            places = kept_workers.idle_workers(self.pool, request, bits, self.now)
+        placed = 0
+        while placed < most and cursor.position >= 0 and (calls := next(places, None)) is not None:
+            index = job.first + cursor.position
+            calls.append((job.id, index, job.last_attempt(index) + 1))
+            cursor.position = next(cursor.positions, -1)
+            placed += 1
+        cursor.left -= placed
         return placed
 
     def _place_alternatives(self, cursor: QueueCursor, most: int, rival: float) -> int:
@@ -391,14 +418,15 @@ class _Round:
             cursor.next_job(self.state)
         return size
 
-    def _close(self, job_class: JobClass, alternatives: Sequence[AlternativeHosts] = ()) -> None:
+    def _close(self, job_class: JobClass, alternatives: Sequence[AlternativeHosts] = (), tasks: int = 1) -> None:
         """Records that nothing more of the class can be placed: it reserves hosts against the jobs behind it.
-        `alternatives`: those that limits would allow, if it has several."""
+        `alternatives`: those that limits would allow, if it has several. `tasks`: how many found no room."""
         self.closed.add(job_class.request)
+        self.waiting_pools.add(job_class.request.pool)
         self.shut.add(job_class)
-        self._keep(job_class, alternatives or job_class.alternatives or (job_class,))
+        self._keep(job_class, alternatives or job_class.alternatives or (job_class,), tasks)
 
-    def _keep(self, job_class: JobClass, alternatives: Sequence[AlternativeHosts | JobClass]) -> None:
+    def _keep(self, job_class: JobClass, alternatives: Sequence[AlternativeHosts | JobClass], tasks: int = 1) -> None:
         """Reserves hosts for tasks of a job class that found room as none of these alternatives."""
         if not self.reserves:
             return
@@ -407,12 +435,19 @@ class _Round:
         if self.ahead and not request.gang:
             for each, bits in wanted:
                 pool.close(each, bits)
+        elif pool.with_workers and not self.ahead and self._workers_yield(wanted, request.gang or tasks):
+            for each, bits in wanted:
+                pool.want(each, bits)
         elif not request.gang:
             pool.keep(reserve(self.state, pool.keeps_for(wanted), self.now))
             for each, bits in wanted:
                 pool.want(each, bits)
         else:
             self._keep_for_gang(request, wanted[0][1])
+
+    def _workers_yield(self, wanted: list[tuple[ResourceRequest, int]], tasks: int) -> bool:
+        """Has kept workers make room for the first of these alternatives for which they can."""
+        return any(kept_workers.make_way(self.pool, *each, tasks, self.waiting_pools, self.now) for each in wanted)
 
     def _keep_for_gang(self, request: ResourceRequest, bits: int) -> None:
         pool = self.pool

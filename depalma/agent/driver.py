@@ -84,6 +84,7 @@ from depalma.model.protocol import (
     ToExecSession,
     ToStream,
     Welcome,
+    WorkersEnded,
 )
 from depalma.model.rendezvous import RENDEZVOUS_NEED
 from depalma.monitor import boottime
@@ -514,7 +515,7 @@ class Agent:
             ev.Signal: lambda a: self._runner.tell_monitor("signal_task", a.attempt, a.name),
             ev.LetSave: lambda a: self._runner.tell_monitor("let_save", a.attempt, None),
             ev.StartWorker: lambda a: self._runner.start_worker(
-                a.worker, a.key, self._code_reconciler.sync.folder.digest(a.key.code_index)
+                a.worker, a.key, self._code_reconciler.sync.folder.digest(a.key.code_index), a.limits
             ),
             ev.SendTasks: lambda a: self._runner.send_tasks(a.worker, self._output_retention.noted(a.attempts)),
             ev.Recall: lambda a: self._runner.recall(a.executor),
@@ -530,6 +531,7 @@ class Agent:
             ev.ReportStarted: self._report_started,
             ev.RenewLease: lambda a: self._runner.renew(a.until_s, a.longer),
             ev.RequestLeases: lambda a: self._session.send(AskLeases(a.leases)),
+            ev.ConfirmWorkersEnded: lambda a: self._session.send(WorkersEnded(a.workers)),
             ev.Keep: lambda a: self._runner.keep(a.command),
             ev.Release: lambda a: self._link.send(("release", a.attempt)),
             ev.ApplyCode: lambda a: self._spawn(self._code_reconciler.apply(a.entries, again=a.again)),

@@ -374,8 +374,8 @@ class Runner:
 
     # ------------------------------------------------------------ workers
 
-    def start_worker(self, number: int, worker_key: WorkerKey, code_digest: str) -> None:
-        """Starts a worker process."""
+    def start_worker(self, number: int, worker_key: WorkerKey, code_digest: str, limits: JobSpec | None = None) -> None:
+        """Starts a worker process; a kept one under the limits of a job."""
         handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
         self.tell_environment(None, worker_key.person)
         handle.key = self._new_key(handle)
@@ -389,15 +389,18 @@ class Runner:
             self.link.send(("spawn", *SpawnRequest(handle.key, [], _WORKERS, {}, "", ("", ""), refusal=str(error))))
         else:
             handle.spool_stem = str(self.spool_of(handle))
-            self.fork_servers.fork(handle)
+            if limits is None:
+                self.fork_servers.fork(handle)
+            else:  # What a fork server has imported has not seen this worker's GPUs.
+                self._spawn_worker(handle, encode(limits_of(limits)))
 
-    def _spawn_worker(self, handle: WorkerHandle) -> None:
+    def _spawn_worker(self, handle: WorkerHandle, limits: tuple[object, ...] = ()) -> None:
         """Starts a worker without a fork server."""
         directory = self.directories.of(handle.worker_key.person).path
         spool = f">{directory}/spool/w{handle.number}"
         program = [worker_program.__file__, directory, str(handle.number)]
         fd, files = handle.descriptor_for_child(), (f"{spool}.out", f"{spool}.err")
-        self._spawn_python(handle.key, program, handle.worker_key, files, -1, fd)
+        self._spawn_python(handle.key, program, handle.worker_key, files, -1, fd, limits)
 
     def _replace_workers_without(self, server_key: WorkerKey, modules: list[str]) -> None:
         """Has the workers replaced that would still have to import these modules."""
@@ -417,7 +420,14 @@ class Runner:
         self._spawn_python(server.key, program, server.worker_key, ("", ""), FORK_SERVER, fd)
 
     def _spawn_python(
-        self, key: int, program: list[str], worker_key: WorkerKey, files: tuple[str, str], slot: int, fd: int
+        self,
+        key: int,
+        program: list[str],
+        worker_key: WorkerKey,
+        files: tuple[str, str],
+        slot: int,
+        fd: int,
+        limits: tuple[object, ...] = (),
     ) -> None:
         code_index = worker_key.code_index
         environment = self.environment_of(code_index)
@@ -430,7 +440,7 @@ class Runner:
         number = _WORKERS_OF_USERS if worker_key.person else _WORKERS
         extra = {os.fsencode(name): os.fsencode(value) for name, value in worker_key.start_variables.items()}
         request = SpawnRequest(
-            key, words, number, extra, "", files, slot, has_descriptor=True, person=worker_key.person
+            key, words, number, extra, "", files, slot, limits, has_descriptor=True, person=worker_key.person
         )
         self.link.send(("spawn", *request), fd)
 
@@ -445,7 +455,7 @@ class Runner:
                 if job.key not in handle.jobs:
                     pickled = job.spec.function_pickle
                     path = directory.blob(pickled.digest) if pickled is not None and pickled.digest else ""
-                    imports = handle.worker_key.user_code, self.fork_servers.unforkable(handle.worker_key)
+                    imports = handle.worker_key, self.fork_servers.unforkable(handle.worker_key)
                     variables = self.job_environment(job)
                     if job.spec.checkpoint:
                         variables[CHECKPOINT_VARIABLE] = _checkpoint_path(job, directory, f"w{number}")

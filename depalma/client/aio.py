@@ -140,7 +140,7 @@ class AsyncClient(
     ) -> AsyncJobHandle:
         """Runs `fn(item)` for each item: one job, one task an item."""
         calls = functions.one_call_each(items)
-        return await self._start(specs.function_job(fn, calls, by_reference=by_reference, options=options))
+        return await self._start(specs.function_job(fn, calls, by_reference=by_reference, is_map=True, options=options))
 
     async def command(
         self,

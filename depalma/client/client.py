@@ -145,7 +145,9 @@ class Client(
         `by_reference`: the function is looked up by name in the synced code instead of being sent.
         """
         calls = functions.one_call_each(items)
-        return self._start(specs.function_job(fn, calls, by_reference=by_reference, options=options), watch=True)
+        return self._start(
+            specs.function_job(fn, calls, by_reference=by_reference, is_map=True, options=options), watch=True
+        )
 
     def command(
         self,

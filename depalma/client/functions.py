@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from depalma.client.setup_method import private_workers
 from depalma.model.function_names import find, name_of
 from depalma.shipping import initializer, loaded_functions, pickling, results
 from depalma.shipping.large_data import REPEATED_BYTES
@@ -189,8 +190,7 @@ class Initializer(Nested):
         except Exception as error:
             _explain(error, {"initializer": function, "initargs": arguments})
             raise
-        #: Workers with this variable are not cleaned, and serve no other executor.
-        self.env = {"DEPALMA_KEEP_STATE": os.urandom(8).hex()}
+        self.env = private_workers()
 
     def before(self, function: Function) -> Callable[..., Any]:
         """Returns what a task calls to run the function after this initializer."""

@@ -67,7 +67,7 @@ class JobGraph:
         """Adds a job with one call an item, see `Client.map`; returns its name."""
         dependencies, options_left = _split(name, dict(options))
         calls = functions.one_call_each(items)
-        return self._add(name, specs.function_job(fn, calls, options=options_left), dependencies)
+        return self._add(name, specs.function_job(fn, calls, is_map=True, options=options_left), dependencies)
 
     def _add(self, name: str, prepared: PreparedJob, dependencies: list[_Named]) -> str:
         if name in self._jobs:

@@ -166,6 +166,8 @@ class FunctionOptions(JobOptions, total=False):
     """The directory in which tasks run. `"."` is the caller's. Default: a scratch directory."""
     echo: bool | None
     """Whether what tasks print is shown here. Default: the client's `echo` decides."""
+    keep_state: bool
+    """Whether calls find their worker as earlier calls have left it, with its GPUs. Default: False."""
     durable: bool
     """Whether results are stored so that they outlive their host. If not, a large result stays where it was made until
     a task or the client asks for it, and is computed again if it is lost. Default: True."""

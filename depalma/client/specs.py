@@ -14,7 +14,7 @@ from typing import IO, Any, TypeVar
 
 from msgspec import Struct
 
-from depalma.client import functions
+from depalma.client import functions, setup_method
 from depalma.client.alternatives import alternatives_of
 from depalma.client.functions import Function
 from depalma.client.job_inputs import split_inputs
@@ -26,6 +26,7 @@ from depalma.model.arrays import Array as Array
 from depalma.model.arrays import on_hosts, parse_array
 from depalma.model.function_names import name_of
 from depalma.model.jobs import DataVersion
+from depalma.model.kept_state import KEEP_STATE
 from depalma.model.nesting import JOB_USER, parent_variables
 from depalma.model.quantities import Ambiguous, parse_size, parse_size_range
 from depalma.model.rendezvous import MAX_HOSTS
@@ -65,7 +66,12 @@ def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dic
     durable = of_any_job.pop("durable", None)
     if not isinstance(durable, bool | None):
         raise bad_option("durable", durable, "True or False")
-    values = fields(of_any_job, ("cwd", "durable", "echo", *also))
+    keep_state = of_any_job.pop("keep_state", None)
+    if not isinstance(keep_state, bool | None):
+        raise bad_option("keep_state", keep_state, "True or False")
+    values = fields(of_any_job, ("cwd", "durable", "echo", "keep_state", *also))
+    if keep_state:
+        values["env"] = {KEEP_STATE: "1"} | values.get("env", {})
     if durable is not None:
         values["durable"] = durable
     if cwd:
@@ -384,6 +390,7 @@ def function_job(
     *,
     by_reference: bool = False,
     is_open: bool = False,
+    is_map: bool = False,
     options: Mapping[str, Any],
 ) -> PreparedJob:
     """Returns a function job with one task per call. Errors: ValueError, pickling errors."""
@@ -396,6 +403,9 @@ def function_job(
     for_executor = is_open
     is_open = values.pop("open", False) or for_executor
     by_reference = by_reference or isinstance(function, str)
+    if is_map and not by_reference and setup_method.has_setup(function):
+        function = setup_method.after_setup(function)
+        values["env"] = values.get("env", {}) | setup_method.private_workers()
     # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     pickled = b"" if by_reference else functions.dumps(function)
     arguments = [functions.pack_call(None, args, kwargs, pickled) for args, kwargs in calls]

@@ -54,6 +54,7 @@ class AgentSession:
         self.slots_told = 0  #: in the last welcome
         self.policy_told = OwnerPolicy()  #: in the last welcome
         self.pause_told: HostPause | None = None  #: in the last welcome
+        self.retired_workers: frozenset[AttemptRef] = frozenset()  #: the kept workers that it was told to end
         self.waiting: tuple[AttemptRef, ...] = ()  #: the attempts that the agent was told wait for their own tasks
         self.suspended: set[int] = set()  #: the jobs that the agent was told are suspended
         self.no_ahead_until = 0.0  #: the agent returned waiting tasks, so it gets none ahead before this loop time

@@ -26,6 +26,7 @@ from depalma.leader.exec_sessions import ExecSessions
 from depalma.leader.failure_review import FailureReview
 from depalma.leader.gang_members import GangMembers
 from depalma.leader.host_health import HostHealth
+from depalma.leader.kept_workers import end_retired
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
@@ -76,6 +77,7 @@ from depalma.state.commands import (
     HostSuspect,
     LoseAttempts,
     NoteOwner,
+    ReleaseWorkers,
     StartTasks,
 )
 from depalma.state.handlers.code import MAX_TEXT
@@ -291,6 +293,7 @@ class AgentSessions:
         if stray:
             session.send(Forget(self.orders.next_order(), self._context.term, tuple(sorted(stray))))
         self.suspensions.begin(session)
+        end_retired(session, state.hosts[session.host])
         self.assign(session, sorted(counted - running - ended))
         doomed = [ref for ref in counted if state.jobs[ref[0]].cancelled]
         self.orders.kill(session, sorted(doomed), outcome="cancelled", reason="job cancelled")
@@ -363,6 +366,8 @@ class AgentSessions:
                 self._spawn(self._propose(session, command))
             case AskLeases() if self._context.state.feature_level >= LEVEL_0_4:
                 self._spawn(self._extend_leases(session, frame))
+            case protocol.WorkersEnded(workers) if session.retired_workers.issuperset(workers):
+                self._spawn(self._propose(session, ReleaseWorkers(session.host, workers, self._context.wall())))
             case CheckpointStored():
                 self._spawn(commit_checkpoint(self._context, session, frame))
             case protocol.RendezvousOffer():

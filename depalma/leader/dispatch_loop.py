@@ -22,7 +22,16 @@ from depalma.model import AttemptRef
 from depalma.scheduler.first_tasks import FirstTasks
 from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
-from depalma.state.commands import AddTasks, Applied, AssignNested, AssignOutcome, AssignTasks, FinishTasks, SubmitJob
+from depalma.state.commands import (
+    AddTasks,
+    Applied,
+    AssignNested,
+    AssignOutcome,
+    AssignTasks,
+    FinishTasks,
+    RetireWorkers,
+    SubmitJob,
+)
 from depalma.state.steps import Steps
 
 log = logging.getLogger(__name__)
@@ -84,18 +93,21 @@ class DispatchLoop:
         while True:
             await self._wait_for_change()
             began_s, spent_s = context.clock(), context.spent()
-            commands = await context.compute(self._plan())
+            retirements: list[RetireWorkers] = []
+            commands = await context.compute(self._plan(retirements))
             tasks = sum(len(refs) for command in commands for _, refs in dispatcher.parts(command))
             wasted_s = context.spent() - spent_s - TASK_S * tasks
             if commands and await self._commit(commands):
                 self.wake()  # for tasks beyond the round's limit, and those that came meanwhile
+            if retirements:
+                await asyncio.gather(*map(self._retire, retirements))
             if self._waiting.abandoned:
                 await self._waiting.cancel_abandoned()
             if self._waiting.need_newer_masters and await self._waiting.ask_masters():
                 self._wake.set()
             await self._pause(began_s + SHARE * wasted_s)
 
-    def _plan(self) -> Steps[list[dispatcher.Assignment]]:
+    def _plan(self, retirements: list[RetireWorkers]) -> Steps[list[dispatcher.Assignment]]:
         """Returns the assignments of one round; if there are none, makes room for jobs that preempt."""
         context = self._context
         hosts = self._host_capacity.now()
@@ -110,11 +122,17 @@ class DispatchLoop:
             context.term,
             ROUND_LIMIT,
             nested=nested,
+            retirements=retirements,
             pauses=self._sessions.review.pauses.by_job,
         )
         if not commands and context.state.ready.preempting:
             self._preempt(hosts)
         return commands
+
+    async def _retire(self, command: RetireWorkers) -> None:
+        log.info("%d kept workers on host %s yield to other jobs", len(command.workers), command.host)
+        with contextlib.suppress(NotLeader, OutcomeUnknown, Rejected):  # the next round decides again
+            await self._context.execute(command)
 
     async def _pause(self, until_s: float) -> None:
         """Waits after a round that took long for what it assigned, so that the next one covers more changes. Otherwise

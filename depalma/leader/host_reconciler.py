@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
+from depalma.leader.kept_workers import end_retired
 from depalma.model.protocol import Refused
 from depalma.state.hosts import Drain, Host
 
@@ -57,6 +58,8 @@ class HostReconciler:
         told = session.slots_told, session.policy_told, session.pause_told
         if told != (host.configured_slots, host.owner_policy, host.pause):
             self._sessions.welcome(session)
+        if host.workers:
+            end_retired(session, host)
         if host.drain is not None and host.attempts:
             self._drain(session, host, host.drain)
 

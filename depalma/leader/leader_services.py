@@ -21,6 +21,7 @@ from depalma.leader.dispatch_loop import DispatchLoop
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.host_reconciler import HostReconciler
 from depalma.leader.idle_jobs import IdleJobs
+from depalma.leader.kept_workers import unneeded_workers
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
 from depalma.leader.task_messages import warns_gangs
@@ -203,6 +204,9 @@ class LeaderServices:
             await asyncio.gather(*map(self._propose, self._silent_hosts()))
             await asyncio.gather(*map(self._propose, self.sessions.health.look()))
             self._host_reconciler.reconcile_all()
+            if any(host.workers for host in self._context.state.hosts.values()):
+                await asyncio.gather(*map(self._propose, unneeded_workers(self._context.state, self._context.wall())))
+                self._dispatch_loop.wake()  # No event tells the end of a holding time.
 
     def _silent_hosts(self) -> list[HostLost | HostSuspect | LoseAttempts]:
         now, wall = self._context.clock(), self._context.wall()

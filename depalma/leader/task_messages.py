@@ -276,6 +276,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         gang=gang,
         alternative=attempt.alternative,
         checkpoint=checkpoint,
+        worker=attempt.worker,
     )
 
 

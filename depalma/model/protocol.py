@@ -83,6 +83,12 @@ class AskLeases(Frame, frozen=True, tag="ask_leases"):
     leases: tuple[tuple[AttemptRef, float], ...]
 
 
+class WorkersEnded(Frame, frozen=True, tag="workers_ended"):
+    """Answers EndWorkers, once no process of these is left."""
+
+    workers: tuple[AttemptRef, ...]
+
+
 class Reports(Frame, frozen=True, tag="reports"):
     reports: tuple[Report, ...]
 
@@ -293,6 +299,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     cards: tuple[Card, ...] = ()  #: what `gpus` stand for; empty = the host has only a number of GPUs
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
     roster: Roster | None = None  #: of a job over several hosts; the agent adds it when the members have met
+    worker: AttemptRef | None = None  #: the kept worker that is to run it
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):
@@ -368,6 +375,12 @@ class SendSignal(Frame, frozen=True, tag="signal"):
 
     tasks: tuple[AttemptRef, ...]
     signal: str
+
+
+class EndWorkers(Frame, frozen=True, tag="end_workers"):
+    """End these kept workers, which will never get a call again. Only for agents since 0.4."""
+
+    workers: tuple[AttemptRef, ...]
 
 
 class Forget(Frame, frozen=True, tag="forget"):
@@ -547,6 +560,7 @@ FromAgent = (
     | Heartbeat
     | Started
     | AskLeases
+    | WorkersEnded
     | Reports
     | CodeAcknowledged
     | CodeProblem
@@ -561,6 +575,7 @@ FromAgent = (
 )
 ToAgent = (
     RendezvousStep | AskMember |
+    EndWorkers |
     ToStream | ToEnvironments |
     Welcome | MastersChanged | Refused | HeartbeatAnswer | Assign | Kill | Forget | Suspended | ReportsCommitted |
     CodeLog | Waiting | CheckpointAnswer | SendSignal | LeasesGranted | Question | ToExecSession )  # fmt: skip

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from heapq import heappop, heapreplace
+from itertools import islice
 
 from depalma.model import JobSpec, Report
 from depalma.model.environments import environment_key
 from depalma.model.nesting import PARENT
 from depalma.model.sources import SourceGroup
 from depalma.scheduler.data_locality import LEAST_BYTES, data_of
+from depalma.scheduler.kept_workers import idle_workers
 from depalma.scheduler.near_results import large_results
 from depalma.scheduler.placement import HostOffer, HostPool, choice
 from depalma.state.cluster_state import ClusterState
@@ -71,7 +73,7 @@ class FirstTasks:
             # Limits and quotas are not counted here. The state refuses this one task if they leave no room for it.
             count = min(count, 1)
         pool = HostPool(state, hosts, {}, ahead=False)
-        self._place(pool, request, job_id, range(first, first + count))
+        self._place(pool, request, job_id, range(first, first + count), command.at)
         return pool.commands(command.at, term)
 
     def plan_next(
@@ -93,15 +95,18 @@ class FirstTasks:
         freed = {command.host: state.jobs[report.job].request_of(attempt).slots}
         pool = HostPool(state, hosts, freed, ahead=False)
         task = job.first + group.first
-        self._place(pool, job.request, job.id, range(task, task + 1))
+        self._place(pool, job.request, job.id, range(task, task + 1), command.at)
         return pool.commands(command.at, term)
 
-    def _place(self, pool: HostPool, request: ResourceRequest, job: int, tasks: range) -> None:
+    def _place(self, pool: HostPool, request: ResourceRequest, job: int, tasks: range, now: float) -> None:
         """Gives each task to the best host that has room for it, until no host has."""
         if self._job_class is None or self._job_class.request != request:
             self._job_class = JobClass(0, request, ())
-        choices = pool.choices(request, pool.state.host_index.of(self._job_class, pool.state.hosts))
-        task = tasks.start
+        bits, task = pool.state.host_index.of(self._job_class, pool.state.hosts), tasks.start
+        for calls in islice(idle_workers(pool, request, bits, now), len(tasks)) if request.pool else ():
+            calls.append((job, task, 1))
+            task += 1
+        choices = pool.choices(request, bits)
         while choices and task < tasks.stop:
             best = choices[0][-1]  # a choice is the keys that the heap sorts by, followed by the host
             lacks_slots = best.used and best.used + request.slots > best.limit

@@ -47,6 +47,7 @@ class HostCandidate:
         "ahead_refs",
         "alternatives",
         "avoid",
+        "calls",
         "cpu",
         "free_refs",
         "gang_refs",
@@ -59,6 +60,7 @@ class HostCandidate:
         "number",
         "preferred_refs",
         "reserved",
+        "retired",
         "short_slots",
         "slots",
         "taken",
@@ -91,6 +93,8 @@ class HostCandidate:
         self.free_refs: list[AttemptRef] = []
         self.gang_refs: list[AttemptRef] = []  #: in free slots, with the rest of their gangs
         self.ahead_refs: list[AttemptRef] = []
+        self.calls: dict[AttemptRef, list[AttemptRef]] = {}  #: for kept workers, by their names
+        self.retired: list[AttemptRef] = []  #: the kept workers that are to yield
         #: in free slots, with the reason that was special, and as which alternative
         self.preferred_refs: dict[tuple[str, int], list[AttemptRef]] = {}
         self.alternatives: dict[AttemptRef, int] | None = None  #: as which alternative, where it is one
@@ -167,6 +171,9 @@ class HostCandidate:
             yield command(refs, f"{free:g} of {self.slots} slots were free; {why}; priority level {level}", alternative)
         if self.ahead_refs:
             yield command(self.ahead_refs, f"queued ahead: short tasks, all {self.slots} slots taken; {full}")
+        for worker, refs in self.calls.items():
+            reason = f"the worker of task {worker[0]}.{worker[1]} has kept its state"
+            yield AssignTasks(term, name, self.incarnation, tuple(refs), now, reason, worker=worker)
 
     def placed(self) -> Iterator[AttemptRef]:
         """Yields what was placed here in free slots."""
@@ -177,7 +184,7 @@ class HostCandidate:
 
     def live(self, now: float) -> Iterator[tuple[AttemptRef, float]]:
         """Yields what runs or was placed here, and since when."""
-        for ref, attempt in self.host.attempts.items():
+        for ref, attempt in self.host.holders().items():
             yield ref, attempt.assigned_at if attempt.started_at is None else attempt.started_at
         for ref in self.placed():
             yield ref, now
@@ -208,6 +215,7 @@ class HostPool:
         self.made: dict[int, HostCandidate] = {}  #: by bit
         self.last_host = ""  #: of the task of a pipeline that was placed last
         self.members = 0
+        self.with_workers = 0  #: hosts that have kept workers
         self.reserved = 0
         self.closed = 0  #: nothing more is queued ahead there
         self.gangs: list[tuple[list[AttemptRef], list[HostCandidate]]] = []  #: that were placed, one host a member
@@ -235,6 +243,8 @@ class HostPool:
             host = known.get(name)
             if host is None or offer.slots <= 0:
                 continue
+            if host.workers:
+                self.with_workers |= 1 << numbers[name]
             used, limit = host.used, offer.slots
             if name in lent:
                 used -= lent[name]

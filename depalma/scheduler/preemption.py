@@ -133,10 +133,13 @@ class _FreedHost:
         self.host = host = candidate.host
         self.slots = candidate.slots
         self.limit = candidate.limit  #: the rest is left to something else; so are GPUs in `taken`
-        self.used = sum(self.request_of(ref).slots for ref in host.attempts) if lending else host.used
+        self.used = sum(self.request_of(ref).slots for ref in host.holders()) if lending else host.used
         self.taken = dict(candidate.taken)
         self.left: list[AttemptRef] = []  #: what lives there and may be ended, first what costs least
-        for ref in host.attempts:
+        for worker in host.workers.values():
+            for name, number in () if worker.calls else held(worker.needs, worker.gpus):
+                self.taken[name] -= number  # the round has it yield
+        for ref in host.holders():
             if ref in ending:
                 self.give_back(ref)
             elif state.jobs[ref[0]].spec.restartable:

@@ -16,10 +16,12 @@ from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.state.jobs import Attempt
+from depalma.state.kept_workers import KeptWorker
 from depalma.state.queue.gpus import GpuFit, Taken, fit_of, inventory
 from depalma.state.queue.resource_requests import (
     GPUS,
     MEMORY,
+    Needs,
     ResourceRequest,
     described,
     figure_of,
@@ -90,7 +92,7 @@ class Host:
         "acknowledgements", "added_at", "attempts", "by_job", "cards", "code_index", "configured_slots", "drain",
         "environments", "facts", "from_file", "gpus", "groups", "incarnation", "installing", "kept_cards", "labels",
         "lag", "name", "over", "owner_given", "owner_policy", "pause", "person", "presence", "priority", "reason",
-        "removing", "resources", "runs", "since", "state", "taken", "used",
+        "removing", "resources", "runs", "since", "state", "taken", "used", "workers",
     )  # fmt: skip
 
     def __init__(
@@ -125,10 +127,11 @@ class Host:
         self.environments: frozenset[str] = frozenset()  #: the keys of the projects' environments that it has
         self.installing: frozenset[str] = frozenset()  #: the keys of those that it is installing
         self.attempts: dict[AttemptRef, Attempt] = {}
+        self.workers: dict[AttemptRef, KeptWorker] = {}  #: by name, oldest first
         self.by_job: dict[int, int] = {}  #: how many of them are of which job
         self.used: float = 0  #: slots that they take, those waiting there included
         self.resources: dict[str, int] = {}  #: what it has so many of
-        self.taken: Taken = {}  #: what its attempts have of all that is counted, and of each GPU
+        self.taken: Taken = {}  #: what its attempts and workers have of all that is counted, and of each GPU
         self.from_file = True  #: the cluster file lists it; False = added at run time
         self.drain: Drain | None = None
         self.person = ""  #: whose workstation it is
@@ -308,24 +311,56 @@ class Host:
         self.attempts[ref] = attempt
         job = ref[0]
         self.by_job[job] = self.by_job.get(job, 0) + 1
+        if attempt.worker is not None:
+            worker = self.workers[attempt.worker]
+            if not worker.calls:
+                self.used += worker.slots
+            worker.calls[ref] = None
+            return
         self.used += request.slots
         if request.needs:
-            for name, number in held(request.sized(attempt.gpu_parts).needs, attempt.gpus):
-                self.taken[name] = self.taken.get(name, 0) + number
+            self._count(request.sized(attempt.gpu_parts).needs, attempt.gpus, 1)
 
-    def release(self, job: int, attempt: Attempt, request: ResourceRequest) -> None:
-        """Follows up the removal of an attempt of the job from `attempts`."""
-        self.used -= request.slots
-        if request.needs:
-            for name, number in held(request.needs, attempt.gpus):
-                self.taken[name] -= number
-                if not self.taken[name]:
-                    del self.taken[name]
+    def release(self, ref: AttemptRef, attempt: Attempt, request: ResourceRequest, at: float) -> None:
+        """Follows up the removal of an attempt from `attempts`."""
+        if attempt.worker is not None:
+            worker = self.workers[attempt.worker]
+            worker.end_call(ref, at)
+            if not worker.calls:
+                self.used -= worker.slots
+        else:
+            self.used -= request.slots
+            if request.needs:
+                self._count(request.needs, attempt.gpus, -1)
+        job = ref[0]
         left = self.by_job[job] - 1
         if left:
             self.by_job[job] = left
         else:
             del self.by_job[job]
+
+    def add_worker(self, worker: KeptWorker) -> None:
+        """Takes a kept worker that has no calls yet."""
+        self.workers[worker.name] = worker
+        self._count(worker.needs, worker.gpus, 1)
+
+    def remove_worker(self, name: AttemptRef) -> None:
+        """Frees what a kept worker without calls has held."""
+        worker = self.workers.pop(name)
+        self._count(worker.needs, worker.gpus, -1)
+
+    def _count(self, needs: Needs, gpus: tuple[int, ...], sign: int) -> None:
+        for name, number in held(needs, gpus):
+            self.taken[name] = self.taken.get(name, 0) + sign * number
+            if not self.taken[name]:
+                del self.taken[name]
+
+    def holders(self) -> dict[AttemptRef, Attempt]:
+        """Returns the attempts that take something. The first call of a kept worker stands for that worker."""
+        if not self.workers:
+            return self.attempts
+        running = {next(iter(worker.calls), None) for worker in self.workers.values()}
+        return {ref: attempt for ref, attempt in self.attempts.items() if attempt.worker is None or ref in running}
 
     def set_state(self, state: HostState, reason: str, at: float) -> None:
         """Changes the state, with the reason and since when."""
@@ -334,7 +369,9 @@ class Host:
         self.since = at
 
     def retire(self) -> None:
-        """Remembers that the incarnation is over."""
+        """Remembers that the incarnation is over. Its workers have ended with it."""
+        for name in [name for name, worker in self.workers.items() if not worker.calls]:
+            self.remove_worker(name)
         if self.incarnation and self.incarnation not in self.over:
             self.over.append(self.incarnation)
             del self.over[:-KEEP_OVER]

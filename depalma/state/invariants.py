@@ -235,11 +235,15 @@ def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]
     _must(all(host.attempts[ref] is attempt for ref, attempt in live.items()), f"{name}: two objects for an attempt")
     _must(all(a.incarnation == host.incarnation for a in live.values()), f"{name}: attempt of another incarnation")
     requests = {ref: state.jobs[ref[0]].request_of(attempt) for ref, attempt in live.items()}
-    used = sum(request.slots for request in requests.values())
+    _check_workers(host, requests)
+    used = sum(requests[ref].slots for ref in host.holders())
     _must(used == host.used, f"{name}: {used} slots are used, it says {host.used}")
     taken: Counter[str | int] = Counter()
+    for worker in host.workers.values():
+        taken.update(dict(held(worker.needs, worker.gpus)))
     for ref, attempt in live.items():
-        taken.update(dict(held(requests[ref].needs, attempt.gpus)))
+        if attempt.worker is None:
+            taken.update(dict(held(requests[ref].needs, attempt.gpus)))
         parts = dict(requests[ref].needs).get(GPUS, 0)
         gpus = set(attempt.gpus)
         _must(len(gpus) == len(attempt.gpus) == -(-parts // WHOLE), f"{name}: {ref} has GPUs {attempt.gpus}")
@@ -261,6 +265,17 @@ def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]
     _must(host.presence is None or bool(host.presence.reason), f"{name}: its owner is there for no reason")
     lag = host.lag
     _must(lag is None or host.code_index < lag.index <= state.code_index, f"{name}: lags as {lag}")
+
+
+def _check_workers(host: Host, requests: dict[AttemptRef, ResourceRequest]) -> None:
+    calls = {ref: attempt.worker for ref, attempt in host.attempts.items() if attempt.worker is not None}
+    listed = {ref: name for name, worker in host.workers.items() for ref in worker.calls}
+    _must(calls == listed, f"host {host.name}: the calls of its workers are {calls}, they say {listed}")
+    _must(not host.workers or host.state in ("up", "suspect"), f"host {host.name}: {host.state} with workers")
+    for ref, name in calls.items():
+        worker = host.workers[name]
+        fits = (worker.needs, worker.gpus) == (requests[ref].needs, host.attempts[ref].gpus)
+        _must(fits and not worker.retiring, f"host {host.name}: {ref} is a call of {worker}")
 
 
 def _check_events(state: ClusterState) -> None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.model import Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
+from depalma.model import AttemptRef, Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
 from depalma.model.cards import recorded_use
 from depalma.model.environments import environment_key
 from depalma.model.features import LEVEL_0_4
@@ -71,6 +71,7 @@ class Attempt(Struct, gc=False, array_like=True):
     alternative: int = 0  #: the number of its request (model/job_changes.py); 0 = the job's first
     lease_s: float = 0.0  #: how long it may go on without a leader, if that is longer than its host's lease
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
+    worker: AttemptRef | None = None  #: the kept worker that runs it, and holds what it needs
 
 
 class Suspension(Struct, frozen=True, gc=False, array_like=True):

@@ -31,6 +31,7 @@ from depalma.model.protocol import (
     PROTOCOL_VERSION,
     Assign,
     CodeLog,
+    EndWorkers,
     Forget,
     HeartbeatAnswer,
     Hello,
@@ -59,6 +60,8 @@ STALLED_AFTER_S = 0.1
 START_WITHIN_S = 60.0
 #: After so many workers of one key have died before they were ready, one of its tasks fails.
 START_FAILURES = 3
+#: Up to this age, a call of a kept worker runs again elsewhere instead of being suspended for the owner.
+YOUNG_CALL_S = 60.0
 #: Between SIGTERM and SIGKILL for what ends with its agent.
 STOP_GRACE_S = 2.0
 #: Why an executor is suspended: by the owner of the machine, or with the job of its task.
@@ -135,6 +138,7 @@ class AgentCore:
             Assign: self._on_assign,
             Kill: self._on_kill,
             Forget: self._on_forget,
+            EndWorkers: lambda frame, _: self.executors.retire(frame.workers, self._actions),
             Suspended: self._on_suspended,
             Waiting: self._on_waiting,
             ReportsCommitted: self._on_committed,
@@ -508,7 +512,7 @@ class AgentCore:
             self._await_need(attempt.rendezvous_need, attempt)
             return
         attempt.state = "waiting"
-        self.executors.waiting.append(attempt)
+        self.executors.queue_of(attempt).append(attempt)
 
     def _reset_code(self, reason: str) -> None:
         """Begins at code index 0 again: the code directory was filled from another cluster's log."""
@@ -599,7 +603,7 @@ class AgentCore:
         if worker is None:
             return
         self._take_back(worker, event.unread)
-        self.executors.remove_worker(worker.id)
+        self.executors.remove_worker(worker.id, self._actions)
         tail, directory = event.tail, event.folder
         for attempt in worker.queue:
             outcomes.note_expiry(attempt, event.error_code)
@@ -621,7 +625,7 @@ class AgentCore:
         self._start_failures[worker.key] = failures
         if failures < START_FAILURES:
             return
-        for attempt in self.executors.waiting:
+        for attempt in self.executors.all_waiting():
             if attempt.worker_key == worker.key:
                 self._dropped.append(attempt)
                 self._report_unstarted(attempt, "failed", f"no worker process could be started: {reason}")
@@ -851,6 +855,9 @@ class AgentCore:
         if event.reason and not before.reason:
             for attempt in list(self.attempts.values()):
                 self._end(attempt, "returned", self._closed)
+            self._replace(self.executors.kept.values())
+        if event.suspend and not before.suspend:
+            self._move_young_calls(now)
         if event.lower != before.lower:
             self._actions.append(ev.Lower(event.lower))
         if event.suspend != before.suspend:
@@ -859,6 +866,13 @@ class AgentCore:
             self._actions.append((ev.Suspend if event.suspend else ev.Resume)(None, OWNER))
         self._end_for_owner(now)
         self._finish_event(now)
+
+    def _move_young_calls(self, now: float) -> None:
+        """Ends the calls of kept workers that have just begun. A stopped process would keep the memory of its GPU."""
+        for worker in self.executors.kept.values():
+            for call in worker.queue if now - worker.head_since_s < YOUNG_CALL_S else ():
+                if call.job.spec.restartable and not call.job.spec.checkpoint and not call.is_being_ended:
+                    self._end(call, "moved", self._closed)
 
     def _end_for_owner(self, now: float) -> None:
         """Ends what has been in the owner's way for long enough. What may not run elsewhere stays suspended."""
@@ -905,8 +919,7 @@ class AgentCore:
         self._ask_for_leases(now)  # first, so that a task that is shown as running has its lease
         if started:
             self._actions.append(ev.ReportStarted(tuple(started)))
-        if not self.executors.free_slots:
-            self._give_back(now)
+        self._give_back(now)
         self._finish_event(now)
 
     def _check_time_limit(self, attempt: LocalAttempt, age_s: float) -> None:
@@ -917,9 +930,7 @@ class AgentCore:
             self._warn(attempt, ev.Notice("timed_out", f"stopped at the warning of its limit of {limit_s:g} s"))
 
     def _give_back(self, now: float) -> None:
-        for attempt in self.executors.waiting:
-            if now - attempt.assigned_s <= GIVE_BACK_AFTER_S:
-                break
+        for attempt in self.executors.overdue(now - GIVE_BACK_AFTER_S):
             attempt.state = "dropped"
             self._dropped.append(attempt)
             self._report_unstarted(attempt, "returned", NO_SLOT)

@@ -21,6 +21,7 @@ from depalma.model.protocol import (
     Assign,
     Assignment,
     CodeLog,
+    EndWorkers,
     Forget,
     HeartbeatAnswer,
     JobTemplate,
@@ -264,6 +265,7 @@ AnyEvent = (
     | Stopping
     | TookOver
     | LeasesGranted
+    | EndWorkers
     | OwnerChanged
     | Ending
     | Tick
@@ -360,6 +362,8 @@ class LocalAttempt:
         self.worker_key = job.worker_key  #: None = it is a command
         if argument.user_code and job.worker_key is not None:
             self.worker_key = job.worker_key._replace(user_code=argument.user_code)
+        if argument.worker is not None and self.worker_key is not None:
+            self.worker_key = self.worker_key._replace(kept=argument.worker, isolated=False)
         self.assigned_s = assigned_s
         self.state = "preparing"  #: preparing, waiting, sent (to an executor), uploading
         self.missing_needs = 0
@@ -438,6 +442,7 @@ class StartWorker(Action, frozen=True):
 
     worker: int
     key: WorkerKey
+    limits: JobSpec | None = None  #: of a kept worker: the job whose limits hold for the whole process
 
 
 class SendTasks(Action, frozen=True):
@@ -529,6 +534,12 @@ class RenewLease(Action, frozen=True):
     longer: dict[AttemptRef, float] = {}  #: the ends of the attempts' own leases
 
 
+class ConfirmWorkersEnded(Action, frozen=True):
+    """Tell the leader that no process of these kept workers is left."""
+
+    workers: tuple[AttemptRef, ...]
+
+
 class RequestLeases(Action, frozen=True):
     """Ask the leader for leases of so many seconds."""
 
@@ -595,6 +606,7 @@ AnyAction = (
     | ReportStarted
     | RenewLease
     | RequestLeases
+    | ConfirmWorkersEnded
     | Keep
     | Release
     | ApplyCode

@@ -9,6 +9,7 @@ from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STILL_SAVING, STUCK
 from depalma.model import Report
+from depalma.model.jobs import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 _STILL_SAVING = "no checkpoint was committed at its end, since it did not wait for a process that may have been saving"
@@ -62,7 +63,7 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         started_at=event.at - age_s,
         finished_at=event.at,
         values=event.values.get(attempt.ref, ()),
-        error_code=_CODES.get(outcome, ""),
+        error_code=_CODES.get(outcome, event.error_code if event.error_code in ERROR_CODES else ""),
     )
 
 

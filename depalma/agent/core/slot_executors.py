@@ -3,15 +3,27 @@
 An executor runs attempts one after the other: it is a worker process, or the commands of one slot. It takes a slot as
 long as it has something to do. Attempts wait in the order in which the leader assigned them. Short tasks are handed to
 an executor several at a time, at most about `AHEAD_S` seconds of work; what has not started can be taken back.
+
+The calls of a kept worker (`state/kept_workers.py`) wait in a queue of their own, because no other worker may run them.
+It has at most one process at a time: a second one would find the memory of its GPU taken.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container, Iterable
-from itertools import count
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain, count, takewhile
 
-from depalma.agent.core.events import AnyAction, Launch, LocalAttempt, LocalJob, SendTasks, StartWorker, StopWorker
+from depalma.agent.core.events import (
+    AnyAction,
+    ConfirmWorkersEnded,
+    Launch,
+    LocalAttempt,
+    LocalJob,
+    SendTasks,
+    StartWorker,
+    StopWorker,
+)
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.model import AttemptRef
 
@@ -56,6 +68,12 @@ class SlotExecutor:
             if not self.suspended:
                 self.head_since_s += now - max(self.suspended_since_s, self.head_since_s)
 
+    def takes_ahead(self, prefetch: int) -> bool:
+        """Returns whether it runs a task and may be handed another, up to so many in all."""
+        if not 0 < len(self.queue) < prefetch or self.stopping or self.recalling or self.suspended:
+            return False
+        return not self.queue[0].asked_lease_s  # the next task of a worker would run under that lease
+
     @property
     def is_worker(self) -> bool:
         """Whether it is a process of its own."""
@@ -71,6 +89,9 @@ class SlotExecutors:
         self.load = 0.0  #: slots' worth of what runs; tasks that need less than a CPU share slots
         self._shrinking = False  #: slots are taken that there should not be
         self.waiting: deque[LocalAttempt] = deque()
+        self._calls: dict[AttemptRef, deque[LocalAttempt]] = {}  #: what waits for each kept worker
+        self.kept: dict[AttemptRef, SlotExecutor] = {}  #: the kept workers that have a process
+        self._retired: set[AttemptRef] = set()  #: of these, those whose end the leader waits for
         self.by_id: dict[int, SlotExecutor] = {}
         self._idle: list[SlotExecutor] = []  #: workers, most recently used last
         self._next_id = 1
@@ -129,11 +150,35 @@ class SlotExecutors:
         for worker in self._idle[: -2 * self.slots]:
             self.stop(worker, 0.0, actions)
 
+    def queue_of(self, attempt: LocalAttempt) -> deque[LocalAttempt]:
+        """Returns the queue in which an attempt waits."""
+        name = attempt.argument.worker
+        return self.waiting if name is None else self._calls.setdefault(name, deque())
+
+    def all_waiting(self) -> Iterator[LocalAttempt]:
+        """Yields the attempts of all queues."""
+        return chain(self.waiting, *self._calls.values())
+
+    def overdue(self, before_s: float) -> list[LocalAttempt]:
+        """Returns the attempts that have waited since before a time for their kept worker, or for a slot."""
+        queues = [*self._calls.values(), *(() if self.free_slots else (self.waiting,))]
+        return [attempt for queue in queues for attempt in takewhile(lambda each: each.assigned_s < before_s, queue)]
+
+    def retire(self, names: Iterable[AttemptRef], actions: list[AnyAction]) -> None:
+        """Ends kept workers for good, and confirms each when its process is gone."""
+        for name in names:
+            if name in self.kept:
+                self._retired.add(name)
+                self.stop(self.kept[name], 0.0, actions)
+            else:
+                actions.append(ConfirmWorkersEnded((name,)))
+
     def dispatch(self, now: float, actions: list[AnyAction]) -> None:
         """Starts what can start."""
-        if not self.waiting:
+        if not (self.waiting or self._calls):
             return
         given: dict[int, list[LocalAttempt]] = {}
+        self._feed_kept_workers(now, given, actions)
         while self.waiting and self.load + self.waiting[0].job.weight <= self.slots:
             attempt = self.waiting.popleft()
             executor = self._executor_for(attempt.worker_key, actions)
@@ -142,9 +187,42 @@ class SlotExecutors:
             self._give(executor, attempt, given)
         while self.waiting and self._hand_ahead(self.waiting[0].job, given):
             pass
+        self._feed_kept_workers(now, given, actions)  # Their calls may have been behind what has just started.
         for number, attempts in given.items():
             executor, batch = self.by_id[number], tuple(attempts)
             actions.append(SendTasks(number, batch) if executor.is_worker else Launch(number, executor.slot, batch))
+
+    def _feed_kept_workers(self, now: float, given: dict[int, list[LocalAttempt]], actions: list[AnyAction]) -> None:
+        """Hands calls to their kept workers, but not past an older attempt that waits for a slot."""
+        for name, calls in list(self._calls.items()):
+            while calls and not (self.waiting and self.waiting[0].assigned_s < calls[0].assigned_s):
+                worker = self._kept_worker_for(name, calls[0], now, actions)
+                if worker is None:
+                    break
+                self._give(worker, calls.popleft(), given)
+            if not calls:
+                del self._calls[name]
+
+    def _kept_worker_for(
+        self, name: AttemptRef, call: LocalAttempt, now: float, actions: list[AnyAction]
+    ) -> SlotExecutor | None:
+        """Returns the process of a kept worker, with a slot, if it can take the call now."""
+        worker, key = self.kept.get(name), call.worker_key
+        assert key is not None
+        if worker is not None and (worker.key != key or worker.outdated or worker.stopping):
+            if not worker.queue:
+                self.stop(worker, 0.0, actions)
+            return None
+        if worker is not None and worker.queue:
+            return worker if worker.takes_ahead(call.job.prefetch) else None
+        if self.load + call.job.weight > self.slots:
+            return None
+        if worker is None:
+            worker = self.kept[name] = self._new_executor(key)
+            actions.append(StartWorker(worker.id, key, call.job.spec))
+        self._take_slot(worker, call.job.weight)
+        worker.head_since_s = now
+        return worker
 
     def _hand_ahead(self, job: LocalJob, given: dict[int, list[LocalAttempt]]) -> bool:
         """Gives attempts of `job`, the first that waits, to executors that run one. Returns whether it gave any."""
@@ -159,13 +237,9 @@ class SlotExecutors:
             executor
             for executor in self.by_id.values()
             if executor.key == key
-            and 0 < len(executor.queue) < prefetch
+            and executor.takes_ahead(prefetch)
             and (measured is job or executor.queue[0].job.average_s < AHEAD_S)  # not behind one that has stalled
             and executor.weight == job.weight
-            and not executor.stopping
-            and not executor.recalling
-            and not executor.suspended
-            and not executor.queue[0].asked_lease_s  # the next task of a worker would run under that lease
         ]
         if not takers:
             return False
@@ -231,31 +305,38 @@ class SlotExecutors:
             attempt.executor = -1
             attempt.state = "waiting"
             if not attempt.forced_outcome:
-                self.waiting.appendleft(attempt)
+                self.queue_of(attempt).appendleft(attempt)
         if attempts and not executor.queue:
             self._became_idle(executor)
 
-    def remove_worker(self, number: int) -> None:
+    def remove_worker(self, number: int, actions: list[AnyAction]) -> None:
         """Forgets a worker that is gone and frees its slot."""
         worker = self.by_id.pop(number, None)
         if worker is not None:
             if worker.slot >= 0:
                 self._release_slot(worker)
             self._forget_idle(worker)
+            if worker.key is not None and (name := worker.key.kept) is not None:
+                del self.kept[name]
+                if name in self._retired:
+                    self._retired.remove(name)
+                    actions.append(ConfirmWorkersEnded((name,)))
 
     def drop_waiting(self, dropped: Iterable[LocalAttempt]) -> None:
         """Removes attempts from the queue."""
         gone = {id(attempt) for attempt in dropped}
         self.waiting = deque(attempt for attempt in self.waiting if id(attempt) not in gone)
+        for name, calls in self._calls.items():
+            self._calls[name] = deque(call for call in calls if id(call) not in gone)
 
     def _became_idle(self, executor: SlotExecutor) -> None:
         if executor.stopping:
             return  # its slot is free when its process is gone
         self._release_slot(executor)
-        if not executor.is_worker:
+        if executor.key is None:
             del self.by_id[executor.id]
-            return
-        self._idle.append(executor)
+        elif executor.key.kept is None:
+            self._idle.append(executor)
 
 
 def _is_single_call(job: LocalJob) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
-from depalma.model import JobSpec
+from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
 from depalma.model.jobs import wants_gpus
 from depalma.model.log_levels import LOG_LEVELS
@@ -40,6 +40,7 @@ class WorkerKey(NamedTuple):
     user_code: tuple[str, ...] = ()  #: digests of the code that came with the call
     python: str = ""  #: the key of a project's environment, or the path of an interpreter; empty = the agent's
     source: tuple[str, ...] = ()  #: the digest of a project's snapshot, and its directories on `sys.path`
+    kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
 
     @property
     def of_fork_server(self) -> WorkerKey:
@@ -86,11 +87,11 @@ def is_isolated(spec: JobSpec) -> bool:
     """Returns whether each task of a function job runs in a process of its own, below its worker.
 
     A task with limits does, because a worker cannot change its limits from task to task. So does a task with GPUs,
-    because libraries keep those that they saw first, and one that is warned by a signal.
+    because libraries keep those that they saw first, and one that is warned by a signal or has ports. The leader may
+    assign it to a kept worker instead.
     """
     if spec.hosts:  # A process can join only one group of `torch.distributed` or MPI.
         return True
     sizes = spec.memory_bytes, spec.max_output_bytes, spec.scratch_bytes
-    return any(
-        (spec.isolate, spec.warn_signal, wants_gpus(spec), spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes)
-    )
+    limits = spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes
+    return any((spec.isolate, spec.warn_signal, spec.ports, wants_gpus(spec), *limits))

@@ -91,6 +91,8 @@ class ForkServerClients:
         self._imports: dict[WorkerKey, _Imports] = {}
 
     def _imports_of(self, key: WorkerKey) -> _Imports:
+        if key.kept is not None:
+            return _Imports()  # A kept worker is never forked.
         if key.code_index:
             key = key._replace(code_index=0)  # later code will need the same libraries
         imports = self._imports[key] = self._imports.pop(key) if key in self._imports else _Imports()

@@ -47,6 +47,7 @@ from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.in_task import OUTPUT_NOT_WRITTEN
+from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
     coroutines,
@@ -69,8 +70,6 @@ _MODULES = 2000  #: told to the agent at once
 _MEASURED_S = 0.01  #: what shorter tasks use is not worth the time to find it out
 _JOBS = 256  # many more than the agent counts on, see worker_handle.py
 _ITEM = struct.Struct("<2Q")
-#: With this variable set, tasks find a worker as earlier ones have left it.
-_KEEP_STATE = "DEPALMA_KEEP_STATE"
 #: Tracebacks leave out the frames of files whose names begin like this.
 _HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
 
@@ -81,7 +80,7 @@ class WorkerJob:
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
         self.user_code, self.unforkable, self.of_user, self.has_one_task = rest
-        self.is_cleaned_up = not self.limits and not self.environment.get(_KEEP_STATE)
+        self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
         self.python_path: str = self.environment.get("PYTHONPATH", "")
         self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
         self._function: Callable[..., Any] | None = None
@@ -289,7 +288,7 @@ class Worker:
         if job.caller_python != results.PYTHON:
             found = f"{sys.executable} is Python {results.PYTHON}"
             return Outcome(error=f"HostMismatch: made by Python {job.caller_python}, but {found}")
-        script.begin_task(job.function, keeps_state=bool(job.environment.get(_KEEP_STATE)))
+        script.begin_task(job.function, keeps_state=bool(job.environment.get(KEEP_STATE)))
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):

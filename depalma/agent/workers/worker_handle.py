@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from depalma.agent.core.events import LocalAttempt, LocalJob
-from depalma.agent.core.worker_key import WorkerKey, is_isolated
+from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.gang_variables import gang_variables
 from depalma.agent.gpus.variables import gpu_variables
 from depalma.agent.monitor.task_limits import TaskLimits
@@ -214,15 +214,15 @@ def job_message(
     function_path: str,
     environment: dict[str, str],
     directory: Path,
-    user_code: tuple[str, ...],
+    key: WorkerKey,
     unforkable: set[str],
 ) -> tuple[Any, ...]:
     """Returns the arguments of a `WorkerJob`; if the first is large, a file in `directory` stands for it."""
     spec = job.spec
     inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
-    limits = tuple(limits_of(spec)) if is_isolated(spec) else ()
+    limits = tuple(limits_of(spec)) if key.isolated else ()
     shared = (job.key, spec.function, inline, function_path, environment, spec.cwd, limits)
-    rest = user_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
+    rest = key.user_code, unforkable, bool(job.template.person), spec.count == 1 and not spec.open
     data = marshal.dumps(shared)
     if len(data) <= ARGUMENT_LIMIT_BYTES:
         return shared, rest

@@ -65,7 +65,9 @@ from depalma.state.commands.tasks import (
     ExecTask,
     FinishTasks,
     RecomputeResult,
+    ReleaseWorkers,
     RequeueTasks,
+    RetireWorkers,
     StartTasks,
 )
 from depalma.state.commands.users import (
@@ -143,6 +145,7 @@ __all__ = [
     "RaiseFeatureLevel",
     "RecomputeResult",
     "ReleaseJobs",
+    "ReleaseWorkers",
     "RemoveDataSet",
     "RemoveGroup",
     "RemoveHost",
@@ -152,6 +155,7 @@ __all__ = [
     "ReplayWebhook",
     "RequeueTasks",
     "ResumeJobs",
+    "RetireWorkers",
     "RetryJobs",
     "RetryWithDependents",
     "RevokeHost",
@@ -208,6 +212,8 @@ AnyCommand = (
     | HostRecovered
     | HostLost
     | ExtendLeases
+    | RetireWorkers
+    | ReleaseWorkers
     | LoseAttempts
     | SetHost
     | RemoveHost

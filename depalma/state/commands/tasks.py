@@ -25,6 +25,7 @@ class AssignTasks(Command, frozen=True, tag="task.assign"):
     avoid: tuple[int, ...] = ()  #: GPUs there that something else uses
     gpus: tuple[tuple[int, ...], ...] = ()  #: those of each task, where parts of some are given; else the state chooses
     alternative: int = 0  #: as which of their alternatives the tasks are to run
+    worker: AttemptRef | None = None  #: the kept worker that is to run them; since 0.4
 
 
 class AssignGang(Command, frozen=True, tag="task.assign_gang"):
@@ -116,3 +117,23 @@ class RequeueTasks(Command, frozen=True, tag="task.requeue"):
     indices: tuple[int, ...] | None
     at: float
     by: str = ""
+
+
+class RetireWorkers(Command, frozen=True, tag="worker.retire"):
+    """Those of these kept workers that are idle get no more calls. They keep what they hold until they are released."""
+
+    since = LEVEL_0_4
+
+    host: str
+    workers: tuple[AttemptRef, ...]
+    at: float
+
+
+class ReleaseWorkers(Command, frozen=True, tag="worker.release"):
+    """The agent has confirmed that no process of these retired workers is left."""
+
+    since = LEVEL_0_4
+
+    host: str
+    workers: tuple[AttemptRef, ...]
+    at: float

@@ -23,6 +23,7 @@ from depalma.state.commands import (
 )
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_lifecycle import unknown_host
+from depalma.state.handlers.kept_workers import join_worker, open_worker
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.eligibility import misfit
@@ -108,7 +109,11 @@ def _assign_all(
             refused.append((ref, problem))
             continue
         attempt = Attempt(number, name, incarnation, at, None, fence, reason, (), alternative or job.request_number)
-        if request.needs:
+        if command.worker is not None:
+            if not join_worker(host, command.worker, job, attempt):
+                refused.append((ref, "no_worker"))
+                continue
+        elif request.needs:
             if not host.has_room(request, host.taken):
                 refused.append((ref, "no_room"))
                 continue
@@ -118,6 +123,8 @@ def _assign_all(
                 refused.append((ref, "no_room"))
                 continue
             attempt.gpus, attempt.gpu_parts = gpus, host.gpu_parts(request, gpus)
+            if request.pool:
+                open_worker(state, host, job, ref, attempt)
         job.assign(index, attempt)
         host.put(ref, attempt, request)
         room -= 1

@@ -102,7 +102,7 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | C
         job = touched.get(job_id)
         if job is None:
             job = touched[job_id] = state.jobs[job_id]
-        host.release(job_id, attempt, job.request_of(attempt))
+        host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
         if job.resumption is not None and report.task in job.resumption.requeuing:
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
@@ -130,7 +130,7 @@ def lose_attempts(
     for ref in gone:
         attempt = host.attempts.pop(ref)
         job = endings.touched.setdefault(ref[0], state.jobs[ref[0]])
-        host.release(ref[0], attempt, job.request_of(attempt))
+        host.release(ref, attempt, job.request_of(attempt), at)
         cancelled = job.is_cancelled(ref[1])
         code = CANCELLED if cancelled else LOST
         again = job.spec.restartable and not cancelled and _may_retry(job, ref[1], LOST, None)

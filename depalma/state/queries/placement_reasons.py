@@ -207,13 +207,16 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
         return problem
     free = host.slots - host.used + lent
     weight = request.slots
-    for name, number in request.needs:
+    own = [worker for worker in host.workers.values() if worker.pool == request.pool and worker.is_idle]
+    for name, number in () if own else request.needs:
         taken, has = host.taken.get(name, 0), host.capacity(name)
         if name == GPUS and host.free(request, name, host.taken) < number:
-            return f"fits, but {shortage(host.gpu_fit(request), host.taken, host.cards, request.cards)}"
+            return (
+                f"fits, but {shortage(host.gpu_fit(request), host.taken, host.cards, request.cards)}{_kept(host, name)}"
+            )
         if name != GPUS and taken + number > has:
             part = f"{figure_of(name, taken)} of {described(name, has)}"
-            return f"fits, but {part} are taken, a task needs {figure_of(name, number)}"
+            return f"fits, but {part} are taken, a task needs {figure_of(name, number)}{_kept(host, name)}"
     cpus_are = "1 CPU is" if host.slots == 1 else f"{host.slots} CPUs are"
     if free >= weight and request.environment and request.environment not in host.environments:
         verb = "is installing" if request.environment in host.installing else "has yet to install"
@@ -222,6 +225,11 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
         return f"fits, {free:g} of {cpus_are} free"
     needed = f", a task needs {weight:g}" if weight != 1 else ""
     return f"fits, but {min(host.used - lent, host.slots):g} of {cpus_are} taken{needed}"
+
+
+def _kept(host: Host, need: str) -> str:
+    jobs = sorted({worker.job for worker in host.workers.values() if need in dict(worker.needs)})
+    return f"; workers of job {', '.join(map(str, jobs))} keep theirs between calls" if jobs else ""
 
 
 def _history_lines(job: Job, index: int) -> list[str]:

@@ -14,6 +14,7 @@ from depalma.model.features import (
 )
 from depalma.model.gpu_fractions import WHOLE, gpus_of, in_words, parts_of
 from depalma.model.jobs import fixed_gpus, spec_as, spec_level, wants_gpus
+from depalma.state.kept_workers import pool_of
 
 #: Names of what is counted on every host; other names are of resources that the cluster file or `host set` gives it.
 MEMORY = "memory_bytes"
@@ -43,6 +44,7 @@ class ResourceRequest(NamedTuple):
     feature_level: int = LEVEL_0_1  #: that the host's agent must have
     environment: str = ""  #: the key of the project's environment, which its host must have installed
     cards: CardFilter = ANY_CARD  #: if it `shares`, `needs` has a whole GPU until the request is `sized`
+    pool: str = ""  #: whose kept workers may run its tasks; empty = it keeps none
 
     def sized(self, gpu_parts: int) -> ResourceRequest:
         """Returns what a task holds whose GPU memory came to so many hundredths of its card. 0 changes nothing."""
@@ -76,11 +78,12 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "") -> Resourc
     own_slots = slots_of(spec.cpus)
     alternatives: tuple[ResourceRequest, ...] = ()
     for number in range(len(spec.alternatives)):
-        alternatives += (request_of(spec_as(spec, number + 1), code_index, environment),)
+        alternatives += (request_of(spec_as(spec, number + 1), code_index, environment)._replace(pool=""),)
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "", spec_level(spec),
         environment, cards=_card_filter(spec), one_per_host=spec.hosts > 0,
+        pool=pool_of(spec, code_index) if needs else "",
     )  # fmt: skip
 
 

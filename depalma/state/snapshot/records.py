@@ -6,6 +6,7 @@ Fields are only ever added at the end, with a default.
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
 from depalma.model.cards import Card
@@ -17,6 +18,7 @@ from depalma.state.completions import Completions, CompletionsRecord
 from depalma.state.hosts import CodeLag, CodeRun, Drain, Host, OwnerPresence
 from depalma.state.job_sources import JobSources
 from depalma.state.jobs import NOTHING_ADDED, Attempt, Chunk, Job, Suspension
+from depalma.state.kept_workers import KeptWorker
 from depalma.state.queue.gangs import GangRun
 from depalma.state.queue.user_shares import UserUsageRecord
 from depalma.state.resumption import Resumption
@@ -94,6 +96,7 @@ class HostRecord(Struct, array_like=True, gc=False):
     installing: list[str] = []
     cards: tuple[Card, ...] = ()
     kept_cards: tuple[str, ...] = ()
+    workers: list[KeptWorker] = []  #: without their calls
 
 
 class SchedulingPolicyRecord(Struct, array_like=True, gc=False):
@@ -217,6 +220,7 @@ def host_record(host: Host) -> HostRecord:
         sorted(host.installing),
         host.cards,
         host.kept_cards,
+        workers=[replace(worker, calls={}) for worker in host.workers.values()],
     )
 
 
@@ -232,6 +236,8 @@ def host_of(record: HostRecord) -> Host:
     host.owner_policy, host.owner_given, host.presence = record.owner_policy, record.owner_given, record.presence
     host.resources, host.person, host.pause = record.resources, record.person, record.pause
     host.environments, host.installing = frozenset(record.environments), frozenset(record.installing)
+    for worker in record.workers:
+        host.add_worker(worker)
     return host
 
 

@@ -50,7 +50,7 @@ class Rig:
     def check(self) -> None:
         """The invariants: every attempt is in one place, every slot is free or used once."""
         core, executors = self.core, self.core.executors
-        waiting = [a.ref for a in executors.waiting]
+        waiting = [a.ref for a in executors.all_waiting()]
         sent = [a.ref for w in executors.by_id.values() for a in w.queue]
         preparing = [ref for ref, a in core.attempts.items() if a.state == "preparing"]
         placed = [*waiting, *sent, *preparing, *core.uploading]

@@ -93,6 +93,8 @@ def every_command() -> list[commands.AnyCommand]:
         commands.HostSuspect("h", "i", "why", 1.0),
         commands.HostRecovered("h", "i", 1.0),
         commands.HostLost("h", "i", "why", 1.0),
+        commands.RetireWorkers("h", ((1, 0, 1),), 1.0),
+        commands.ReleaseWorkers("h", ((1, 0, 1),), 1.0),
         commands.ExtendLeases("h", "i", (((1, 0, 1), 60.0),), 1.0),
         commands.NoteCards("h", "i", (Card("GPU-1", "A100", 1),), 1.0),
         commands.NoteEnvironments("h", "i", ("ann@d",), ("bob@d",), 1.0),

@@ -1,0 +1,44 @@
+"""A map of a callable object with a `setup` method: each worker sets up one copy, and calls it for all its items."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import Any
+
+from depalma.model.kept_state import KEEP_STATE, PRIVATE
+
+
+def private_workers() -> dict[str, str]:
+    """Returns the variables for workers that keep their state and serve nobody else."""
+    return {KEEP_STATE: PRIVATE + os.urandom(8).hex()}
+
+
+def has_setup(function: Any) -> bool:
+    """Returns whether this is an object whose class has a method `setup` that needs no argument."""
+    if not callable(getattr(type(function), "setup", None)):
+        return False
+    import inspect  # It is slow to import, and few maps get here.
+
+    try:
+        inspect.signature(function.setup).bind()
+    except (TypeError, ValueError):
+        return False
+    if inspect.iscoroutinefunction(function.setup):
+        raise TypeError(f"{type(function).__name__}.setup must not be async: each call has an event loop of its own")
+    return True
+
+
+def after_setup(function: Any) -> Callable[..., Any]:
+    """Returns a function that calls `function.setup()` until that has succeeded once, and then the object."""
+    is_set_up = False
+
+    # A closure is sent by value, so agents of earlier releases can run it too.
+    def call(item: object) -> Any:
+        nonlocal is_set_up
+        if not is_set_up:
+            function.setup()
+            is_set_up = True
+        return function(item)
+
+    return call

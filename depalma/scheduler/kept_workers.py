@@ -1,0 +1,149 @@
+"""Gives calls to kept workers (`state/kept_workers.py`), and has these yield to the jobs that come first. [pure]
+
+No order is computed here. A round goes through the jobs in their order, so a worker that is still idle when a job
+finds no room has no call that comes before that job. A busy worker becomes idle, since that job also keeps calls from
+being queued ahead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Mapping
+from math import inf
+from typing import NamedTuple
+
+from depalma.model import AttemptRef
+from depalma.scheduler.backfill import Reservation
+from depalma.scheduler.placement import HostCandidate, HostPool, numbers_of
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import RetireWorkers
+from depalma.state.kept_workers import KeptWorker
+from depalma.state.queue.eligibility import tasks_beside
+from depalma.state.queue.resource_requests import ResourceRequest, held
+
+#: The list of what a round gives a worker.
+Calls = list[AttemptRef]
+
+
+def idle_workers(hosts: HostPool, request: ResourceRequest, bits: int, now: float) -> Iterator[Calls]:
+    """Yields each idle worker of a request's pool for which a slot is free, and takes that slot."""
+    for candidate, worker in _workers_of(hosts, request, bits):
+        if worker.is_idle and worker.name not in candidate.calls and _has_slots(request, candidate, now):
+            candidate.used += request.slots
+            hosts.changed(candidate)
+            yield candidate.calls.setdefault(worker.name, [])
+
+
+def busy_workers(
+    hosts: HostPool, request: ResourceRequest, bits: int, mean_s: Mapping[int, float], depth: int, short_s: float
+) -> Iterator[Calls]:
+    """Yields the workers that run short calls in turn, each until `depth` calls wait behind the one that it runs."""
+    queues = []
+    for candidate, worker in _workers_of(hosts, request, bits):
+        planned = candidate.calls.get(worker.name, ())
+        running = next(iter(worker.calls or planned), None)
+        if running is not None and worker.is_warm and mean_s.get(running[0], inf) <= short_s:
+            room = 1 + min(depth, candidate.ahead) - len(worker.calls) - len(planned)
+            queues.append((room, candidate, worker))
+    for level in range(max((room for room, _, _ in queues), default=0), 0, -1):
+        for room, candidate, worker in queues:
+            if room >= level:
+                yield candidate.calls.setdefault(worker.name, [])
+
+
+def _workers_of(hosts: HostPool, request: ResourceRequest, bits: int) -> Iterator[tuple[HostCandidate, KeptWorker]]:
+    for candidate in map(hosts.candidate, numbers_of(bits & hosts.open & hosts.with_workers)):
+        host = candidate.host
+        workers = [each for each in host.workers.values() if each.pool == request.pool]
+        if workers and candidate.takes(request):
+            usable = set(host.offered_gpus).difference(hosts.offers[host.name].busy_gpus)
+            for worker in workers:
+                if usable.issuperset(worker.gpus) and worker.name not in candidate.retired:
+                    yield candidate, worker
+
+
+def _has_slots(request: ResourceRequest, candidate: HostCandidate, now: float) -> bool:
+    if candidate.used and candidate.used + request.slots > candidate.limit:
+        return False
+    reserved = candidate.reserved
+    if reserved is None or reserved.admits(request._replace(needs=()), candidate, now):
+        return True
+    # A free slot is of no use to a job that still waits for GPUs or memory.
+    return tasks_beside(reserved.request, candidate.host, candidate.slots, 0, candidate.taken) < reserved.tasks
+
+
+class _Place(NamedTuple):
+    """Room for one more task on a host, once some workers have ended."""
+
+    cost: tuple[bool, int, int]  #: whether a holding time runs; how many workers have to end; how many are busy
+    candidate: HostCandidate
+    workers: list[KeptWorker]
+
+
+def make_way(
+    hosts: HostPool, request: ResourceRequest, bits: int, tasks: int, first: Container[str], now: float
+) -> bool:
+    """Retires idle workers for up to so many tasks that have found no room, and reserves their hosts. Returns whether
+    any host is reserved. `first`: the pools whose calls come before these tasks."""
+    bits &= ~hosts.reserved
+    if not request.needs or not bits & hosts.with_workers:
+        return False
+    candidates = hosts.all_for(request, bits if request.gang else bits & hosts.with_workers)
+    places = [place for each in candidates for place in _places(hosts.state, request, each, tasks, first, now)]
+    if len(places) < (request.gang or 1):
+        return False
+    chosen = sorted(places, key=lambda place: place.cost)[:tasks]
+    gang_must_wait = bool(request.gang) and chosen[-1].cost[0]
+    for (must_wait, _, _), candidate, workers in chosen:
+        if candidate.reserved is None:
+            candidate.reserved = Reservation(request, inf, 0)
+            hosts.keep([candidate])
+        elif request.gang:
+            candidate.reserved.tasks += 1
+        if not (must_wait or gang_must_wait):
+            candidate.retired += [worker.name for worker in workers if worker.is_idle]
+    return True
+
+
+def _places(
+    state: ClusterState,
+    request: ResourceRequest,
+    candidate: HostCandidate,
+    most: int,
+    first: Container[str],
+    now: float,
+) -> Iterator[_Place]:
+    """Yields the places that the workers of a host can make, the cheapest first."""
+
+    def is_held(worker: KeptWorker) -> bool:
+        job = state.jobs.get(worker.job)
+        is_wanted = job is not None and not job.is_final
+        return is_wanted and not request.preempts and not (worker.is_warm and now >= worker.since + worker.hold_s)
+
+    workers = candidate.host.workers.values()
+    gone = [each for each in workers if each.retiring]
+    left = [each for each in workers if not (each.retiring or each.pool in first or each.name in candidate.calls)]
+    left.sort(key=lambda worker: (is_held(worker), bool(worker.calls), worker.used_at), reverse=True)
+    cost = (False, 0, 0)
+    for count in range(1, min(most, _room_without(request, candidate, gone + left)) + 1):
+        needed = left
+        for spared in left:
+            others = [each for each in needed if each is not spared]
+            if _room_without(request, candidate, gone + others) >= count:
+                needed = others
+        cost = max(cost, (any(map(is_held, needed)), len(needed), sum(bool(each.calls) for each in needed)))
+        yield _Place(cost, candidate, needed)
+        gone, left = gone + needed, [each for each in left if each not in needed]
+
+
+def _room_without(request: ResourceRequest, candidate: HostCandidate, workers: list[KeptWorker]) -> int:
+    used, taken = candidate.used, dict(candidate.taken)
+    for worker in workers:
+        used -= worker.slots if worker.calls else 0
+        for name, number in held(worker.needs, worker.gpus):
+            taken[name] -= number
+    return tasks_beside(request, candidate.host, candidate.limit, used, taken)
+
+
+def retirements(hosts: HostPool, now: float) -> list[RetireWorkers]:
+    """Returns the commands for what `make_way` has decided in a round."""
+    return [RetireWorkers(each.host.name, tuple(each.retired), now) for each in hosts.made.values() if each.retired]

@@ -1,0 +1,56 @@
+"""The life of a kept worker: a call opens it, the leader retires it, and its agent confirms its end. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model import AttemptRef
+from depalma.model.features import LEVEL_0_4
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import Applied, CommandRejected, ReleaseWorkers, RetireWorkers
+from depalma.state.handlers.host_lifecycle import unknown_host
+from depalma.state.hosts import Host
+from depalma.state.jobs import Attempt, Job
+from depalma.state.kept_workers import KeptWorker
+
+
+def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, attempt: Attempt) -> None:
+    """Gives a new worker what a new attempt of a pool has got. Earlier releases run it in a process of its own."""
+    if min(state.feature_level, host.feature_level) < LEVEL_0_4:
+        return
+    request, at = job.request.sized(attempt.gpu_parts), attempt.assigned_at
+    claim = request.slots, request.needs, attempt.gpus, attempt.gpu_parts
+    host.add_worker(KeptWorker(ref, request.pool, job.spec.user, job.id, *claim, since=at, used_at=at))
+    attempt.worker = ref
+
+
+def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> bool:
+    """Makes a new attempt a call of a worker. Returns False if that takes none of this job."""
+    worker = host.workers.get(name)
+    if worker is None or worker.retiring or worker.pool != job.request.pool:
+        return False
+    attempt.worker, attempt.gpus, attempt.gpu_parts = name, worker.gpus, worker.gpu_parts
+    worker.job = job.id
+    return True
+
+
+def retire_workers(state: ClusterState, command: RetireWorkers) -> Applied | CommandRejected:
+    """Closes those of the workers to calls that are still idle."""
+    host = state.hosts.get(command.host)
+    if host is None:
+        return unknown_host(command.host)
+    for name in command.workers:
+        if name in host.workers and host.workers[name].is_idle:
+            host.workers[name].retiring = True
+            state.changes.hosts.add(host.name)
+    return Applied(None, state.version)
+
+
+def release_workers(state: ClusterState, command: ReleaseWorkers) -> Applied | CommandRejected:
+    """Frees what retired workers have held."""
+    host = state.hosts.get(command.host)
+    if host is None:
+        return unknown_host(command.host)
+    for name in command.workers:
+        if name in host.workers and host.workers[name].retiring:
+            host.remove_worker(name)
+            state.changes.hosts.add(host.name)
+    return Applied(None, state.version)
