@@ -46,6 +46,7 @@ from depalma.agent.host.host_facts import describe_limits, facts, python_version
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
+from depalma.agent.idle_tasks import IdleTasks
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
@@ -273,6 +274,7 @@ class Agent:
         self._leader_queries = LeaderQueries(self._host.name, runner, self._link, core, self._meter, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
+        self._idle_tasks = IdleTasks(core, runner, self._progress, self._meter, self._exec_sessions, self.deliver)
         self._task_access = TaskAccessServer(runner, core, self._finder.ordered, self._trust)
         self._committer = Committer(core, runner, self._staging, self._blobs, session.send)
         self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
@@ -309,6 +311,7 @@ class Agent:
             self._environments.watch(),
             self._owner_watch.watch(),
             self._progress.watch(),
+            self._idle_tasks.watch(),
             self._health.watch(self._reserve, self._make_room, lambda: self._link.send(("trees", HEALTH_TREES))),
             self._runner.scratch_meter.watch(),
         )

@@ -16,6 +16,7 @@ import struct
 import termios
 import time
 from collections.abc import Callable, Iterator
+from tty import setraw
 
 from msgspec.structs import replace
 
@@ -29,6 +30,7 @@ from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, ProcessExit
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.runner import Runner
+from depalma.agent.terminals.commands import viewer
 from depalma.model import AttemptRef
 from depalma.model import exec_protocol as talk
 from depalma.model.exec_protocol import (
@@ -44,7 +46,15 @@ from depalma.model.exec_protocol import (
     ProtocolViolation,
     Sizes,
 )
-from depalma.model.protocol import CloseExec, ExecEnded, ExecMessage, FromExecSession, OpenExec, ToExecSession
+from depalma.model.protocol import (
+    CloseExec,
+    ExecEnded,
+    ExecMessage,
+    FromExecSession,
+    OpenExec,
+    OpenTerminal,
+    ToExecSession,
+)
 from depalma.streams.stream import Stream
 
 log = logging.getLogger(__name__)
@@ -168,6 +178,12 @@ class ExecSession:
             self.streams.close_reading(fd)
             self._finish()
 
+    def show(self, data: bytes) -> None:
+        """Adds to the output, unless the user has no room for it."""
+        if len(data) <= self._out.room_bytes:
+            self._out.add(len(data))
+            self._tell(talk.Data(STDERR, data))
+
     def exited(self, message: Exited) -> None:
         """Notes that all of it is dead. What it has written is still sent, and this message last."""
         self._exited = message
@@ -288,7 +304,10 @@ class ExecSessions:
             self._end(session)
         else:
             try:
-                session.take(talk.from_user(frame.message, session.sizes), lambda number: self._signal(session, number))
+                message = talk.from_user(frame.message, session.sizes)
+                if isinstance(message, talk.Data) and session.ref in self._core.attempts:
+                    self._core.attempts[session.ref].was_used = True
+                session.take(message, lambda number: self._signal(session, number))
             except ProtocolViolation as error:
                 log.warning("a session of task %d.%d ends: %s", *session.ref[:2], error)
                 self._refuse(session.number, f"what came from the user was refused: {error}")
@@ -342,13 +361,16 @@ class ExecSessions:
         variables = self._runner.task_variables(attempt, directory)
         if frame.tty:
             variables[b"TERM"] = (frame.terminal or "xterm").encode()
-        words = [os.fsencode(word) for word in frame.argv or self._shell(attempt, tty=frame.tty)]
+        words = [os.fsencode(word) for word in self._command(frame, attempt)]
         cwd = start_directory(attempt.job.spec, directory) or directory
         isolated = attempt.job.is_function and is_isolated(attempt.job.spec)
         self._runner.tell_environment(attempt.job, attempt.job.template.person)
         sizes = LARGE if has_stream else SMALL
         session = ExecSession(frame.session, next(self._keys), ref, self._send_frame, sizes, tty=frame.tty)
         session.marker = marker
+        attempt.was_used = True
+        if isinstance(frame, OpenTerminal):
+            setraw(session.streams.writing)  # echo and line editing are those of the task's terminal
         session.streams.resize(_side(frame.rows), _side(frame.columns))
         request = ExecRequest(
             session.key, task_key, words, attempt.job.key, variables, cwd, session.streams.terminal, isolated
@@ -383,6 +405,18 @@ class ExecSessions:
             with contextlib.suppress(OSError):  # the task may have put anything there
                 os.unlink(marker)
             self._markers.discard(marker)
+
+    def _command(self, frame: OpenExec, attempt: LocalAttempt) -> tuple[str, ...]:
+        if isinstance(frame, OpenTerminal):
+            directory = self._runner.directories.of(attempt.job.template.person).path
+            return viewer(directory, self._runner.commands[attempt.ref].slot)
+        return frame.argv or self._shell(attempt, tty=frame.tty)
+
+    def show_on_terminals(self, ref: AttemptRef, line: str) -> None:
+        """Shows a line to those who have a terminal in an attempt."""
+        for session in self._by_number.values():
+            if session.ref == ref and session.streams.terminal:
+                session.show(f"\r\n{line}\r\n".encode())
 
     def _shell(self, attempt: LocalAttempt, *, tty: bool) -> tuple[str, ...]:
         """Returns the command line of a shell for this task."""

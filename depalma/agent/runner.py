@@ -46,6 +46,7 @@ from depalma.agent.ports import TaskPorts
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
+from depalma.agent.terminals.commands import with_keeper
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
@@ -220,7 +221,7 @@ class Runner:
                 stdin = stdin_of(job.spec, directory.blob)
                 self.tell_environment(job, user)
                 self._ports.assign(attempt, self._handed_out())
-                argv = self._argv(attempt)
+                argv = with_keeper(self._argv(attempt), attempt, directory.path, slot)
             except (OSError, ValueError, RuntimeError) as error:
                 self._fail(attempt, f"the command cannot be started: {error}")
                 continue

@@ -155,7 +155,11 @@ class Streams:
             for task in tasks:
                 task.cancel()
 
-        Channels(kept.stream, serve)
+        def note_use() -> None:
+            if (attempt := self._running(kept.ref)) is not None:
+                attempt.was_used = True
+
+        Channels(kept.stream, serve).on_data = note_use
 
     async def _serve(self, ref: AttemptRef, channel: Channel) -> None:
         try:

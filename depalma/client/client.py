@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import socket
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from typing import Any, TypeVar, Unpack, overload
 
 from depalma.accounting import JobUse
@@ -272,6 +274,18 @@ class Client(
                 return
             params["before"] = page.next
 
+    def attach(self, job: int | HasId, *, task: int | None = None) -> AbstractContextManager[socket.socket]:
+        """Attaches to the terminal of a running task that was started with `terminal=True` or `run --detach`.
+
+        The `with` block gets a socket. It receives the scrollback and then all output, until the command ends; what is
+        sent to it is typed. Leaving the block detaches. Errors: Rejected (no_terminal, and those of `run_in`);
+        DepalmaError at the end of the block, if the task was killed or lost, or somebody else has attached.
+        """
+        from depalma.client.attaching import attached
+
+        (job_id,) = ids_of([job])
+        return attached(self._core.connections, self._run(exec.ask_attach(job_id, task)))
+
     def run_in(
         self,
         job: int | HasId,
@@ -286,7 +300,7 @@ class Client(
 
         It ends with the attempt, with this call, and after `timeout_s` (TimeoutError). It does not affect how the task
         ends, and is never run again. Errors: Rejected (not_running, which_task, unknown_task, host_away, too_many);
-        DepalmaError if the task ended, or its host or the leader was lost, before the command was done.
+        DepalmaError if the task ended, or its host was lost or out of reach for a minute, before the command was done.
         """
         from depalma.client import exec_session
 

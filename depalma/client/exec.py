@@ -32,3 +32,9 @@ def ask(job: int, task: int | None, argv: Sequence[str], **terminal: object) -> 
 def ask_tunnel(job: int, task: int | None) -> ApiCall[ExecGranted]:
     """Asks for a tunnel to the ports of a running task. Errors: Rejected, as `ask`."""
     return msgspec.convert((yield from send("POST", f"/v1/jobs/{job}/tunnel", {"task": task})), ExecGranted)
+
+
+def ask_attach(job: int, task: int | None, **terminal: object) -> ApiCall[ExecGranted]:
+    """Asks for an exec session that shows the task's own terminal. Errors: Rejected, as `ask`, and no_terminal."""
+    body = {"task": task, **terminal}
+    return msgspec.convert((yield from send("POST", f"/v1/jobs/{job}/attach", body)), ExecGranted)

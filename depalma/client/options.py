@@ -141,6 +141,10 @@ class JobOptions(TypedDict, total=False):
     ports: str | Sequence[str]
     """Names of ports. For `"web"`, each task gets a free port in `DEPALMA_PORT_WEB`, and as `{port}` in its command.
     `Client.forward` reaches it. Default: none."""
+    terminal: bool
+    """Whether a command runs on a terminal, to which `Client.attach` and `depalmactl attach` lead. Default: False."""
+    idle_s: float
+    """A task that nobody uses, and that does no work, is cancelled after this long and a warning. Default: never."""
 
     # Long tasks
     survive_s: float

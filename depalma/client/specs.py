@@ -103,6 +103,8 @@ def _of_options(options: Mapping[str, Any], also: Iterable[str]) -> dict[str, An
             if not isinstance(values[name], Mapping):
                 raise bad_option(name, values[name], "a mapping of names to values")
             values[name] = dict(values[name])
+    if values.pop("terminal", False):
+        values["terminal"] = "detached"
     if "alternatives" in values:
         values["alternatives"] = alternatives_of(values["alternatives"], size_bytes)
     if "hosts" in values and (type(values["hosts"]) is not int or not 1 <= values["hosts"] <= MAX_HOSTS):

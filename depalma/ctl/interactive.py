@@ -1,24 +1,33 @@
-"""`run -- bash`: a job that holds its place on a host, and an exec session in it with the user's terminal.
+"""`run -- bash` and `attach`: a job whose command runs on a terminal of its own (agent/terminals/), shown on ours.
 
-The job reads a FIFO that the session holds open. So it ends with the session's exit code, and frees its slot by itself
-if the client, the connection or the leader is gone.
+Agents before 0.4 have no such terminals. There the command runs in an exec session, and the job reads a FIFO that the
+session holds open. So it ends with the session's exit code, and frees its slot by itself if the session is gone.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
+from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import FINAL, ending, exit_code
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.waiting import WaitingNotice, wait_for
+from depalma.errors import DepalmaError, Rejected
 
 _PROMPTS = r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave"
+_ONCE = {"restartable": False, "retries": 0, "timeout_retries": 0}
+#: A session never runs again elsewhere, so nothing is gained by ending it early when its host is cut off.
+_SURVIVE_S = 1800.0
+_END_TOLD_S = 5
+_SESSION_LOST = "visit_ended"
 _FIFO = 'd="$DEPALMA_SCRATCH/.depalma"; mkdir -p "$d"; mkfifo "$d/exit" 2>/dev/null; '
 #: If nobody has come after two minutes, it gives up. The last pause lets the session end first.
 _HOLD = _FIFO + '(sleep 120; : >"$d/exit") & code=$(cat "$d/exit"); sleep 0.2; exit "${code:-129}"'
@@ -31,17 +40,89 @@ def wants_terminal(words: Sequence[str]) -> bool:
     return is_bare and os.isatty(0) and os.isatty(1) and bool(re.fullmatch(_PROMPTS, os.path.basename(words[0])))
 
 
+def submit_detached(session: CliSession, spec: dict[str, Any]) -> int:
+    """Submits a job that runs on a terminal without waiting for a user. Returns its id."""
+    return post_job(session, _with_terminal(spec, "detached"))
+
+
 def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
-    """Submits a job of one task, and runs its command on this terminal. Returns its exit code."""
+    """Submits a job of one task, and runs its command on this terminal. Returns its exit code; 0 if it is detached."""
+    job = _submit_attached(session, spec)
+    if job is None:
+        return _run_in_exec_session(session, spec)
+    with attending(session, job, needs_us=True):
+        try:
+            return attach_when_running(session, job, None, stays=False)
+        except Failure as failure:
+            if failure.code != _SESSION_LOST:
+                raise
+            lost = failure
+    raise lost  # without cancelling: the job ends by itself, unless it was attached from elsewhere meanwhile
+
+
+def attach_when_running(session: CliSession, job: int, task: int | None, *, stays: bool = True) -> int:
+    """Shows the terminal of a task once it runs. Returns its job's exit code; 0 if the job goes on."""
+    from depalma.client.exec import ask_attach
+    from depalma.ctl.exec_terminal import ExecTerminal
+    from depalma.model.terminals import DETACHED, DISPLACED, ENDED
+
+    if task is None and not _await_start(session, job) and not stays:
+        return _tell_end(session, job)
+    try:
+        code = ExecTerminal(session, on_tty=True, attaches=True, stays=stays).run(partial(ask_attach, job, task))
+    except Failure as failure:
+        if failure.code != _SESSION_LOST or not _has_ended(session, job):
+            raise
+        code = ENDED  # the job's own words say more: cancelled, idle, out of time
+    if code in (DETACHED, DISPLACED):
+        how = "detached" if code == DETACHED else "attached from elsewhere"
+        target = job if task is None else f"{job}.{task}"
+        session.narrate(f"\n{how}; job {job} goes on. To return: depalmactl attach {target}")
+        return 0
+    return _tell_end(session, job) if code == ENDED and task is None else code
+
+
+def _with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
+    variables = {"TERM": os.environ.get("TERM") or "xterm"} | spec.get("env", {})
+    return {"survive_s": _SURVIVE_S} | spec | _ONCE | {"terminal": terminal, "env": variables}
+
+
+def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
+    """Returns the job's id; None if a master, or a host that might be the one for it, is older than 0.4."""
+    from depalma.model.features import LEVEL_0_4, level_of_release
+
+    hosts = [] if spec.get("hosts") else session.get("/v1/hosts")["hosts"]
+    if any(host["state"] == "up" and level_of_release(host["version"]) < LEVEL_0_4 for host in hosts):
+        return None
+    try:
+        return post_job(session, _with_terminal(spec, "attached"))
+    except Rejected as refusal:
+        if refusal.code != "old_masters":
+            raise
+        return None
+
+
+def _run_in_exec_session(session: CliSession, spec: dict[str, Any]) -> int:
     from depalma.ctl.commands.exec import run_in_task
 
     words = spec["argv"]
-    once = {"restartable": False, "retries": 0, "timeout_retries": 0}
-    job = post_job(session, spec | once | {"argv": ["/bin/sh", "-c", _HOLD, *words]})
+    job = post_job(session, spec | _ONCE | {"argv": ["/bin/sh", "-c", _HOLD, *words]})
     with attending(session, job, needs_us=True):
         if _await_start(session, job):
             run_in_task(session, job, None, ("/bin/sh", "-c", _ENTER, "sh", *words), wants_tty=True)
-        view = wait_for(session, job)
+        return _tell_end(session, job)
+
+
+def _has_ended(session: CliSession, job: int) -> bool:
+    session.be_patient(time.monotonic() + 2 * _END_TOLD_S)
+    try:
+        return session.get(f"/v1/jobs/{job}", wait=f"{_END_TOLD_S}s", until="final")["state"] in FINAL
+    except DepalmaError:  # the reason for which the session was lost
+        return False
+
+
+def _tell_end(session: CliSession, job: int) -> int:
+    view = wait_for(session, job)
     tell_directories(session, view)
     session.narrate(ending(view))
     return exit_code(session, view)

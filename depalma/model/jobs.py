@@ -186,6 +186,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     hosts: int = 0  #: makes gangs of so many, with each member on another host; `count` counts all members
     project: Project | None = None  #: its own source and packages; None = those of the agent and the code log
     data: tuple[DataVersion, ...] = ()  #: data sets, which tasks find as read-only directories under their names
+    #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
+    terminal: Literal["", "attached", "detached"] = ""
+    idle_s: float = 0.0  #: an attempt that nobody uses, and that does no work, is cancelled after so long; 0 = never
     ports: tuple[str, ...] = ()  #: names; each attempt gets a free TCP port of its host for each (model/ports.py)
     gpu_memory_bytes: int = 0  #: with `gpus`: each card has at least this much; without: so much of one shared card
     gpu_model: str = ""  #: words of the card's name, such as `a100`; commas separate several models

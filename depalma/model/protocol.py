@@ -508,6 +508,10 @@ class OpenExec(Frame, frozen=True, tag="visit_open"):
     terminal: str = ""  #: the user's TERM
 
 
+class OpenTerminal(OpenExec, frozen=True, tag="terminal_open"):
+    """An exec session, without words, that shows the attempt's own terminal."""
+
+
 class CloseExec(Frame, frozen=True, tag="visit_close"):
     """The user is gone: end the process; no more output is wanted."""
 
@@ -536,7 +540,7 @@ class ConnectStream(Frame, frozen=True, tag="stream_connect"):
     job: int
     key: str  #: one that no other user can name
     patience_s: int  #: how long to wait for the next connection after this one
-    opens: OpenExec | OpenTunnel | None = None  #: what a new stream carries
+    opens: OpenExec | OpenTerminal | OpenTunnel | None = None  #: what a new stream carries
 
 
 class StreamClosed(Frame, frozen=True, tag="stream_closed"):

@@ -120,6 +120,7 @@ class Channel:
         """Handles a message of the other end. Errors: ProtocolViolation."""
         if kind == _DATA and 0 < len(body) <= self._may_receive_bytes:
             self._may_receive_bytes -= len(body)
+            self._channels.on_data()
             if self._unread and len(self._unread[-1]) < _SMALL_BYTES:
                 self._unread[-1] += body
             else:
@@ -146,6 +147,7 @@ class Channels:
     def __init__(self, stream: Stream, on_open: Callable[[Channel], None] | None = None) -> None:
         self.by_number: dict[int, Channel] = {}
         self.spare_bytes = _BUDGET_BYTES
+        self.on_data: Callable[[], None] = lambda: None
         self._stream = stream
         self._on_open = on_open
         self._numbers = itertools.count(1)

@@ -487,6 +487,7 @@ class SimAgent:
             | protocol.AskPackageFiles
             | protocol.AskReach
             | protocol.Question
+            | protocol.ToStream
             | protocol.ToExecSession,
         ):
             self._deliver(frame)

@@ -131,6 +131,7 @@ class AgentCore:
             ev.TookOver: self._on_took_over,
             LeasesGranted: self._on_leases_granted,
             ev.Ending: self._on_ending,
+            ev.IdleTooLong: self._on_idle_too_long,
             ev.Tick: self._on_tick,
             Welcome: self._on_welcome,
             Refused: self._on_refused,
@@ -412,6 +413,11 @@ class AgentCore:
                 if frame.outcome != "returned":
                     self._remember(ref)
                 self.ready_reports.append(Report(*ref, outcome=frame.outcome, error=frame.reason))
+        self._finish_event(now)
+
+    def _on_idle_too_long(self, event: ev.IdleTooLong, now: float) -> None:
+        if event.ref in self.attempts:
+            self._end(self.attempts[event.ref], "cancelled", event.reason)
         self._finish_event(now)
 
     def _on_forget(self, frame: Forget, now: float) -> None:

@@ -237,6 +237,13 @@ class Ending(Event, frozen=True):
     """What still runs is about to be killed, because the agent was told to stop."""
 
 
+class IdleTooLong(Event, frozen=True):
+    """A running attempt has reached its idle limit."""
+
+    ref: AttemptRef
+    reason: str
+
+
 class Tick(Event, frozen=True):
     """Some time has passed (about 0.1 s)."""
 
@@ -246,6 +253,7 @@ AnyEvent = (
     | Disconnected
     | HeartbeatSent
     | AttemptsEnded
+    | IdleTooLong
     | Uploaded
     | FilesStored
     | Recalled
@@ -352,6 +360,7 @@ class LocalAttempt:
         "reason",
         "ref",
         "state",
+        "was_used",
         "worker_key",
     )  # fmt: skip
 
@@ -374,6 +383,7 @@ class LocalAttempt:
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
+        self.was_used = False  #: a user has sent it something since agent/idle_tasks.py last looked
         self.ports: dict[str, int] = {}  #: by name, once the runner has chosen them
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None

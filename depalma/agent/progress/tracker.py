@@ -150,6 +150,11 @@ class ProgressTracker:
             followed.cpu_s, followed.measured_s = use.cpu_s, use.at_s
             self._has_news = True
 
+    def cpus_of(self, ref: AttemptRef) -> float | None:
+        """Returns how many CPUs an attempt used when it was last measured, if it was."""
+        curve = self._followed[ref].record.series.cpus if ref in self._followed else ()
+        return curve[-1][1] if curve else None
+
     def _samples(self) -> Iterable[TaskSample]:
         now = time.time()
         for ref, running_s in self._running_times().items():

@@ -1,4 +1,4 @@
-"""/v1/jobs/{id}/exec, /tunnel and /v1/exec/{visit}: enter a running task with a command, a shell, or at its ports.
+"""/v1/jobs/{id}/exec, /attach, /tunnel, and /v1/exec/{visit}: the ways into a running task.
 
 The request comes first: any master takes it, and it is recorded as an event, or refused with a reason. The user then
 connects a stream with the key of that request (task_streams.py), or, as before 0.4, one WebSocket to the leader.
@@ -21,7 +21,7 @@ from depalma.leader.exec_sessions import COME_WITHIN_S, ExecRequest
 from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
 from depalma.model.features import LEVEL_0_4
-from depalma.model.protocol import OpenExec, OpenTunnel
+from depalma.model.protocol import OpenExec, OpenTerminal, OpenTunnel
 from depalma.model.views import ExecGranted
 from depalma.state.commands import CommandRejected, ExecTask
 from depalma.state.handlers.exec import exec_target
@@ -49,6 +49,15 @@ class TunnelToOpen(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _TUNNEL = BodyDecoder(TunnelToOpen)
+
+
+class TerminalToAttach(Struct, frozen=True, forbid_unknown_fields=True):
+    task: int | None = None  #: its index; None: the only running one
+    rows: int = 24
+    columns: int = 80
+
+
+_ATTACH = BodyDecoder(TerminalToAttach)
 
 
 async def start(api: Api, request: web.Request) -> web.StreamResponse:
@@ -85,6 +94,21 @@ async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, _grant(api, key, OpenTunnel(*ref), host))
 
 
+async def attach(api: Api, request: web.Request) -> web.StreamResponse:
+    """Records an exec session that shows the terminal of a task, and expects its stream."""
+    job = find_job(api, request.match_info["job"])
+    wanted = await api.parsed(request, _ATTACH)
+    _check_size(wanted)
+    key = _key(request)
+    if not job.spec.terminal:
+        advice = f"`depalmactl logs -f {job.id}` shows its output, and `depalmactl exec {job.id}` opens a shell in it"
+        raise Problem("no_terminal", f"job {job.id} has no terminal; {advice}")
+    ref, host = _target(api, job, job.first if job.spec.hosts else wanted.task)
+    await api.record("task.attach", f"{job.id}.{ref[1]}")
+    opens = OpenTerminal(0, *ref, (), tty=True, rows=wanted.rows, columns=wanted.columns)
+    return api.reply(request, _grant(api, key, opens, host))
+
+
 def _key(request: web.Request) -> str:
     key = plain_key(request)
     if not (key.isascii() and key.isalnum()):
@@ -110,16 +134,20 @@ def _has_streams(api: Api, host: str) -> bool:
 def _grant(api: Api, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
     exec_sessions = api.services.sessions.exec_sessions
     exec_sessions.expect(api.caller.scoped(key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S))
-    path = f"/v1/exec/{key}" if isinstance(opens, OpenExec) else ""
+    path = f"/v1/exec/{key}" if type(opens) is OpenExec else ""
     stream = f"/v1/jobs/{opens.job}/streams/{key}?host={quote(host)}" if not path or _has_streams(api, host) else ""
     return ExecGranted(key, path, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
 
 
-def _checked(wanted: ExecToStart) -> ExecToStart:
-    """Returns the request if its fields are in range. Errors: Problem bad_field."""
+def _check_size(wanted: ExecToStart | TerminalToAttach) -> None:
     for field in ("rows", "columns"):
         if not 1 <= getattr(wanted, field) <= MAX_SIDE:
             raise bad_field(field, getattr(wanted, field), f"a whole number, 1 to {MAX_SIDE}")
+
+
+def _checked(wanted: ExecToStart) -> ExecToStart:
+    """Returns the request if its fields are in range. Errors: Problem bad_field."""
+    _check_size(wanted)
     for field in ("terminal", "by"):
         if len(getattr(wanted, field)) > 200 or "\0" in getattr(wanted, field):
             raise bad_field(field, shown(getattr(wanted, field)), "up to 200 characters, no NUL")
@@ -136,7 +164,7 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
     exec_sessions = api.services.sessions.exec_sessions
     key = request.match_info["visit"]
     wanted = exec_sessions.take(api.caller.scoped(key)) if key.isalnum() else None
-    if wanted is None or not isinstance(wanted.opens, OpenExec):
+    if wanted is None or type(wanted.opens) is not OpenExec:
         raise Problem(
             "unknown_visit", "no exec session with this key is waiting: it has expired, or was opened already"
         )
@@ -152,6 +180,8 @@ ROUTES = (
           "Request an exec session: a command, or a shell, in a running task", body=_EXEC, returns=ExecGranted),
     Route("POST", "/v1/jobs/{job}/tunnel", Permission.ENTER, tunnel, Mode.WRITE,
           "Request a tunnel to the ports of a running task", body=_TUNNEL, returns=ExecGranted),
+    Route("POST", "/v1/jobs/{job}/attach", Permission.ENTER, attach, Mode.WRITE,
+          "Request a session on the terminal of a running task", body=_ATTACH, returns=ExecGranted),
     Route("GET", "/v1/exec/{visit}", Permission.ENTER, connect, Mode.LEADER, "Connect to an exec session (WebSocket)",
           other_statuses=(101,)),
 )  # fmt: skip

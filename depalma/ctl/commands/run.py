@@ -10,7 +10,7 @@ import click
 
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.copy_output import copy_until_final
-from depalma.ctl.interactive import run_interactive, wants_terminal
+from depalma.ctl.interactive import run_interactive, submit_detached, wants_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.job_ending import cause, exit_code
 from depalma.ctl.render.text_format import clean
@@ -31,6 +31,7 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
         "depalmactl run --project . -- python train.py",
         "depalmactl run --cwd . --cpus 2 --timeout 10m -- make -j2 test",
         "depalmactl run --gpus 1 -- bash",
+        "depalmactl run --gpus 1 --detach --idle 2h -- bash",
         "depalmactl run --on-host h1 -- hostname",
         "depalmactl run 'ls | wc -l' > count.txt",
         "zcat words.gz | depalmactl run -i -- sort",
@@ -43,18 +44,33 @@ from depalma.ctl.standard_streams import has_unread_input, unbuffered
     default=None,
     help="Connect the command to this terminal, or do not (default: only for a shell such as bash).",
 )
+@click.option(
+    "--detach",
+    is_flag=True,
+    help="Give the command a terminal on its host, print the job's id, and return. `attach` leads there.",
+)
 @click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass your stdin to the command.")
 @click.argument("words", nargs=-1, required=True, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
-def run(ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, passes_stdin: bool, **options: Any) -> None:
+def run(
+    ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, detach: bool, passes_stdin: bool, **options: Any
+) -> None:
     """Run a command or a script on the cluster, and show its output here.
 
     Ctrl-C cancels the job. If the terminal closes, the job goes on.
+
+    A shell, or a command with --tty, reconnects by itself and ends with this terminal. To leave it running, press Enter
+    and type ~d.
 
     It exits with the job's exit code, with 128+n if signal n ended the job, and with 125 if Depalma itself failed.
     """
     session: CliSession = ctx.obj
     session.passes_job_code = True
+    if detach:
+        if tty is False or passes_stdin or options["stdin"]:
+            raise click.UsageError("with --detach, the command reads its terminal: leave out --no-tty, -i and --stdin")
+        _run_detached(session, job_spec(ctx, read_command(ctx, words)))
+        return
     if tty and (options["stdin"] or session.structured):
         raise click.UsageError("with --tty, input and output are the terminal's: leave out --stdin and -o")
     if passes_stdin and options["stdin"] not in (None, "-"):
@@ -76,6 +92,17 @@ def run(ctx: click.Context, /, words: tuple[str, ...], tty: bool | None, passes_
     if not is_settled:  # the program before the pipe may have been slow
         _warn_of_unread_input(session)
     sys.exit(code)
+
+
+def _run_detached(session: CliSession, spec: dict[str, Any]) -> None:
+    from depalma.ctl.render.output import show_value
+
+    job = submit_detached(session, spec)
+    if session.structured:
+        show_value(session, {"id": job}, [], key="id")
+    else:
+        click.echo(job)
+        session.narrate(f"to get there: depalmactl attach {job}")
 
 
 def _warn_of_unread_input(session: CliSession) -> bool:

@@ -195,6 +195,12 @@ _COMMON = (
         "--in-scratch", is_flag=True, help="Run a script in a scratch directory, even if the host shares yours."
     ),
     click.option(
+        "--idle",
+        type=DURATION,
+        metavar="TIME",
+        help="Cancel a task, after a warning, that has had no input and has used no CPU or GPU for this long.",
+    ),
+    click.option(
         "--port",
         "ports",
         multiple=True,
@@ -249,7 +255,7 @@ _MAX_RUNNING = click.option(
 OPTION_GROUPS = {
     "Common options": (
         "--project", "--cpus", "--memory", "--gpus", "--timeout", "--name", "--array", "--max-running", "--wait",
-        "--like", "--dry-run", "--tty", "--pass-stdin", "--port",
+        "--like", "--dry-run", "--tty", "--detach", "--pass-stdin", "--port",
     ),
     "Packages and variables": ("--with", "--python", "--no-project", "--env", "--code-index"),
     "Files": ("--input", "--output", "--data", "--cwd", "--in-scratch", "--stdin", "--stdout", "--stderr"),
@@ -267,7 +273,7 @@ OPTION_GROUPS = {
         "--checkpoint", "--checkpoint-every", "--checkpoint-exit-code", "--signal", "--resume-on-timeout", "--survive",
         "--grace",
     ),
-    "Limits of a task": ("--cpu-time", "--scratch", "--max-output", "--max-processes", "--max-files"),
+    "Limits of a task": ("--idle", "--cpu-time", "--scratch", "--max-output", "--max-processes", "--max-files"),
 }  # fmt: skip
 
 
@@ -344,6 +350,7 @@ def build_spec(
         "scratch_bytes": options.get("scratch"),
         "data": [{"name": name} for name in dict.fromkeys(options.get("data") or ())],
         "outputs": [checked_output(glob) for glob in options.get("outputs") or ()],
+        "idle_s": options.get("idle"),
         "ports": list(dict.fromkeys(options.get("ports") or ())),
         "cwd": _absolute(os.path.expanduser(cwd)) if cwd else None,
         "restartable": False if options.get("not_restartable") else None,

@@ -146,6 +146,7 @@ def spec_problem(spec: JobSpec) -> CommandRejected | None:
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
+    wrong = wrong or _terminal_problem(spec)
     if (wrong := wrong or _alternatives_problem(spec) or _resumption_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
@@ -163,6 +164,12 @@ def _alternatives_problem(spec: JobSpec) -> CommandRejected | None:
         wrong = wrong or _gpus_problem(one) or resources_problem(one.resources or {})
         if wrong:
             return CommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
+    return None
+
+
+def _terminal_problem(spec: JobSpec) -> CommandRejected | None:
+    if spec.terminal and (spec.kind != "command" or spec.stdin is not None):
+        return bad_field("terminal", spec.terminal, "only for a command, and not together with stdin")
     return None
 
 
@@ -318,6 +325,7 @@ def _numbers_problem(spec: JobSpec) -> CommandRejected | None:
         ("timeout_s", spec.timeout_s, 0, 1e9),
         ("grace_s", spec.grace_s, 0, 86_400),
         ("checkpoint_exit_code", spec.checkpoint_exit_code, 0, 255),
+        ("idle_s", spec.idle_s, 0, 1e9),
         ("checkpoint_every_s", spec.checkpoint_every_s, 0, 1e9),
         ("warn_before_s", spec.warn_before_s, 0, 86_400),
         ("resume_on_timeout", spec.resume_on_timeout, 0, MAX_RETRIES),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from click.testing import CliRunner
 
-from depalma.ctl.commands.exec import Escape
+from depalma.ctl.exec_terminal import Escape
 from depalma.ctl.main import cli
 
 

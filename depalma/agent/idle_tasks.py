@@ -1,0 +1,100 @@
+"""Ends the tasks with an idle limit that nobody uses and that do no work, after a warning.
+
+Output does not count as use: a clock in a forgotten terminal would hold a GPU for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from depalma.agent.core import events as ev
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.exec_sessions import ExecSessions
+from depalma.agent.files.agent_directory import UNTRUSTED
+from depalma.agent.host.load_meter import LoadMeter
+from depalma.agent.pace import until_wakeup_s
+from depalma.agent.progress.tracker import ProgressTracker
+from depalma.agent.runner import Runner
+from depalma.model import AttemptRef
+from depalma.monitor import boottime
+
+#: Servers that wait for work stay below these.
+_BUSY_CPUS, _BUSY_GPU_PERCENT = 0.05, 5.0
+#: The warning comes so long before the end, but not in the first half of the limit.
+_WARNING_S = 600.0
+
+
+@dataclass(slots=True)
+class _Idleness:
+    since_s: float
+    ends_s: float | None = None  #: once it was warned
+
+
+class IdleTasks:
+    """Times how long each running attempt with an idle limit has been idle."""
+
+    def __init__(
+        self,
+        core: AgentCore,
+        runner: Runner,
+        progress: ProgressTracker,
+        meter: LoadMeter,
+        exec_sessions: ExecSessions,
+        deliver: Callable[[ev.AnyEvent], None],
+    ) -> None:
+        self._core = core
+        self._runner = runner
+        self._progress = progress
+        self._meter = meter
+        self._exec_sessions = exec_sessions
+        self._deliver = deliver
+        self._idle: dict[AttemptRef, _Idleness] = {}
+
+    async def watch(self) -> None:
+        """Runs until cancelled."""
+        while True:
+            await asyncio.sleep(until_wakeup_s())
+            now, before = boottime(), self._idle
+            # An executor without weight has lent its slot to the nested jobs that its task waits for.
+            executors = [each for each in self._core.executors.by_id.values() if each.weight and not each.suspended]
+            limited = [each.queue[0] for each in executors if each.queue and each.queue[0].job.spec.idle_s]
+            idle = [each for each in limited if not (each.was_used or each.is_being_ended or self._works(each))]
+            self._idle = {each.ref: before.get(each.ref) or _Idleness(now) for each in idle}
+            for attempt in limited:
+                attempt.was_used = False
+            for attempt in idle:
+                self._warn_or_end(attempt, self._idle[attempt.ref], now)
+
+    def _works(self, attempt: ev.LocalAttempt) -> bool:
+        cpus = self._progress.cpus_of(attempt.ref)
+        cards = (card for number, card in enumerate(self._meter.latest.gpus) if number in attempt.argument.gpus)
+        return cpus is None or cpus >= _BUSY_CPUS or any(card.busy_percent >= _BUSY_GPU_PERCENT for card in cards)
+
+    def _warn_or_end(self, attempt: ev.LocalAttempt, idleness: _Idleness, now: float) -> None:
+        limit_s = attempt.job.spec.idle_s
+        lead_s = min(_WARNING_S, limit_s / 2)
+        if idleness.ends_s is None and now - idleness.since_s >= limit_s - lead_s:
+            idleness.ends_s = now + lead_s
+            job, task, _ = attempt.ref
+            self._warn(attempt.ref, f"[depalma: task {job}.{task} is idle, and ends in {_spoken(lead_s)} unless used]")
+        elif idleness.ends_s is not None and now >= idleness.ends_s:
+            self._deliver(ev.IdleTooLong(attempt.ref, f"it was idle for {_spoken(limit_s)}"))
+
+    def _warn(self, ref: AttemptRef, line: str) -> None:
+        """Shows a line on the terminals in a task, and adds it to its standard error."""
+        self._exec_sessions.show_on_terminals(ref, line)
+        place = self._runner.worker_of(ref) or self._runner.command_slot(ref)
+        if place is not None:
+            with contextlib.suppress(OSError):  # the task may have put anything there
+                fd = os.open(f"{self._runner.spool_of(place)}.err", os.O_WRONLY | os.O_APPEND | UNTRUSTED)
+                with open(fd, "wb") as file:
+                    file.write(f"{line}\n".encode())
+
+
+def _spoken(seconds: float) -> str:
+    size_s, unit = (3600, "h") if seconds >= 3600 else (60, "min") if seconds >= 60 else (1, "s")
+    return f"{round(seconds / size_s, 1):g} {unit}"

@@ -1,0 +1,67 @@
+"""Attaches a program to the terminal of a task, through a pair of sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from depalma.client.exec_session import Source, converse
+from depalma.client.http.connections import ConnectionPool
+from depalma.errors import DepalmaError
+from depalma.model.exec_protocol import CHUNK_BYTES, STDIN, Data
+from depalma.model.terminals import DETACH, DISPLACED
+from depalma.model.views import ExecGranted
+
+
+@contextlib.contextmanager
+def attached(connections: ConnectionPool, granted: ExecGranted) -> Iterator[socket.socket]:
+    """Yields the caller's socket, and detaches afterwards. Errors: DepalmaError, then."""
+    near, far = socket.socketpair()
+    with ThreadPoolExecutor(1, "depalma-attach") as pool, near:
+        carrying = pool.submit(asyncio.run, _carry(connections, granted, far))
+        yield near
+    carrying.result()
+
+
+@contextlib.asynccontextmanager
+async def attached_async(
+    connections: ConnectionPool, granted: ExecGranted
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Does the same for asyncio."""
+    near, far = socket.socketpair()
+    reader, writer = await asyncio.open_connection(sock=near)
+    carrying = asyncio.create_task(_carry(connections, granted, far))
+    try:
+        yield reader, writer
+    except BaseException:
+        carrying.cancel()
+        raise
+    finally:
+        writer.close()
+        await asyncio.gather(carrying, return_exceptions=True)
+    carrying.result()
+
+
+async def _carry(connections: ConnectionPool, granted: ExecGranted, far: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+
+    async def source() -> Source:
+        with contextlib.suppress(ConnectionError):  # it was closed with output unread
+            while data := await loop.sock_recv(far, CHUNK_BYTES):
+                yield Data(STDIN, data)
+        yield Data(STDIN, DETACH)
+
+    async def sink(_: int, data: bytes) -> None:
+        with contextlib.suppress(ConnectionError):
+            await loop.sock_sendall(far, data)
+
+    with far:
+        far.setblocking(False)
+        exited = await converse(connections, granted, source(), sink)
+    if exited.exit_code is None:
+        raise DepalmaError(exited.error)
+    if exited.exit_code == DISPLACED:
+        raise DepalmaError(f"task {granted.task} was attached from elsewhere")

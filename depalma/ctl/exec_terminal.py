@@ -1,0 +1,296 @@
+"""The user's end of an exec session: stdin, the terminal, signals, stdout and stderr."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import re
+import signal
+import sys
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from depalma.ctl import failures
+from depalma.ctl.failures import Failure
+from depalma.ctl.render.output import show_value
+from depalma.ctl.render.text_format import clean
+from depalma.ctl.session import CliSession
+from depalma.ctl.standard_streams import unbuffered
+from depalma.model.terminals import DETACH
+
+if TYPE_CHECKING:
+    from depalma.client.api_call import ApiCall
+    from depalma.model.exec_protocol import Exited, FromUser
+    from depalma.model.views import ExecGranted
+
+_STDIN, _STDOUT = 0, 1
+#: Blocks of input that may wait to be sent; reading pauses then.
+_AHEAD = 4
+_CTRL_C = b"\x03"
+#: A change of the leader takes less, and is not worth a line in the middle of the screen.
+_TELL_CUT_AFTER_S = 3.0
+#: Undoes what a program that is left running may have set: second screen, mouse, focus, pasting, keys, cursor, colours.
+_PLAIN_MODES = b"\x1b[?1047;1000;1002;1003;1004;1006;2004;1l\x1b>\x1b[?25h\x1b[m"
+#: What the terminal sends by itself is no key. IPython and fish ask it where the cursor is at every prompt.
+_ANSWERS = re.compile(rb"(\x1b\[[?>\d;]*[RcnIO]|\x1b\][^\x07\x1b]*(\x07|\x1b\\))+")
+_BROKEN_PIPE = 141  #: 128 + SIGPIPE, which Windows does not have
+
+
+class UserLeft(Exception):
+    """The user left the exec session; the command is ended. `exit_code` is that of this program."""
+
+    def __init__(self, exit_code: int) -> None:
+        super().__init__()
+        self.exit_code = exit_code
+
+
+def at_terminal() -> bool:
+    """Returns whether single keys can be read; Windows sends whole lines."""
+    return os.isatty(_STDIN) and find_spec("termios") is not None
+
+
+class ExecTerminal:
+    """Connects an exec session to this process.
+
+    `attaches`: it shows the task's own terminal, from which the user may detach; if that `stays`, the end of the input
+    detaches too. A cut may last `patience_s`; 0 chooses by whether a person is at work.
+    """
+
+    def __init__(
+        self, session: CliSession, *, on_tty: bool, patience_s: int = 0, attaches: bool = False, stays: bool = False
+    ) -> None:
+        from depalma.model.stream_protocol import COMMAND_PATIENCE_S, PERSON_PATIENCE_S
+
+        self._patience_s = patience_s or (PERSON_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
+        self._session = session
+        self._on_tty = on_tty
+        self._raw = on_tty and at_terminal()
+        self._attaches = attaches
+        self._stays = stays
+        self._collected = {1: bytearray(), 2: bytearray()} if session.structured and not on_tty else None
+        self._interrupted = False
+        self._cut_notice: asyncio.TimerHandle | None = None
+
+    def run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
+        """Returns the exit code, or exits if the user leaves. Errors: Failure, Rejected, NoLeader."""
+        try:
+            return self._run(ask)
+        except BrokenPipeError:
+            return _BROKEN_PIPE
+        except UserLeft as left:
+            with contextlib.suppress(OSError):
+                sys.stderr.flush()
+            os._exit(left.exit_code)  # a thread may be blocked for ever in writing output
+
+    def _run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
+        from depalma.client.resuming import TRIES, ExecNotStarted
+
+        for left in reversed(range(TRIES)):
+            granted = self._session.run(ask(**self._terminal()))
+            if self._raw:
+                keys = " (Enter ~d detaches)" if self._attaches else ""
+                self._session.narrate(f"task {granted.task} on host {granted.host}{keys}")
+            try:
+                with self._raw_mode():
+                    exited = asyncio.run(self._attend(granted))
+                break
+            except ExecNotStarted:
+                if not left:
+                    raise
+        return self._exit_code(granted, exited)
+
+    def _exit_code(self, granted: ExecGranted, exited: Exited) -> int:
+        if exited.exit_code is None:
+            if self._raw:
+                click.echo(err=True)  # the shell was in the middle of a line
+            raise Failure(clean(exited.error), exit_code=failures.OWN_FAILURE, code="visit_ended")
+        if exited.error:
+            click.echo(f"error: {clean(exited.error)}", err=True)
+        if self._collected is not None:
+            texts = {name: self._collected[number].decode("utf-8", "replace") for number, name in _NAMES.items()}
+            where = {"task": granted.task, "attempt": granted.attempt, "host": granted.host}
+            show_value(self._session, {**where, "exit_code": exited.exit_code, **texts}, [], key="task")
+        return exited.exit_code
+
+    def _terminal(self) -> dict[str, Any]:
+        if not self._on_tty:
+            return {}
+        rows, columns = _size()
+        if self._attaches:
+            return {"rows": rows, "columns": columns}
+        return {"tty": True, "rows": rows, "columns": columns, "terminal": os.environ.get("TERM", "")[:200]}
+
+    @contextlib.contextmanager
+    def _raw_mode(self) -> Iterator[None]:
+        """Passes every key to the task; restores the terminal afterwards."""
+        if not self._raw:
+            yield
+            return
+        import termios
+        import tty
+
+        before = termios.tcgetattr(_STDIN)
+        tty.setraw(_STDIN, termios.TCSADRAIN)  # keeps what was typed ahead
+        try:
+            yield
+        finally:
+            with contextlib.suppress(termios.error, OSError):  # the terminal was closed
+                termios.tcsetattr(_STDIN, termios.TCSADRAIN, before)
+                if self._attaches and os.isatty(_STDOUT):
+                    os.write(_STDOUT, _PLAIN_MODES)
+
+    def _watch_connection(self, is_connected: bool) -> None:
+        loop = asyncio.get_running_loop()
+        if not is_connected:
+            self._cut_notice = loop.call_later(_TELL_CUT_AFTER_S, self._tell, "reconnecting; Enter ~. gives up")
+        elif self._cut_notice is not None:
+            self._cut_notice.cancel()
+            if self._cut_notice.when() <= loop.time():
+                self._tell("connected again")
+
+    def _tell(self, text: str) -> None:
+        if self._raw:
+            with contextlib.suppress(OSError):
+                self._session.narrate(f"\r\n[depalma: {text}]\r")
+
+    async def _attend(self, granted: ExecGranted) -> Exited:
+        from depalma.client.exec_session import converse
+
+        session, loop = self._session, asyncio.get_running_loop()
+        messages: asyncio.Queue[FromUser | UserLeft] = asyncio.Queue()
+        pool = ThreadPoolExecutor(1, "stdout")
+        outputs = {1: unbuffered(sys.stdout), 2: unbuffered(sys.stderr)}
+        self._catch_signals(loop, messages)
+
+        async def sink(stream: int, data: bytes) -> None:
+            if self._collected is not None:
+                self._collected[stream] += data
+            else:
+                await loop.run_in_executor(pool, outputs[stream].write, data)
+
+        try:
+            return await converse(
+                session.connections,
+                granted,
+                self._source(loop, messages),
+                sink,
+                patience_s=self._patience_s,
+                watcher=self._watch_connection,
+            )
+        finally:
+            pool.shutdown(wait=False, cancel_futures=True)
+
+    def _catch_signals(self, loop: asyncio.AbstractEventLoop, messages: asyncio.Queue[FromUser | UserLeft]) -> None:
+        from depalma.model.exec_protocol import Data, Signal, Size
+
+        def interrupt() -> None:
+            if self._interrupted or self._stays:
+                messages.put_nowait(UserLeft(failures.INTERRUPTED))
+            else:
+                self._interrupted = True
+                messages.put_nowait(Data(_STDIN, _CTRL_C) if self._attaches else Signal("INT"))
+
+        if not hasattr(signal, "SIGTTIN"):  # Windows, whose loops take no signal handlers
+            signal.signal(signal.SIGINT, lambda *_: loop.call_soon_threadsafe(interrupt))
+            return
+        signal.signal(signal.SIGTTIN, signal.SIG_IGN)  # in the background it runs on without input
+        loop.add_signal_handler(signal.SIGINT, interrupt)
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            loop.add_signal_handler(number, messages.put_nowait, UserLeft(128 + number))
+        if self._on_tty:
+            loop.add_signal_handler(signal.SIGWINCH, lambda: messages.put_nowait(Size(*_size())))
+            messages.put_nowait(Size(*_size()))  # it may have changed since the request
+
+    async def _source(
+        self, loop: asyncio.AbstractEventLoop, messages: asyncio.Queue[FromUser | UserLeft]
+    ) -> AsyncIterator[FromUser]:
+        """Yields the user's input and signals. Errors: UserLeft."""
+        from depalma.model.exec_protocol import Data
+
+        free_blocks = threading.Semaphore(_AHEAD)
+        threading.Thread(target=self._read, args=(loop, messages, free_blocks), name="stdin", daemon=True).start()
+        while True:
+            message = await messages.get()
+            if isinstance(message, UserLeft):
+                raise message
+            yield message
+            if isinstance(message, Data):
+                free_blocks.release()
+
+    def _read(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        messages: asyncio.Queue[FromUser | UserLeft],
+        free_blocks: threading.Semaphore,
+    ) -> None:
+        """Reads stdin to its end, in a thread: no loop can wait for a file."""
+        from depalma.model.exec_protocol import CHUNK_BYTES, Data, End
+
+        stdin = unbuffered(sys.stdin)
+        escape = Escape(detaches=self._attaches) if self._raw else None
+        with contextlib.suppress(RuntimeError):  # the loop is closed: the session is over
+            while True:
+                free_blocks.acquire()
+                try:
+                    data = stdin.read(CHUNK_BYTES)
+                except OSError:  # stdin is closed
+                    data = b""
+                if not data:
+                    loop.call_soon_threadsafe(messages.put_nowait, Data(_STDIN, DETACH) if self._stays else End())
+                    return
+                if escape is not None:
+                    data, leaves = escape.pass_on(data)
+                    if leaves:
+                        loop.call_soon_threadsafe(messages.put_nowait, UserLeft(failures.OWN_FAILURE))
+                        return
+                loop.call_soon_threadsafe(messages.put_nowait, Data(0, data))
+
+
+class Escape:
+    """Finds `~.` at the beginning of a line, as ssh does; `~~` there is one `~`, and `~d` may detach."""
+
+    def __init__(self, *, detaches: bool = False) -> None:
+        self._detaches = detaches
+        self._at_start = True
+        self._held = False
+
+    def pass_on(self, data: bytes) -> tuple[bytes, bool]:
+        """Returns the bytes to send, and whether the user leaves."""
+        if _ANSWERS.fullmatch(data):
+            return data, False
+        out = bytearray()
+        for byte in data:
+            key = bytes([byte])
+            if self._held:
+                self._held = False
+                if key == b".":
+                    return bytes(out), True
+                if key == b"d" and self._detaches:
+                    return bytes(out) + DETACH, False
+                if key != b"~":
+                    out += b"~"
+            elif self._at_start and key == b"~":
+                self._held = True
+                continue
+            out += key
+            self._at_start = key in b"\r\n"
+        return bytes(out), False
+
+
+_NAMES = {1: "stdout", 2: "stderr"}
+
+
+def _size() -> tuple[int, int]:
+    """Returns rows and columns of this terminal."""
+    for fd in (_STDIN, _STDOUT):
+        with contextlib.suppress(OSError):
+            size = os.get_terminal_size(fd)
+            if size.lines > 0 and size.columns > 0:
+                return size.lines, size.columns
+    return 24, 80
